@@ -69,7 +69,7 @@ async fn read(world: &World, replica: Id, key: Key) {
         key,
         asked,
         store: snapshot.revision(),
-        found: object.map(|object| (content(&object.key, &object.bytes), object.revision)),
+        found: object.map(|object| (content(&object.key, &object.bytes()), object.revision)),
     };
     world.history.note(|seen| seen.reads.push(read));
 }

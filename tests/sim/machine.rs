@@ -121,7 +121,7 @@ impl Machine {
                 kind: event.kind,
                 key: event.object.key.clone(),
                 uid: event.object.header.uid.to_string(),
-                content: content(&event.object.key, &event.object.bytes),
+                content: content(&event.object.key, &event.object.bytes()),
             };
             (event.revision, change)
         };

@@ -80,7 +80,7 @@ impl ApiServer {
         let pieces = async_stream::try_stream! {
             let _held = (place, subscription);
             let mut cursor = floor;
-            for piece in pieces_of(present.unwrap_or_default(), |object| object.bytes.len()) {
+            for piece in pieces_of(present.unwrap_or_default(), |object| object.size_bytes()) {
                 yield Fed { objects: server.fed_objects(&kind, piece).await?, ..Fed::default() };
             }
             yield Fed { revision: cursor, ..Fed::default() };
@@ -144,7 +144,7 @@ impl ApiServer {
 
 fn event_bytes(event: &Event) -> usize {
     let previous = event.previous.as_ref();
-    event.object.bytes.len() + previous.map_or(0, |object| object.bytes.len())
+    event.object.size_bytes() + previous.map_or(0, |object| object.size_bytes())
 }
 
 /// In pieces of about `FEED_BYTES`: each ends with the item that reaches it.

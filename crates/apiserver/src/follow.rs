@@ -243,20 +243,9 @@ impl Follow {
                 Some(WatchEvent::Deleted(Arc::clone(object)))
             }
             (Some(previous), false) => {
-                Some(WatchEvent::Deleted(at_revision(previous, event.revision)))
+                // The last content that was selected, under the revision at which it ceased to be.
+                Some(WatchEvent::Deleted(Arc::new(previous.at(event.revision))))
             }
         }
     }
-}
-
-/// The last content that was selected, under the revision at which it ceased to be.
-fn at_revision(object: &Object, revision: Revision) -> Arc<Object> {
-    let (key, header) = (object.key.clone(), object.header.clone());
-    Arc::new(Object::new(
-        key,
-        revision,
-        object.created,
-        header,
-        object.bytes.clone(),
-    ))
 }

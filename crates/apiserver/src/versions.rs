@@ -46,7 +46,7 @@ impl ApiServer {
         }
         let mut shown = Vec::with_capacity(objects.len());
         // A webhook is asked about as much at once as its reply may have.
-        for piece in pieces_of(objects, |object| object.bytes.len()) {
+        for piece in pieces_of(objects, |object| object.size_bytes()) {
             let values = piece.iter().map(|object| object.value()).collect();
             let values = self.converted(kind, values, kind.api_version()).await?;
             shown.extend(piece.into_iter().zip(values).map(|(object, mut value)| {

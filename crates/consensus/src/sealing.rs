@@ -130,7 +130,7 @@ fn rotation_key() -> Key {
 /// The last rotation that was asked for.
 pub(crate) fn wanted_rotation(snapshot: &Snapshot) -> u64 {
     let stored = snapshot.get(&rotation_key());
-    let number = stored.and_then(|object| std::str::from_utf8(&object.bytes).ok()?.parse().ok());
+    let number = stored.and_then(|object| std::str::from_utf8(&object.bytes()).ok()?.parse().ok());
     number.unwrap_or(0)
 }
 

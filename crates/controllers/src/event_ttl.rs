@@ -63,7 +63,7 @@ impl Controller for EventTtl {
 /// When an Event was last seen. There are many, each read once in minutes: what is decoded is not kept, for it would push
 /// out what others still need.
 fn last_seen_ms(event: &Object) -> Result<u64, Error> {
-    let times: Times = serde_json::from_slice(&event.bytes)
+    let times: Times = serde_json::from_slice(&event.bytes())
         .map_err(|error| Error::Undecodable(format!("{}: {error}", event.key)))?;
     let micro = |time: MicroTime| u64::try_from(time.0.as_millisecond()).unwrap_or(0);
     let created = times.metadata.creation_timestamp;

@@ -38,7 +38,8 @@ fn changed(
     change: &PodStatusUpdate,
     now_unix_ms: u64,
 ) -> serde_json::Result<Vec<Op>> {
-    let members = Members::of(&pod.bytes)?;
+    let bytes = pod.bytes();
+    let members = Members::of(&bytes)?;
     let old = &members.without("spec")?;
     let status = merged_status(&old["status"], &change.status_json, pod);
     let mut new = status.and_then(|status| with_status(old, status, now_unix_ms));

@@ -71,7 +71,8 @@ struct Made<'a> {
 
 /// A number that changes when the references of a pod may have changed; `None` if unknown.
 fn source(pod: &Object) -> Option<u64> {
-    let Source { spec, status } = serde_json::from_slice(&pod.bytes).ok()?;
+    let bytes = pod.bytes();
+    let Source { spec, status } = serde_json::from_slice(&bytes).ok()?;
     let made = status.resource_claim_statuses.map(RawValue::get);
     let mut hasher = DefaultHasher::new();
     (spec.get(), made).hash(&mut hasher);

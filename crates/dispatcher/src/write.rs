@@ -146,7 +146,8 @@ mod tests {
         let old = Object::new(Key::new("pods", "default", "web"), 7, 7, header, bytes);
         let mut new = old.value();
         new["status"] = json!({"phase": "Running", "podIP": "10.0.0.1"});
-        let members = Members::of(&old.bytes).unwrap();
+        let bytes = old.bytes();
+        let members = Members::of(&bytes).unwrap();
         let alone =
             json!({"metadata": members.value("metadata").unwrap(), "status": new["status"]});
         let in_parts = update_status(kind("pods"), &old, members, &alone).unwrap();

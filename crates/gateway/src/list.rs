@@ -60,7 +60,7 @@ pub fn within(page: &Page, shaper: Shaper, max_bytes: usize) -> Option<Vec<u8>> 
 fn json_bytes(page: &Page, enough: usize) -> usize {
     let mut n_bytes = 0;
     for object in page.items.walk() {
-        n_bytes += object.bytes.len();
+        n_bytes += object.size_bytes();
         if n_bytes > enough {
             break;
         }

@@ -136,12 +136,12 @@ impl Stream for Frames {
                 Poll::Ready(None) | Poll::Pending => break,
             };
             if let Some(first) = alone.take() {
-                writer.append(&first, &mut piece);
+                piece.extend_from_slice(&writer.frame(&first));
             } else if piece.is_empty() {
                 alone = Some(event);
                 continue;
             }
-            writer.append(&event, &mut piece);
+            piece.extend_from_slice(&writer.frame(&event));
         }
         Poll::Ready(match alone {
             Some(event) => Some(writer.frame(&event)),
@@ -185,19 +185,9 @@ impl Writer {
             _ => make(),
         }
     }
-
-    /// Appends the frame of one of several events.
-    fn append(&self, event: &Event, out: &mut Vec<u8>) {
-        if self.format == Format::Protobuf {
-            out.extend_from_slice(&self.frame(event));
-        } else {
-            // Encodes directly, because copying a shared frame would not be cheaper.
-            write_json(event, &self.shaper, out);
-        }
-    }
 }
 
-fn object(event: &Event) -> Option<&Object> {
+fn object(event: &Event) -> Option<&Arc<Object>> {
     match event {
         Ok(
             WatchEvent::Added(object) | WatchEvent::Modified(object) | WatchEvent::Deleted(object),

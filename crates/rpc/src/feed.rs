@@ -67,7 +67,7 @@ fn object_message(object: &Object) -> proto::FeedObject {
         created_revision: object.created,
         labels: map(&object.header.labels),
         fields: map(&object.header.fields),
-        json: object.bytes.clone(),
+        json: object.bytes(),
     }
 }
 

@@ -249,7 +249,7 @@ impl State {
             ),
             Verdict::Delete(previous) => (
                 EventKind::Deleted,
-                previous.tombstone(revision),
+                previous.at(revision),
                 Some(previous),
             ),
         };

@@ -2,8 +2,10 @@
 //! change.
 //!
 //! To answer a read, the revision is inserted into the stored bytes, without decoding and encoding them. Typed values are
-//! decoded on first use, shared by all readers, and kept for the most recently read objects.
+//! decoded on first use, shared by all readers, and kept for the most recently read objects. Similar objects share most of their
+//! bytes in memory (`content`).
 
+mod content;
 mod members;
 mod splice;
 mod typed;
@@ -17,6 +19,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::content::Content;
 pub use self::members::Members;
 pub use self::splice::find_member;
 use self::typed::TypedValues;
@@ -32,9 +35,9 @@ pub struct Object {
     pub created: Revision,
     /// Metadata that is available without decoding the bytes.
     pub header: Header,
-    /// Canonical JSON without `resourceVersion`.
-    pub bytes: Bytes,
-    digest: u64,
+    content: Content,
+    /// CRC-32 of key, header and bytes.
+    checksum: u32,
     /// The position at which `resourceVersion` is inserted, plus one; 0 before it is first needed.
     splice: AtomicU32,
     typed: OnceLock<Arc<TypedValues>>,
@@ -72,7 +75,8 @@ struct Stored {
 }
 
 impl Object {
-    /// An object of its parts.
+    /// An object that is only needed for a moment, such as a converted one. `bytes` are canonical JSON without
+    /// `resourceVersion`.
     pub fn new(
         key: Key,
         revision: Revision,
@@ -80,57 +84,104 @@ impl Object {
         header: Header,
         bytes: Bytes,
     ) -> Self {
+        let checksum = checksum(&key, &header, &bytes);
+        let content = Content::whole(bytes);
+        Self::of(key, revision, created, header, content, checksum)
+    }
+
+    /// Like `new`, for an object that stays in memory.
+    pub(crate) fn stored(
+        key: Key,
+        revision: Revision,
+        created: Revision,
+        header: Header,
+        bytes: Bytes,
+    ) -> Self {
+        let checksum = checksum(&key, &header, &bytes);
+        let content = Content::shared(&key, &header, bytes);
+        Self::of(key, revision, created, header, content, checksum)
+    }
+
+    /// The same content under a later revision, such as that of its deletion.
+    pub fn at(&self, revision: Revision) -> Self {
+        debug_assert!(revision >= self.revision);
+        let (key, header) = (self.key.clone(), self.header.clone());
+        let content = self.content.clone();
+        Self::of(key, revision, self.created, header, content, self.checksum)
+    }
+
+    fn of(
+        key: Key,
+        revision: Revision,
+        created: Revision,
+        header: Header,
+        content: Content,
+        checksum: u32,
+    ) -> Self {
         debug_assert!(
             created <= revision,
             "{key}: created {created} after revision {revision}"
         );
-        let digest = digest(&key, revision, created, &header, &bytes);
-        let (splice, typed) = (AtomicU32::new(0), OnceLock::new());
         Self {
             key,
             revision,
             created,
             header,
-            bytes,
-            digest,
-            splice,
-            typed,
+            content,
+            checksum,
+            splice: AtomicU32::new(0),
+            typed: OnceLock::new(),
         }
+    }
+
+    /// Canonical JSON without `resourceVersion`. Each call may have to put it together anew.
+    pub fn bytes(&self) -> Bytes {
+        self.content.bytes()
+    }
+
+    /// The length of `bytes`.
+    pub fn size_bytes(&self) -> usize {
+        self.content.size_bytes()
+    }
+
+    /// Whether these are its bytes.
+    pub(crate) fn has_bytes(&self, bytes: &[u8]) -> bool {
+        self.size_bytes() == bytes.len() && self.bytes() == bytes
     }
 
     /// JSON with `metadata.resourceVersion`.
     pub fn json(&self) -> Bytes {
-        let mut out = Vec::with_capacity(self.bytes.len() + 48);
+        let mut out = Vec::new();
         self.write_json(&mut out);
         out.into()
     }
 
     /// Like `json`, but appends to `out`, which saves lists a copy.
     pub fn write_json(&self, out: &mut Vec<u8>) {
-        out.reserve(self.bytes.len() + 48);
+        self.write_with_revision(&self.bytes(), out);
+    }
+
+    fn write_with_revision(&self, bytes: &[u8], out: &mut Vec<u8>) {
+        out.reserve(bytes.len() + 48);
         // An object that was never stored has no revision.
-        let Some(at) = self.splice_offset().filter(|_| self.revision > 0) else {
-            out.extend_from_slice(&self.bytes);
+        let Some(at) = self.splice_offset(bytes).filter(|_| self.revision > 0) else {
+            out.extend_from_slice(bytes);
             return;
         };
-        out.extend_from_slice(&self.bytes[..at]);
+        out.extend_from_slice(&bytes[..at]);
         out.extend_from_slice(b"\"resourceVersion\":\"");
         // Writing to memory does not fail.
         let _ = write!(out, "{}", self.revision);
-        out.extend_from_slice(if self.bytes[at] == b'}' {
-            b"\""
-        } else {
-            b"\","
-        });
-        out.extend_from_slice(&self.bytes[at..]);
+        out.extend_from_slice(if bytes[at] == b'}' { b"\"" } else { b"\"," });
+        out.extend_from_slice(&bytes[at..]);
     }
 
     /// Like `json`, but without managed fields, for callers that do not write the object back. Decoded, the managed fields
     /// would take more memory than everything else; upstream's informers drop them too.
     pub fn lean_json(&self) -> Bytes {
-        let mut out = Vec::with_capacity(self.bytes.len() + 48);
-        self.write_json(&mut out);
-        let members = self.splice_offset();
+        let (bytes, mut out) = (self.bytes(), Vec::new());
+        self.write_with_revision(&bytes, &mut out);
+        let members = self.splice_offset(&bytes);
         if let Some(range) = members.and_then(|from| splice::managed_fields(&out, from)) {
             out.drain(range);
         }
@@ -168,25 +219,14 @@ impl Object {
 
     /// The persisted form.
     pub fn encode(&self) -> Vec<u8> {
-        let Self {
-            key,
-            revision,
-            created,
-            header,
-            bytes,
-            ..
-        } = self;
-        let (revision, created) = (*revision, *created);
-        wire::encode(
-            &StoredRef {
-                key,
-                revision,
-                created,
-                header,
-                bytes,
-            },
-            bytes.len() + header.size_bytes() + 256,
-        )
+        let stored = StoredRef {
+            key: &self.key,
+            revision: self.revision,
+            created: self.created,
+            header: &self.header,
+            bytes: &self.bytes(),
+        };
+        wire::encode(&stored, self.size_bytes() + self.header.size_bytes() + 256)
     }
 
     /// Reads the persisted form.
@@ -202,35 +242,29 @@ impl Object {
             let why = format!("{key}: created at {created}, but its revision is {revision}");
             return Err(DecodeError::Refused(why));
         }
-        Ok(Self::new(key, revision, created, header, bytes))
+        Ok(Self::stored(key, revision, created, header, bytes))
     }
 
     /// A hash of the whole object, which is the same on all replicas.
     pub fn digest(&self) -> u64 {
-        self.digest
+        let revisions = mix(self.revision.rotate_left(32) ^ mix(self.created));
+        mix(u64::from(self.checksum) ^ revisions)
     }
 
-    /// The last content of the object, with the revision of its deletion.
-    pub(crate) fn tombstone(&self, revision: Revision) -> Self {
-        debug_assert!(revision > self.revision);
-        let (key, header) = (self.key.clone(), self.header.clone());
-        Self::new(key, revision, self.created, header, self.bytes.clone())
-    }
-
-    fn splice_offset(&self) -> Option<usize> {
+    fn splice_offset(&self, bytes: &[u8]) -> Option<usize> {
         let cached = self.splice.load(Ordering::Relaxed);
         if cached != 0 {
             return Some(cached as usize - 1);
         }
-        let at = splice::metadata_offset(&self.bytes)?;
-        debug_assert!(at < self.bytes.len());
+        let at = splice::metadata_offset(bytes)?;
+        debug_assert!(at < bytes.len());
         self.splice
             .store(u32::try_from(at + 1).ok()?, Ordering::Relaxed);
         Some(at)
     }
 }
 
-fn digest(key: &Key, revision: Revision, created: Revision, header: &Header, bytes: &Bytes) -> u64 {
+fn checksum(key: &Key, header: &Header, bytes: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     for part in [&key.resource, &key.namespace, &key.name, &header.uid] {
         crc.update(part.as_bytes());
@@ -246,7 +280,7 @@ fn digest(key: &Key, revision: Revision, created: Revision, header: &Header, byt
     }
     crc.update(&[u8::from(header.deleting)]);
     crc.update(bytes);
-    mix(u64::from(crc.finalize()) ^ mix(revision.rotate_left(32) ^ mix(created)))
+    crc.finalize()
 }
 
 /// splitmix64's finalizer: spreads each input bit over the whole word.
@@ -263,7 +297,7 @@ impl PartialEq for Object {
             && self.created == other.created
             && self.key == other.key
             && self.header == other.header
-            && self.bytes == other.bytes
+            && self.has_bytes(&other.bytes())
     }
 }
 
@@ -345,7 +379,7 @@ mod tests {
         let first = object.typed::<serde_json::Value>().unwrap();
         let second = object.typed::<serde_json::Value>().unwrap();
         assert!(Arc::ptr_eq(&first, &second));
-        let size = object.project(|o| Ok::<_, Error>(o.bytes.len())).unwrap();
+        let size = object.project(|o| Ok::<_, Error>(o.size_bytes())).unwrap();
         assert_eq!(*size, 27);
         assert!(
             object

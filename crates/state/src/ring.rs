@@ -37,7 +37,7 @@ pub struct Event {
 impl Event {
     /// Its size for the limit of the ring. `previous` is not counted, because it usually shares its bytes with an older event.
     fn size_bytes(&self) -> usize {
-        self.object.bytes.len() + 256
+        self.object.size_bytes() + 256
     }
 }
 

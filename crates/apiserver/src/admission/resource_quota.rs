@@ -106,9 +106,9 @@ fn standing(object: Arc<Object>, effects: &Effects) -> Result<Standing, Status> 
         Op::Update { key, bytes, .. } if *key == object.key => Some(bytes),
         _ => None,
     });
-    let bytes = charged.unwrap_or(&object.bytes);
+    let bytes = charged.cloned().unwrap_or_else(|| object.bytes());
     let unreadable = |error| Status::internal(format!("{} is unreadable: {error}", object.key));
-    let value: Value = serde_json::from_slice(bytes).map_err(unreadable)?;
+    let value: Value = serde_json::from_slice(&bytes).map_err(unreadable)?;
     let typed = serde_json::from_value(value.clone()).map_err(unreadable)?;
     Ok(Standing {
         object,

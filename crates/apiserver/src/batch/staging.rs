@@ -169,7 +169,7 @@ fn at(answer: Answer, revision: Revision) -> Answer {
                 revision,
                 created,
                 header,
-                object.bytes.clone(),
+                object.bytes(),
             )))
         }
         Answer::Rendered(mut tree) => {

@@ -51,7 +51,7 @@ impl ApiServer {
                 if more {
                     break;
                 }
-                n_bytes += object.bytes.len();
+                n_bytes += object.size_bytes();
                 items.push(object);
             }
             if !is_last && !more {
@@ -93,7 +93,7 @@ impl ApiServer {
             let _place = place;
             if let Some(snapshot) = plan.initial {
                 let all: Vec<Arc<Object>> = follow.candidates(&snapshot).collect();
-                for piece in pieces_of(all, |object| object.bytes.len()) {
+                for piece in pieces_of(all, |object| object.size_bytes()) {
                     for object in server.fed_objects(&kind, piece).await? {
                         if follow.selects(&object) {
                             METRICS.watch_events_total.inc();

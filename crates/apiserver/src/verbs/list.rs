@@ -229,7 +229,7 @@ fn take_page(
                 more = true;
                 break;
             }
-            n_bytes += object.bytes.len();
+            n_bytes += object.size_bytes();
             items.push(object);
         }
         n_seen += 1;

@@ -17,7 +17,8 @@ pub(super) fn bound(
     node: &str,
     now_ms: u64,
 ) -> serde_json::Result<Op> {
-    let mut pod = Members::of(&object.bytes)?;
+    let bytes = object.bytes();
+    let mut pod = Members::of(&bytes)?;
     let mut header = object.header.clone();
 
     pod.within("spec", |spec| spec.set("nodeName", node))?;

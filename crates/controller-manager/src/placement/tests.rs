@@ -50,7 +50,7 @@ fn managers(state: &State) -> Vec<(String, String)> {
 fn assert_canonical(pod: &Object) {
     let kind = by_resource("pods").unwrap();
     assert_eq!(header_of(kind, &pod.value()), pod.header);
-    assert_eq!(stored::canonical(pod.value()), pod.bytes);
+    assert_eq!(stored::canonical(pod.value()), pod.bytes());
 }
 
 #[test]

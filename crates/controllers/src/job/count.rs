@@ -38,7 +38,7 @@ impl Work<'_> {
 
     /// Whether the transaction that counts takes another pod. The first always has room.
     fn has_room(&mut self, pod: &Found<Pod>) -> bool {
-        let size_bytes = self.counted_bytes + pod.object.bytes.len();
+        let size_bytes = self.counted_bytes + pod.object.size_bytes();
         let has_room = self.counted_bytes == 0 || size_bytes <= COUNTED_BYTES;
         self.lags |= !has_room;
         has_room
@@ -46,7 +46,7 @@ impl Work<'_> {
 
     /// Lets a pod go in that transaction.
     fn let_counted_go(&mut self, pod: &Found<Pod>) {
-        self.counted_bytes += pod.object.bytes.len();
+        self.counted_bytes += pod.object.size_bytes();
         self.let_go(pod);
     }
 

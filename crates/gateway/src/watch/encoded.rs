@@ -4,10 +4,10 @@
 //! hold references to these shared frames, but never copies of their own.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use kontiki_state::{Object, Revision};
+use kontiki_state::Object;
 
 /// Bytes of all that is kept. Watchers that keep up are within one batch of each other.
 const KEPT_BYTES: usize = 4 * 1024 * 1024;
@@ -25,9 +25,8 @@ pub struct Form {
     pub meta: &'static str,
 }
 
-/// Where the stored bytes lie, the revision that is spliced in, and the form. An entry holds the stored bytes, so that
-/// nothing else comes to lie there while it is kept.
-type Key = (usize, Revision, Form);
+/// The address of the object, and the form. An entry holds the object, so that no other gets that address meanwhile.
+type Key = (usize, Form);
 
 /// What was made.
 #[derive(Default)]
@@ -42,28 +41,27 @@ struct Kept {
 }
 
 struct Entry {
-    /// Stored bytes that it was made of.
-    stored: Bytes,
+    object: Arc<Object>,
     frame: Bytes,
 }
 
 impl Entry {
     fn n_bytes(&self) -> usize {
-        self.stored.len() + self.frame.len()
+        self.object.size_bytes() + self.frame.len()
     }
 }
 
 impl Encoded {
     /// The frame of an event with this object.
-    pub fn frame(&self, object: &Object, form: Form, make: impl FnOnce() -> Bytes) -> Bytes {
-        let key = (object.bytes.as_ptr().addr(), object.revision, form);
+    pub fn frame(&self, object: &Arc<Object>, form: Form, make: impl FnOnce() -> Bytes) -> Bytes {
+        let key = (Arc::as_ptr(object).addr(), form);
         if let Some(entry) = self.kept().by_key.get(&key) {
             return entry.frame.clone();
         }
         // Outside of the lock: two that make the same thing harm less than all waiting for one.
         let frame = make();
         let entry = Entry {
-            stored: object.bytes.clone(),
+            object: Arc::clone(object),
             frame: frame.clone(),
         };
         self.kept().keep(key, entry);
@@ -97,9 +95,11 @@ mod tests {
 
     #[test]
     fn what_is_kept_is_bounded() {
-        let entry = |n_bytes: usize| Entry {
-            stored: vec![0; n_bytes / 2].into(),
-            frame: vec![0; n_bytes / 2].into(),
+        let entry = |n_bytes: usize| {
+            let key = kontiki_state::Key::new("pods", "default", "web");
+            let frame = Bytes::from(vec![0; n_bytes / 2]);
+            let object = Arc::new(Object::new(key, 1, 1, Default::default(), frame.clone()));
+            Entry { object, frame }
         };
         let form = Form {
             event: "ADDED",
@@ -108,15 +108,15 @@ mod tests {
             meta: "",
         };
         let mut kept = Kept::default();
-        for revision in 0..1000 {
-            kept.keep((0, revision, form), entry(64 * 1024));
-            kept.keep((0, revision, form), entry(64 * 1024));
+        for address in 0..1000 {
+            kept.keep((address, form), entry(64 * 1024));
+            kept.keep((address, form), entry(64 * 1024));
         }
         assert_eq!(kept.n_bytes, KEPT_BYTES);
         assert_eq!(kept.by_key.len(), kept.oldest_first.len());
-        assert!(kept.by_key.contains_key(&(0, 999, form)));
-        assert!(!kept.by_key.contains_key(&(0, 0, form)));
-        kept.keep((0, 1000, form), entry(2 * KEPT_BYTES));
+        assert!(kept.by_key.contains_key(&(999, form)));
+        assert!(!kept.by_key.contains_key(&(0, form)));
+        kept.keep((1000, form), entry(2 * KEPT_BYTES));
         assert_eq!((kept.n_bytes, kept.by_key.len()), (0, 0));
     }
 }

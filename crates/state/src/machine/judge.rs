@@ -26,7 +26,7 @@ pub(super) enum Verdict {
 
 impl Draft {
     pub(super) fn at(self, revision: Revision, created: Revision) -> Object {
-        Object::new(self.key, revision, created, self.header, self.bytes)
+        Object::stored(self.key, revision, created, self.header, self.bytes)
     }
 }
 
@@ -42,7 +42,7 @@ impl State {
                 Verdict::Create(Draft { key, header, bytes })
             }
             (Op::Update { header, bytes, .. }, Some(current)) => {
-                if bytes == current.bytes && header == current.header {
+                if header == current.header && current.has_bytes(&bytes) {
                     return Verdict::Keep(done(&current));
                 }
                 let key = current.key.clone();

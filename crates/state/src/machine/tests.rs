@@ -247,7 +247,7 @@ fn settings_are_objects_and_compaction_never_passes_the_present() {
         assert!(machine.command(&command).results[0][0].is_done());
     }
     let setting = machine.0.view.find(CONFIGURATION, "", "level").unwrap();
-    assert_eq!((&*setting.bytes, setting.revision), (&b"2"[..], 2));
+    assert_eq!((&*setting.bytes(), setting.revision), (&b"2"[..], 2));
     machine.command(&Command::Compact { below: 2 });
     assert_eq!(machine.0.view.compacted, 1);
     assert!(machine.0.events_since(CONFIGURATION, 0, 9).is_err());

@@ -42,7 +42,7 @@ impl Pending {
 
     fn set(&mut self, key: &Key, object: Option<&Arc<Object>>) {
         let key = record::key(key);
-        self.bytes += key.len() + object.map_or(0, |object| object.bytes.len());
+        self.bytes += key.len() + object.map_or(0, |object| object.size_bytes());
         self.records.insert(key, object.cloned());
     }
 

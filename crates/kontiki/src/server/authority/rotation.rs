@@ -71,7 +71,7 @@ impl Rotation {
     /// The last one of this state.
     pub fn of(snapshot: &Snapshot) -> Option<Self> {
         let stored = snapshot.find(CONFIGURATION, "", NAME)?;
-        let read = serde_json::from_slice(&stored.bytes);
+        let read = serde_json::from_slice(&stored.bytes());
         read.inspect_err(
             |error| tracing::error!(%error, "the stored authorities cannot be decoded"),
         )
