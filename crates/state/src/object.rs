@@ -213,7 +213,7 @@ impl Object {
         let typed = self.typed.get_or_init(Arc::default);
         match typed.find() {
             Some(found) => Ok(found),
-            None => Ok(typed.keep(Arc::new(make(self)?))),
+            None => Ok(typed.keep(Arc::new(make(self)?), !self.key.namespace.is_empty())),
         }
     }
 

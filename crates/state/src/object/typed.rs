@@ -1,5 +1,8 @@
 //! Typed values that were decoded from an object's bytes, shared by all readers. The number of objects with such values is
 //! limited: decoded, a pod takes twice the memory of its bytes, and most pods are read once and then left alone.
+//!
+//! The limit does not apply to cluster-scoped objects. Controllers go through all nodes again and again, and every change of a
+//! pod leads to its node. With the limit, a large cluster would decode a node each time.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -7,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-/// Objects that keep their typed values. The values that were decoded first are dropped first, and decoded again if needed.
+/// Namespaced objects that keep their typed values. The values that were decoded first are dropped first, and decoded again if needed.
 const KEPT: usize = 1 << 14;
 
 /// Typed values of one revision of one object.
@@ -22,7 +25,11 @@ impl TypedValues {
     }
 
     /// Keeps a value, unless another reader has been faster. Returns the value that is kept.
-    pub(super) fn keep<T: Send + Sync + 'static>(self: &Arc<Self>, fresh: Arc<T>) -> Arc<T> {
+    pub(super) fn keep<T: Send + Sync + 'static>(
+        self: &Arc<Self>,
+        fresh: Arc<T>,
+        is_namespaced: bool,
+    ) -> Arc<T> {
         let mut values = self.0.write();
         if let Some(found) = find(&values) {
             return found;
@@ -30,7 +37,7 @@ impl TypedValues {
         let is_first = values.is_empty();
         values.push(Arc::clone(&fresh) as Arc<dyn Any + Send + Sync>);
         drop(values);
-        if is_first {
+        if is_first && is_namespaced {
             self.note();
         }
         fresh
@@ -49,8 +56,8 @@ impl TypedValues {
 }
 
 fn find<T: Send + Sync + 'static>(values: &[Arc<dyn Any + Send + Sync>]) -> Option<Arc<T>> {
-    let mut values = values.iter();
-    values.find_map(|any| Arc::clone(any).downcast::<T>().ok())
+    let found = values.iter().find(|any| any.is::<T>())?;
+    Arc::clone(found).downcast().ok()
 }
 
 #[cfg(test)]
@@ -58,15 +65,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_objects_that_were_read_long_ago_go() {
-        let first = Arc::new(TypedValues::default());
-        first.keep(Arc::new(1_u32));
-        assert_eq!(first.find::<u32>().as_deref(), Some(&1));
+    fn values_of_namespaced_objects_that_were_read_long_ago_go() {
+        let [pod, node] = [true, false].map(|is_namespaced| {
+            let values = Arc::new(TypedValues::default());
+            values.keep(Arc::new(1_u32), is_namespaced);
+            values
+        });
+        assert_eq!(pod.find::<u32>().as_deref(), Some(&1));
         for _ in 0..KEPT {
-            Arc::new(TypedValues::default()).keep(Arc::new(2_u32));
+            Arc::new(TypedValues::default()).keep(Arc::new(2_u32), true);
         }
-        assert!(first.find::<u32>().is_none());
-        first.keep(Arc::new(3_u32));
-        assert_eq!(first.find::<u32>().as_deref(), Some(&3), "made again");
+        assert!(pod.find::<u32>().is_none());
+        assert_eq!(node.find::<u32>().as_deref(), Some(&1));
+        pod.keep(Arc::new(3_u32), true);
+        assert_eq!(pod.find::<u32>().as_deref(), Some(&3), "made again");
     }
 }
