@@ -204,8 +204,10 @@ impl<B: Backend> Loop<B> {
             jobs.collect::<Vec<_>>()
         });
         for (event, job) in jobs {
-            // Only status updates can wait. A change of a spec ends the rest.
-            if self.queue.is_resting(&job) && asks_anew(event) {
+            // Only status updates can wait. A change of the object's own spec ends the rest. Changes of others do not, or else
+            // each of thousands of new nodes would cause a pass over all of them.
+            let is_own = || job.1 == WorkKey::of(&event.object);
+            if self.queue.is_resting(&job) && is_own() && asks_anew(event) {
                 self.queue.rouse(&job);
             }
             self.enqueue(job);

@@ -75,16 +75,20 @@ impl Controller for NodeLifecycle {
             mark_pods_not_ready(view, &node, &mut plan);
         }
         let taints = taints::wanted(&node, conditions, view);
-        plan.edit(&node.object, |value| {
-            value["status"]["conditions"] = to_value(conditions);
-            taints::write(value, &taints);
-        });
+        let had = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
+        // An edit decodes the whole node, and each node is looked at once in every grace period.
+        if was != Some(&conditions[..]) || had.unwrap_or_default() != taints {
+            plan.edit(&node.object, |value| {
+                value["status"]["conditions"] = to_value(conditions);
+                taints::write(value, &taints);
+            });
+        }
         Ok(plan)
     }
 }
 
 fn node_and_zone(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let zone = zones::of_labels(|name| object.header.label(name));
+    let zone = zones::name(zones::place(object));
     vec![WorkKey::of(object), WorkKey::new(ZONE_KEY, zone)]
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
+use kontiki_state::Object;
 
 use super::{status_of, taints};
 use crate::Error;
@@ -29,15 +30,15 @@ pub enum Zone {
     Full,
 }
 
-/// The zone that labels put a node in.
-pub fn of_labels<'a>(label: impl Fn(&str) -> Option<&'a str>) -> String {
-    let region = label("topology.kubernetes.io/region").unwrap_or_default();
-    let zone = label("topology.kubernetes.io/zone").unwrap_or_default();
-    format!("{region}:\u{0}:{zone}")
+/// The region and the zone that labels put a node in.
+pub fn place(node: &Object) -> [&str; 2] {
+    let label = |name| node.header.label(name).unwrap_or_default();
+    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"].map(label)
 }
 
-fn zone_of(node: &Found<Node>) -> String {
-    of_labels(|name| node.object.header.label(name))
+/// The name of a zone in work keys.
+pub fn name([region, zone]: [&str; 2]) -> String {
+    format!("{region}:\u{0}:{zone}")
 }
 
 fn ready(node: &Node) -> &str {
@@ -69,18 +70,19 @@ pub fn pause_ms(zone: Zone, n_nodes: usize, all_full: bool) -> Option<u64> {
 }
 
 /// Taints at most one node of the zone.
-pub fn reconcile(view: &View<'_>, name: &str) -> Result<Plan, Error> {
+pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let mut zones: BTreeMap<String, Vec<Found<Node>>> = BTreeMap::new();
-    for node in view.readable::<Node>(None) {
-        zones.entry(zone_of(&node)).or_default().push(node);
+    let all = view.readable::<Node>(None);
+    let mut zones: BTreeMap<_, Vec<&Found<Node>>> = BTreeMap::new();
+    for node in &all {
+        zones.entry(place(&node.object)).or_default().push(node);
     }
-    let state_of = |nodes: &[Found<Node>]| {
+    let state_of = |nodes: &[&Found<Node>]| {
         let n_ready = nodes.iter().filter(|node| ready(node) == "True").count();
         state(n_ready, nodes.len() - n_ready)
     };
     let all_full = zones.values().all(|nodes| state_of(nodes) == Zone::Full);
-    let Some(nodes) = zones.get(name) else {
+    let Some((_, nodes)) = zones.iter().find(|(place, _)| name(**place) == zone) else {
         return Ok(plan);
     };
     let Some(pause) = pause_ms(state_of(nodes), nodes.len(), all_full) else {
@@ -99,6 +101,7 @@ pub fn reconcile(view: &View<'_>, name: &str) -> Result<Plan, Error> {
     };
     let mut waiting: Vec<&Found<Node>> = nodes
         .iter()
+        .copied()
         .filter(|node| ready(node) != "True" && evicting(node).is_none())
         .filter(|node| silent_or_unready(view, node))
         .collect();
@@ -148,14 +151,16 @@ fn transition_ms(node: &Node) -> u64 {
 }
 
 /// All zones are down: stops evictions, and removes the NoExecute taints again.
-fn release(nodes: &[Found<Node>], plan: &mut Plan) {
+fn release(nodes: &[&Found<Node>], plan: &mut Plan) {
     for node in nodes {
         let mut list = node
             .spec
             .as_ref()
             .and_then(|spec| spec.taints.clone())
             .unwrap_or_default();
-        list.retain(|taint| !taints::evicts(taint));
-        plan.edit(&node.object, |value| taints::write(value, &list));
+        if list.iter().any(taints::evicts) {
+            list.retain(|taint| !taints::evicts(taint));
+            plan.edit(&node.object, |value| taints::write(value, &list));
+        }
     }
 }
