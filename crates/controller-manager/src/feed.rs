@@ -1,31 +1,42 @@
-//! Follows resources of the store: first a snapshot, then every event after it. If the reader falls too far behind, it gets a
-//! new snapshot.
+//! Follows resources of the store: first a snapshot, then every event after it.
+//!
+//! Events move into the feed's own backlog as soon as they are applied. The store's rings cover less than a second of a busy
+//! cluster, and a single step of a controller may take longer. Only a reader that is behind by the whole backlog gets a new
+//! snapshot. That must be rare: going through a million objects takes so long that the reader falls behind again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_state::{Event, Interest, Revision, Snapshot, Store, Subscription};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Events taken at once.
-const BATCH: usize = 1024;
+/// Events that may wait for the reader.
+const BACKLOG_EVENTS: usize = 1 << 18;
+/// Size of their objects. They take much less memory, because most of them are stored as well, or similar to others.
+const BACKLOG_BYTES: usize = 1 << 30;
 
 /// A cursor over some resources.
 pub struct Feed {
-    store: Store,
-    followed: Vec<Followed>,
-    notify: Arc<Notify>,
+    shared: Arc<Shared>,
+    subscriptions: BTreeMap<Arc<str>, Subscription>,
 }
 
-/// A resource that is followed.
-struct Followed {
-    resource: Arc<str>,
-    /// Its events up to here are taken.
-    cursor: Revision,
-    /// Something may have happened since. Few resources change at a time: the others are not looked at.
-    is_told: Arc<AtomicBool>,
-    /// Ends with it.
-    _subscription: Subscription,
+/// What the reader shares with the task that applies the log.
+struct Shared {
+    store: Store,
+    backlog: Mutex<Backlog>,
+    notify: Notify,
+}
+
+#[derive(Default)]
+struct Backlog {
+    /// Up to which revision the events of each resource have been collected.
+    cursors: BTreeMap<Arc<str>, Revision>,
+    events: Vec<Arc<Event>>,
+    size_bytes: usize,
+    /// Events were missed.
+    has_gap: bool,
 }
 
 /// What is new.
@@ -39,10 +50,14 @@ pub enum News {
 impl Feed {
     /// Follows `resources` from now; the snapshot is what there is.
     pub fn start(store: &Store, resources: &[Arc<str>]) -> (Self, Snapshot) {
-        let mut feed = Self {
+        let shared = Shared {
             store: store.clone(),
-            followed: Vec::new(),
-            notify: Arc::default(),
+            backlog: Mutex::default(),
+            notify: Notify::new(),
+        };
+        let mut feed = Self {
+            shared: Arc::new(shared),
+            subscriptions: BTreeMap::new(),
         };
         let (_, snapshot) = feed.follow(resources);
         (feed, snapshot)
@@ -50,75 +65,85 @@ impl Feed {
 
     /// Changes the followed resources to `resources`. Returns the new ones, and a snapshot with their objects.
     pub fn follow(&mut self, resources: &[Arc<str>]) -> (Vec<Arc<str>>, Snapshot) {
-        self.followed.retain(|it| resources.contains(&it.resource));
-        let n_known = self.followed.len();
-        let is_new =
-            |resource: &&Arc<str>| self.followed.iter().all(|it| it.resource != **resource);
+        self.subscriptions.retain(|it, _| resources.contains(it));
+        let is_new = |resource: &&Arc<str>| !self.subscriptions.contains_key(*resource);
         let added: Vec<Arc<str>> = resources.iter().filter(is_new).cloned().collect();
         // Subscribed first: nothing between the snapshot and the first wait is missed.
-        let subscribed: Vec<Followed> = added.iter().map(|it| self.subscribe(it)).collect();
-        self.followed.extend(subscribed);
-        let snapshot = self.store.snapshot();
-        for new in &mut self.followed[n_known..] {
-            new.cursor = snapshot.revision();
+        for resource in &added {
+            let (shared, followed) = (self.shared.clone(), resource.clone());
+            let waker = Arc::new(move || shared.collect(&followed));
+            let interest = Interest::resource(resource.clone());
+            let subscription = self.shared.store.subscribe(&interest, waker);
+            self.subscriptions.insert(resource.clone(), subscription);
         }
+        let mut backlog = self.shared.backlog.lock();
+        let snapshot = self.shared.store.snapshot();
+        backlog.cursors.retain(|it, _| resources.contains(it));
+        let cursors = added.iter().map(|it| (it.clone(), snapshot.revision()));
+        backlog.cursors.extend(cursors);
         (added, snapshot)
-    }
-
-    fn subscribe(&self, resource: &Arc<str>) -> Followed {
-        let (is_told, notify) = (Arc::new(AtomicBool::new(false)), self.notify.clone());
-        let told = is_told.clone();
-        let waker = Arc::new(move || {
-            told.store(true, Ordering::Release);
-            notify.notify_one();
-        });
-        let interest = Interest::resource(resource.clone());
-        Followed {
-            resource: resource.clone(),
-            cursor: 0,
-            is_told,
-            _subscription: self.store.subscribe(&interest, waker),
-        }
     }
 
     /// Returns when there may be something new.
     pub async fn changed(&self) {
-        self.notify.notified().await;
+        self.shared.notify.notified().await;
     }
 
     /// Takes what is new.
     pub fn take(&mut self) -> News {
-        let mut events = Vec::new();
-        for followed in &mut self.followed {
-            // The flag is reset before events are read, so that it is set again by events that arrive in the meantime.
-            let mut may_be_more = followed.is_told.swap(false, Ordering::Acquire);
-            while may_be_more {
-                let (resource, cursor) = (&followed.resource, followed.cursor);
-                let Ok(more) = self.store.events_since(resource, cursor, BATCH) else {
-                    return self.relist();
-                };
-                may_be_more = more.len() == BATCH;
-                if let Some(last) = more.last() {
-                    followed.cursor = last.revision;
+        let mut backlog = self.shared.backlog.lock();
+        backlog.size_bytes = 0;
+        let events = std::mem::take(&mut backlog.events);
+        if !std::mem::take(&mut backlog.has_gap) {
+            return News::Events(events);
+        }
+        let snapshot = self.shared.store.snapshot();
+        for cursor in backlog.cursors.values_mut() {
+            *cursor = snapshot.revision();
+        }
+        drop(backlog);
+        tracing::warn!(
+            n_objects = snapshot.len(),
+            "controllers or scheduler have missed changes, and read all objects again"
+        );
+        News::Relist(snapshot)
+    }
+}
+
+impl Shared {
+    /// Moves the new events of a resource into the backlog.
+    fn collect(&self, resource: &str) {
+        let mut guard = self.backlog.lock();
+        let backlog = &mut *guard;
+        if !backlog.has_gap
+            && let Some(cursor) = backlog.cursors.get_mut(resource)
+        {
+            match self.store.events_since(resource, *cursor, usize::MAX) {
+                Ok(events) => {
+                    *cursor = events.last().map_or(*cursor, |last| last.revision);
+                    backlog.add(events);
                 }
-                events.extend(more);
+                Err(_) => backlog.has_gap = true,
             }
         }
-        News::Events(events)
+        drop(guard);
+        self.notify.notify_one();
     }
+}
 
-    fn relist(&mut self) -> News {
-        let snapshot = self.store.snapshot();
-        for followed in &mut self.followed {
-            followed.cursor = snapshot.revision();
-        }
-        News::Relist(snapshot)
+impl Backlog {
+    fn add(&mut self, events: Vec<Arc<Event>>) {
+        let sizes = events.iter().map(|event| event.object.size_bytes());
+        self.size_bytes += sizes.sum::<usize>();
+        self.events.extend(events);
+        self.has_gap = self.events.len() > BACKLOG_EVENTS || self.size_bytes > BACKLOG_BYTES;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_state::{Command, Header, Key, Op, Proposal};
+    use bytes::Bytes;
+    use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal};
 
     use super::*;
 
@@ -153,7 +178,7 @@ mod tests {
         create(&store, "pods", "a");
         create(&store, "secrets", "b");
         create(&store, "nodes", "c");
-        assert_eq!(taken(&mut feed), ["c", "a"]);
+        assert_eq!(taken(&mut feed), ["a", "c"]);
         assert!(taken(&mut feed).is_empty());
 
         let (added, _) = feed.follow(&["secrets".into(), "pods".into()]);
@@ -161,6 +186,50 @@ mod tests {
         create(&store, "nodes", "d");
         create(&store, "secrets", "e");
         create(&store, "pods", "f");
-        assert_eq!(taken(&mut feed), ["f", "e"]);
+        assert_eq!(taken(&mut feed), ["e", "f"]);
+    }
+
+    /// Creates and deletes an object with these bytes, so many times.
+    fn churn(store: &Store, bytes: &Bytes, n_times: usize) {
+        let key = Key::new("pods", "", "churn");
+        let create = Op::Create {
+            key: key.clone(),
+            header: Header::default(),
+            bytes: bytes.clone(),
+        };
+        let pre = Precondition::NONE;
+        let proposals = vec![Proposal::batch(vec![create, Op::Delete { key, pre }])];
+        let command = Command::Batch { proposals };
+        for _ in 0..n_times {
+            store.apply(store.snapshot().index() + 1, 1, &command);
+        }
+    }
+
+    #[test]
+    fn a_reader_may_lag_by_more_than_a_ring_but_not_by_more_than_the_backlog() {
+        let large = Bytes::from(vec![b' '; 1 << 20]);
+        let n_events = BACKLOG_BYTES / large.len();
+        let store = Store::default();
+        let (mut feed, _) = Feed::start(&store, &["pods".into()]);
+        churn(&store, &large, n_events / 2);
+        assert!(store.events_since("pods", 0, 1).is_err());
+        assert_eq!(taken(&mut feed).len(), n_events);
+
+        churn(&store, &large, n_events / 2 + 1);
+        assert!(matches!(feed.take(), News::Relist(_)));
+        create(&store, "pods", "next");
+        assert_eq!(taken(&mut feed), ["next"]);
+    }
+
+    #[test]
+    fn small_events_are_limited_by_their_number() {
+        let store = Store::default();
+        create(&store, "pods", "small");
+        let event = store.events_since("pods", 0, 1).unwrap().remove(0);
+        let mut backlog = Backlog::default();
+        backlog.add(vec![event.clone(); BACKLOG_EVENTS]);
+        assert!(!backlog.has_gap);
+        backlog.add(vec![event]);
+        assert!(backlog.has_gap);
     }
 }
