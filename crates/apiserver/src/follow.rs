@@ -14,6 +14,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_state::{
     Crowd, Event, EventKind, History, Interest, Listener, Object, Revision, Snapshot, Subscription,
 };
+use tokio::runtime::Handle;
 
 use crate::errors::{too_large_revision, too_old_revision};
 use crate::options::{Target, WatchEvent};
@@ -36,6 +37,8 @@ struct Calls {
     /// there is nothing.
     after: AtomicU64,
     task: AtomicWaker,
+    /// The runtime of the watch. Calls come from Raft's.
+    runtime: Handle,
 }
 
 /// No revision comes that far.
@@ -62,6 +65,7 @@ impl Listener for Calls {
     }
 
     fn call_crowd(&self, crowd: Crowd) {
+        let _inside = self.runtime.enter();
         spawn(TaskKind::Request, call_all(crowd));
     }
 }
@@ -106,6 +110,7 @@ impl Follow {
         let calls = Arc::new(Calls {
             after: AtomicU64::new(0),
             task: AtomicWaker::new(),
+            runtime: Handle::current(),
         });
         let subscription = history.listen(&interest, calls.clone());
         Self {

@@ -6,13 +6,13 @@ mod announce;
 mod audit;
 pub mod authority;
 mod components;
-mod control;
 mod identity;
 pub mod listen;
 mod manifests;
 mod questions;
 mod readiness;
 mod renew;
+mod threads;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,9 +37,9 @@ use crate::serving::told_to_end;
 use crate::{files, pki};
 use audit::AuditLog;
 use authority::Authorities;
-use control::Control;
 pub use identity::{IDENTITY, Identity, next_cluster_id};
 pub use kontiki_consensus::KEYRING;
+use threads::Threads;
 
 /// Said by `/version` and `kontiki version`; `build.rs` finds it out.
 pub const BUILD: Build = Build {
@@ -60,8 +60,11 @@ pub async fn run(config: ServerConfig) -> Result<()> {
     files::create_private_dir(&config.data_dir)?;
     let identity = Identity::find(&config).await?;
     let authorities = Arc::new(Authorities::load(&config)?);
-    let consensus = Consensus::start(consensus_config(&config, &identity, &authorities)?)
-        .await
+    let raft = Threads::start("kontiki-raft")?;
+    let starting = Consensus::start(consensus_config(&config, &identity, &authorities)?);
+    let consensus = raft
+        .run(|| spawn(TaskKind::Peer, starting))
+        .await?
         .with_context(|| format!("replica {} cannot start", identity.replica_id))?;
     Identity::note_store(&config.data_dir)?;
     identity.bootstrap(&config, &consensus).await?;
@@ -76,7 +79,7 @@ pub async fn run(config: ServerConfig) -> Result<()> {
 struct Replica {
     /// Controllers and scheduler.
     manager: JoinHandle<()>,
-    _control: Control,
+    _control: Threads,
     dispatcher: Arc<Dispatcher>,
     /// Tells the listeners to end.
     stop: watch::Sender<bool>,
@@ -108,7 +111,7 @@ impl Replica {
         );
         renew::show_to_extensions(&authorities, &api)?;
         let rest = rest(&config, &consensus, &api);
-        let control = Control::start()?;
+        let control = Threads::start("kontiki-control")?;
         let manager = control.run(|| {
             let options =
                 manager_options(&config, &consensus, &dispatcher, &api, &rest, &authorities);

@@ -247,11 +247,9 @@ impl State {
                 draft.at(revision, previous.created),
                 Some(previous),
             ),
-            Verdict::Delete(previous) => (
-                EventKind::Deleted,
-                previous.at(revision),
-                Some(previous),
-            ),
+            Verdict::Delete(previous) => {
+                (EventKind::Deleted, previous.at(revision), Some(previous))
+            }
         };
         let object = Arc::new(object);
         match (kind, &previous) {

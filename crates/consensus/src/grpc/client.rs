@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use proto::install_snapshot_request::Part;
 use proto::peer_service_client::PeerServiceClient;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -52,6 +53,8 @@ pub(crate) struct Client {
     cluster_id: MetadataValue<Ascii>,
     keys: Arc<Keys>,
     ways: Mutex<HashMap<(Peer, Traffic), Way>>,
+    /// Raft's runtime. Connections run on it, whoever is the first to need them.
+    runtime: Handle,
 }
 
 /// A connection, with a stream on it for the most frequent requests.
@@ -75,6 +78,7 @@ impl Client {
             cluster_id,
             keys,
             ways: Mutex::default(),
+            runtime: Handle::current(),
         })
     }
 
@@ -90,6 +94,7 @@ impl Client {
         }
         // A peer that moved leaves its old connections behind.
         ways.retain(|(peer, _), _| peer.id != to.id || peer.endpoint == to.endpoint);
+        let _inside = self.runtime.enter();
         let client = PeerServiceClient::new(channel(to, Arc::clone(&self.keys)))
             .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
             .max_encoding_message_size(limits::RPC_MESSAGE_BYTES);

@@ -33,7 +33,11 @@ pub enum Zone {
 /// The region and the zone that labels put a node in.
 pub fn place(node: &Object) -> [&str; 2] {
     let label = |name| node.header.label(name).unwrap_or_default();
-    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"].map(label)
+    [
+        "topology.kubernetes.io/region",
+        "topology.kubernetes.io/zone",
+    ]
+    .map(label)
 }
 
 /// The name of a zone in work keys.
