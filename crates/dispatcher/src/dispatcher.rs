@@ -11,7 +11,7 @@ use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::node_service_server::NodeServiceServer;
 use kontiki_proto::node::{SessionRequest, SessionResponse};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -23,6 +23,10 @@ use crate::session::Incoming;
 use crate::sessions::Sessions;
 use crate::tunnel::Tunnels;
 use crate::{Backend, policies, session, tunnel_calls};
+
+/// Sessions that are opened at the same time. If thousands of agents come at once, as after the loss of a replica, they are
+/// served in order. Served together, all of them would wait so long that they give up.
+pub(crate) const OPENING: usize = 256;
 
 /// What an agent is sent; an error is the end.
 pub type SessionResponses = ReceiverStream<Result<SessionResponse, Status>>;
@@ -71,6 +75,8 @@ pub(crate) struct Inner {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) options: Options,
     pub(crate) sessions: Sessions,
+    /// Turns of the sessions that are being opened.
+    pub(crate) opening: Arc<Semaphore>,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) tunnels: Tunnels,
     pub(crate) feed: Feed,
@@ -88,6 +94,7 @@ impl Dispatcher {
             backend,
             options,
             sessions: Sessions::new(limits::SESSIONS),
+            opening: Arc::new(Semaphore::new(OPENING)),
             heartbeats: Heartbeats::default(),
             tunnels: Tunnels::new(),
             feed,

@@ -1,10 +1,10 @@
 //! One agent's session, from Hello to its end.
 //!
 //! ```text
-//! Hello ▸ read barrier ▸ register node ▸ Welcome ▸ complete assignment ▸ ┌ message in: heartbeat, statuses
-//!                                                                        │ store changed: differences out
-//!                                                                        │ feed: shared changes out
-//!                                                                        └ statuses committed: ack out
+//! Hello ▸ its turn ▸ read barrier ▸ register node ▸ Welcome ▸ complete assignment ▸ ┌ message in: heartbeat, statuses
+//!                                                                                   │ store changed: differences out
+//!                                                                                   │ feed: shared changes out
+//!                                                                                   └ statuses committed: ack out
 //! ```
 //! The barrier makes the first assignment at least as new as anything the agent ever saw: a lagging replica can't
 //! give a node back a pod that was deleted meanwhile.
@@ -61,7 +61,14 @@ pub(crate) async fn serve(
     let ended = async {
         let hello = first(&mut incoming).await?;
         caller.must_be(&hello.node_name)?;
-        let (mut session, ticket) = Session::open(inner, hello, outgoing.clone()).await?;
+        // Boxed, so that its memory is freed while the session lasts.
+        let opening = Box::pin(Session::open(inner, hello, outgoing.clone()));
+        // An agent that has given up may have another session by now, which this one must not replace.
+        let (mut session, ticket) = tokio::select! {
+            biased;
+            () = outgoing.closed() => return Ok(()),
+            opened = opening => opened?,
+        };
         session.run(incoming, ticket).await
     };
     if let Err(status) = ended.await {
@@ -124,6 +131,7 @@ impl Session {
         hello: Hello,
         outgoing: Outgoing,
     ) -> Result<(Self, Ticket), Status> {
+        let _turn = Arc::clone(&inner.opening).acquire_owned().await;
         if *inner.stopping.borrow() {
             return Err(Status::unavailable("this replica is stopping"));
         }
