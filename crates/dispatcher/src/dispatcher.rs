@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use kontiki_apiserver::{ApiServer, NodeLiveness};
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::limits;
@@ -29,7 +30,7 @@ use crate::{Backend, policies, session, tunnel_calls};
 pub(crate) const OPENING: usize = 256;
 
 /// What an agent is sent; an error is the end.
-pub type SessionResponses = ReceiverStream<Result<SessionResponse, Status>>;
+pub type SessionResponses = BoxStream<'static, Result<SessionResponse, Status>>;
 
 /// What a dispatcher is made with.
 #[derive(Clone)]
@@ -128,7 +129,8 @@ impl Dispatcher {
         let (outgoing, responses) = mpsc::channel(limits::SESSION_QUEUE);
         let session = session::serve(Arc::clone(&self.0), caller, incoming, outgoing);
         spawn(TaskKind::Session, session);
-        ReceiverStream::new(responses)
+        let responses = ReceiverStream::new(responses);
+        responses.map_ok(|response| *response).boxed()
     }
 
     /// Redirects all agents to other replicas and refuses new ones.

@@ -97,7 +97,7 @@ struct Session {
     outgoing: Outgoing,
     /// What found no room in the queue. While there is any nothing new is made but answers: what changes meanwhile goes out as one
     /// difference, so that this holds one complete assignment at most.
-    unsent: VecDeque<SessionResponse>,
+    unsent: VecDeque<Box<SessionResponse>>,
     /// When the agent last took a message, or had all of them.
     taken: Instant,
     changed: Arc<Notify>,
@@ -405,9 +405,9 @@ impl Session {
         if self.unsent.is_empty() {
             self.taken = Instant::now();
         }
-        self.unsent.push_back(SessionResponse {
+        self.unsent.push_back(Box::new(SessionResponse {
             message: Some(message),
-        });
+        }));
         self.catch_up()
     }
 

@@ -8,8 +8,8 @@ use kontiki_proto::node::SessionResponse;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-/// Towards one agent.
-pub(crate) type Outgoing = mpsc::Sender<Result<SessionResponse, tonic::Status>>;
+/// Towards one agent. Messages are boxed, because even an empty channel has room for 32 of them.
+pub(crate) type Outgoing = mpsc::Sender<Result<Box<SessionResponse>, tonic::Status>>;
 
 struct Entry {
     id: u64,

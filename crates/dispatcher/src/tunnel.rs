@@ -154,7 +154,7 @@ pub(crate) fn ask(inner: &Inner, node: &str, message: OpenTunnel) -> Option<Resu
     let message = SessionResponse {
         message: Some(ToAgent::OpenTunnel(message)),
     };
-    let asked = session.try_send(Ok(message));
+    let asked = session.try_send(Ok(Box::new(message)));
     Some(asked.map_err(|_| unreachable_node(node, "does not read its messages")))
 }
 

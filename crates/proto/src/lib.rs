@@ -1,8 +1,10 @@
-//! Generated gRPC code of `proto/`, and nothing else.
+//! Generated gRPC code of `proto/`, and the codec that it uses.
 //!
 //! Messages stay at the edges: `consensus`, `dispatcher`, `agent` and `rpc` turn them into the project's own types.
 
 #![allow(missing_docs, clippy::all, clippy::unwrap_used)]
+
+mod codec;
 
 /// `kontiki.api.v1`: objects, and what gateways ask.
 pub mod api {

@@ -170,7 +170,7 @@ impl<'a> Session<'a> {
         let replica = world.any_replica();
         let (life, dispatcher) = Front::dispatcher(world, replica)?;
         let (requests, incoming) = mpsc::channel(OUTGOING);
-        let session = Self {
+        let mut session = Self {
             world,
             node,
             replica,
@@ -187,7 +187,7 @@ impl<'a> Session<'a> {
         Some(session)
     }
 
-    async fn send(&self, message: Request) -> Option<()> {
+    async fn send(&mut self, message: Request) -> Option<()> {
         let message = Some(message);
         self.requests
             .send(Ok(SessionRequest { message }))
