@@ -6,6 +6,7 @@
 //! A received snapshot becomes the next *generation*: a new directory beside the current one, activated by replacing a pointer
 //! file. After a crash, either the old or the new generation is in use.
 
+mod load;
 mod pending;
 pub(crate) mod record;
 pub(crate) mod seal;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::fatal;
 use crate::{DataDir, Error, LogId, Sealer, SnapshotDir, files, options, range};
+use load::read_objects;
 use pending::Pending;
 
 const META: &[u8] = b"m";
@@ -307,20 +309,6 @@ fn open_db(path: &Path) -> Result<DB, Error> {
     let db = DB::open(&options::state(), path).map_err(Error::database(path))?;
     files::tighten(path)?;
     Ok(db)
-}
-
-fn read_objects(db: &DB, path: &Path, sealer: &Sealer) -> Result<Vec<Object>, Error> {
-    let mut objects = Vec::new();
-    let mut as_wanted = true;
-    for item in range::read(db, record::START, record::END) {
-        let (key, value) = item.map_err(Error::database(path))?;
-        objects.push(record::decode(sealer, path, &key, &value)?);
-        as_wanted = as_wanted && record::is_as_wanted(sealer, &key, &value);
-    }
-    if !as_wanted {
-        sealer.unsettle();
-    }
-    Ok(objects)
 }
 
 fn next_index(applied: Option<LogId>) -> u64 {

@@ -169,3 +169,17 @@ fn a_snapshot_replaces_the_state_in_one_step() {
     );
     again.copy_to(&temp.path().join("copy")).unwrap();
 }
+
+#[test]
+fn many_objects_are_read_completely_and_in_order() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = StateStore::open(&dir(temp.path())).unwrap();
+    let mut state = State::new();
+    for index in 1..=2000 {
+        let command = create(&format!("c{index}"), 1000);
+        apply(&mut state, &store, index, &command);
+    }
+    let snapshot = state.snapshot();
+    let read = store.objects().unwrap();
+    assert!(read.iter().eq(snapshot.objects().map(|it| &**it)));
+}
