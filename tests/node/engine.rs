@@ -2,12 +2,17 @@
 //!
 //! The engine is the test's own. `KONTIKI_ENGINE_KILLS` says how often it is killed (once by default).
 
+mod troubles;
+
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually_within, kontiki_binary};
+use nix::mount::{MsFlags, mount};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -82,8 +87,19 @@ fn start(folder: &Path) -> Child {
 
 impl Engine {
     pub async fn start() -> Self {
+        Self::start_with_disk(None).await
+    }
+
+    /// With a size, such as `64m`, its images and containers are on a file system of their own.
+    async fn start_with_disk(size: Option<&str>) -> Self {
         let mut folder = tempfile::Builder::new();
         let folder = folder.prefix("kontiki-engine-").tempdir().unwrap();
+        if let Some(size) = size {
+            let (data, options) = (folder.path().join("data"), format!("size={size}"));
+            std::fs::create_dir(&data).unwrap();
+            let tmpfs = Some("tmpfs");
+            mount(tmpfs, &data, tmpfs, MsFlags::empty(), Some(&*options)).unwrap();
+        }
         let crun = folder.path().join("crun");
         std::fs::write(&crun, CRUN).unwrap();
         std::fs::set_permissions(&crun, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -133,6 +149,11 @@ impl Engine {
         .await;
     }
 
+    fn signal(&self, signal: Signal) {
+        // It fails only if the engine has ended already.
+        let _ = kill(Pid::from_raw(self.process.id().cast_signed()), signal);
+    }
+
     fn containerd(&self) -> PathBuf {
         self.folder.path().join("exec/containerd/containerd.pid")
     }
@@ -141,16 +162,13 @@ impl Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         // In good order: it takes its containerd along.
-        let pid = nix::unistd::Pid::from_raw(self.process.id().cast_signed());
-        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
+        self.signal(Signal::SIGTERM);
+        self.signal(Signal::SIGCONT);
         let _ = self.process.wait();
         // One that an engine before left behind.
         let left = std::fs::read_to_string(self.containerd()).unwrap_or_default();
         if let Ok(pid) = left.trim().parse() {
-            let _ = nix::sys::signal::kill(
-                nix::unistd::Pid::from_raw(pid),
-                nix::sys::signal::Signal::SIGKILL,
-            );
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         ip(&["link", "delete", BRIDGE]);
         // Each engine mounts its folder over itself, and one that is killed leaves that so.
