@@ -149,8 +149,11 @@ fn run_part(part: u64) {
     let (seed, bugs) = (std::env::var("KONTIKI_SIM_SEED"), bug::asked());
     match seed {
         Ok(seed) if part == 0 => {
-            let bug = bugs.first().map(|known| known.bug);
-            eprintln!("{:#?}", run(seed.parse().unwrap(), bug));
+            let seed = seed.parse().unwrap();
+            match bugs.first() {
+                Some(known) => eprintln!("{:#?}", broken(known.bug, seed)),
+                None => eprintln!("{:#?}", run(seed, None)),
+            }
         }
         Err(_) if bugs.is_empty() => run_seeds(part),
         Err(_) if part == 0 => bugs.into_iter().for_each(who_finds),

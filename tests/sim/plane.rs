@@ -263,17 +263,18 @@ fn newest(world: &World) -> Option<Snapshot> {
     Some(snapshot)
 }
 
+/// Whether a pod has ended. One that its node refused stays until somebody cleans up, and has a successor.
+fn is_over(pod: &kontiki_state::Object) -> bool {
+    matches!(
+        pod.header.field("status.phase"),
+        Some("Failed" | "Succeeded")
+    )
+}
+
 /// Whether all that was asked for runs, and nothing else, on nodes of which nothing bad is known.
 pub fn has_converged(world: &World) -> bool {
     let Some(snapshot) = newest(world) else {
         return false;
-    };
-    // One that its node refused stays until somebody cleans up, and has a successor.
-    let is_over = |pod: &Arc<kontiki_state::Object>| {
-        matches!(
-            pod.header.field("status.phase"),
-            Some("Failed" | "Succeeded")
-        )
     };
     let pods = snapshot.list("pods", None, None);
     let pods: Vec<_> = pods.filter(|pod| !is_over(pod)).collect();

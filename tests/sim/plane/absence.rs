@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{NODES, describe, newest};
+use super::{NODES, describe, is_over, newest};
 use crate::history::Away;
 use crate::invariants::convergence;
 use crate::world::World;
@@ -32,7 +32,7 @@ pub async fn lose_a_node(world: &Arc<World>) {
     world.replace_the_leader().await;
     let is_evicted = || {
         let pods = newest(world).map(|now| now.by_field("pods", "spec.nodeName", name));
-        pods.is_some_and(|pods| pods.iter().all(|pod| pod.header.deleting))
+        pods.is_some_and(|pods| pods.iter().all(|pod| pod.header.deleting || is_over(pod)))
     };
     let what = format!("pods stay on {name}, which is gone");
     convergence::until(&what, is_evicted, || describe(world)).await;
