@@ -226,11 +226,11 @@ impl Pods {
         active.map(|entry| Arc::clone(&entry.pod)).collect()
     }
 
-    /// Whether a pod that the node cannot keep is still ending.
+    /// Whether a pod that the node cannot keep is still ending, or its files are still being removed.
     pub fn is_evicting(&self) -> bool {
         let workers = self.workers.lock();
         let mut evicted = workers.values().filter(|entry| entry.is_evicted);
-        evicted.any(|entry| self.node.ledger.has(entry.pod.metadata.uid.as_deref()))
+        evicted.any(|entry| !entry.task.is_finished() && !entry.mailbox.is_reclaimed())
     }
 
     /// Ends a pod that the node cannot keep.

@@ -25,7 +25,7 @@ use crate::node::Node;
 use crate::pod::{PodExt as _, share};
 use crate::pods::Pods;
 use crate::static_pods::is_static;
-use crate::worker::mailbox::Eviction;
+use crate::worker::mailbox::{EVICTED, Eviction};
 
 /// How often the node is looked at.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -258,7 +258,7 @@ fn evict(node: &Node, pods: &Pods, pod: &Pod, message: String) -> bool {
     if stays(pod) {
         return false;
     }
-    node.events.warning(pod, None, "Evicted", &message);
+    node.events.warning(pod, None, EVICTED, &message);
     tracing::warn!(
         pod = pod.name(),
         namespace = pod.namespace(),
@@ -266,7 +266,7 @@ fn evict(node: &Node, pods: &Pods, pod: &Pod, message: String) -> bool {
         "evicting a pod"
     );
     let eviction = Eviction {
-        reason: "Evicted",
+        reason: EVICTED,
         message,
         grace_s: GRACE_S,
     };

@@ -15,6 +15,7 @@ mod files;
 pub mod instances;
 pub mod mailbox;
 pub mod plan;
+mod reclaim;
 mod resize;
 mod sandbox;
 mod start;
@@ -68,6 +69,8 @@ pub struct Worker {
     volumes: files::Volumes,
     last: PodStatus,
     published: bool,
+    /// The pod is over, and has given back what it no longer needs.
+    is_reclaimed: bool,
     /// The uid that the last status was sent for.
     told_uid: String,
 }
@@ -100,6 +103,7 @@ impl Worker {
             instances: Instances::default(),
             memory: Memory {
                 was_final,
+                keeps_status: was_final && status::is_evicted(&last),
                 // A pod without container statuses has never run here.
                 refused: phase == Some("Failed") && last.container_statuses.is_none(),
                 // Containers stay ready when the agent restarts.
@@ -115,6 +119,7 @@ impl Worker {
             connected: None,
             volumes: files::Volumes::default(),
             published: false,
+            is_reclaimed: false,
             told_uid: pod.uid().to_owned(),
             last,
             wanted: None,
@@ -196,6 +201,8 @@ impl Worker {
                     .map(|(name, (why, _))| (name.clone(), why.clone())),
             );
             self.report_state().await?;
+        } else {
+            self.reclaim().await?;
         }
         let mut wait = wake_ms.map_or(IDLE, |at| {
             Duration::from_millis(at.saturating_sub(self.node.now_ms()).max(10))

@@ -169,7 +169,8 @@ impl Worker {
         taken.map_err(|why| RuntimeError::Refused(format!("not everything is taken back: {why}")))
     }
 
-    async fn remove_all(&mut self) -> Result<(), RuntimeError> {
+    /// Removes the containers of the pod and all else that it has on the node.
+    pub(super) async fn remove_all(&mut self) -> Result<(), RuntimeError> {
         // The list must be current: a container may have been created after the worker was told to stop.
         let uid = self.pod.uid().to_owned();
         let found = self.node.runtime.list(self.node.pod_labels(&uid)).await?;

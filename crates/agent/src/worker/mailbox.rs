@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::probes::{Kind, Verdict};
+
+/// The reason of a pod that took too much of the node's memory or disk.
+pub const EVICTED: &str = "Evicted";
 
 /// A pod that the node cannot keep.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +52,7 @@ pub struct Mailbox {
     notify: Notify,
     /// The same for who waits for the end: the loop is to hear all that came meanwhile.
     notify_end: Notify,
+    is_reclaimed: AtomicBool,
 }
 
 impl Mailbox {
@@ -106,6 +111,16 @@ impl Mailbox {
         change(&mut self.inbox.lock());
         self.notify.notify_one();
         self.notify_end.notify_one();
+    }
+
+    /// The worker's only answer: its pod is over, and has freed all memory and disk that it could.
+    pub fn note_reclaimed(&self) {
+        self.is_reclaimed.store(true, Ordering::Release);
+    }
+
+    /// Whether the worker has given that answer.
+    pub fn is_reclaimed(&self) -> bool {
+        self.is_reclaimed.load(Ordering::Acquire)
     }
 
     /// Takes what came.

@@ -78,6 +78,8 @@ pub struct Memory {
     pub resize: Option<Resize>,
     /// The pod's phase was final before.
     pub was_final: bool,
+    /// Its containers are removed, so the last status is all that is known of them.
+    pub keeps_status: bool,
     /// All containers have stopped, but the pod's devices are still in use. This must not be reported yet, because the control
     /// plane would reassign the devices.
     pub keeps_devices: bool,

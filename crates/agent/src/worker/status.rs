@@ -10,6 +10,7 @@ use kontiki_api::time::time;
 use kontiki_runtime::{Container, Run, labels};
 
 use super::instances::{Instance as _, Instances, initialized};
+use super::mailbox::EVICTED;
 use super::plan::{Memory, Waiting, is_over, is_started, lacks_share};
 use crate::pod::fields::Place;
 use crate::pod::recursion::mounts_told;
@@ -44,6 +45,9 @@ pub fn status(view: &View<'_>) -> PodStatus {
     let pod = view.pod;
     if view.memory.refused {
         return refused(view);
+    }
+    if view.memory.keeps_status {
+        return view.last.clone();
     }
     let spec = pod.spec();
     let done = initialized(pod, view.instances);
@@ -113,6 +117,11 @@ fn refused(view: &View<'_>) -> PodStatus {
         conditions: None,
         ..status
     }
+}
+
+/// Whether the node has evicted the pod with this status.
+pub fn is_evicted(status: &PodStatus) -> bool {
+    status.reason.as_deref() == Some(EVICTED)
 }
 
 /// Whether the API has the latest status that was reported.

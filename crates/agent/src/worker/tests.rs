@@ -27,6 +27,7 @@ use crate::pressure::Pressure;
 
 mod images;
 mod preemption;
+mod reclaiming;
 mod resizes;
 mod starts;
 mod volumes;
