@@ -32,7 +32,7 @@ macro_rules! bugs {
 bugs! {
     LogNotSynced "log-not-synced" 6 ["agreement" "acknowledged" "openraft"]
         "Entries are acknowledged before they are on the disk.",
-    VoteNotSynced "vote-not-synced" 98 ["agreement" "acknowledged" "openraft"]
+    VoteNotSynced "vote-not-synced" 216 ["agreement" "acknowledged" "openraft"]
         "A vote is given before it is on the disk.",
     VoteForgotten "vote-forgotten" 2 ["agreement" "acknowledged" "openraft"]
         "A restarted replica does not know how it voted.",
@@ -62,7 +62,7 @@ bugs! {
         "What is stored depends on who stores it.",
     RevisionIgnored "revision-ignored" 4 ["preconditions"]
         "A stale revision is no conflict.",
-    UidIgnored "uid-ignored" 80 ["preconditions"]
+    UidIgnored "uid-ignored" 174 ["preconditions"]
         "Another object of the same name is taken for the one that was meant.",
     FenceIgnored "fence-ignored" 54 ["fence"]
         "A deposed leader's writes are applied.",
@@ -82,11 +82,11 @@ bugs! {
         "A watch resumes with an event that it sent.",
     WatchIgnoresLostHistory "watch-ignores-lost-history" 40 ["watches"]
         "A watch goes on though its place in the history is gone.",
-    RoomGivenTwice "room-given-twice" 111 ["capacity"]
+    RoomGivenTwice "room-given-twice" 375 ["capacity"]
         "A binding without answer frees its room, and then takes effect.",
     SessionWithoutBarrier "session-without-barrier" 7 ["identity" "adoption"]
         "A node begins with whatever its replica has.",
-    RemovedBeforeEnded "removed-before-ended" 9 ["identity"]
+    RemovedBeforeEnded "removed-before-ended" 41 ["identity"]
         "A pod's object goes before its containers have ended.",
     PagesOfTwoRevisions "pages-of-two-revisions" 2 ["lists"]
         "The second page of a list is of another revision than the first.",
