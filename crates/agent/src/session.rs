@@ -33,8 +33,9 @@ const FIRST_WAIT: Duration = Duration::from_millis(200);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// Statuses that arrive within this time are sent together.
 const COALESCE: Duration = Duration::from_millis(75);
-/// Longest wait for the welcome and the first assignment.
-const WELCOME: Duration = Duration::from_secs(15);
+/// Longest wait for the welcome of a server that has accepted the stream. It may have thousands of agents in line, and one that
+/// cannot serve them says so much sooner.
+const WELCOME: Duration = Duration::from_secs(180);
 
 /// Asks a server for the cluster's id. Returns `None` if the agent is stopped before that succeeds.
 pub async fn introduce(

@@ -12,7 +12,7 @@ use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::node_service_server::NodeServiceServer;
 use kontiki_proto::node::{SessionRequest, SessionResponse};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -23,11 +23,8 @@ use crate::service::NodeServiceHandler;
 use crate::session::Incoming;
 use crate::sessions::Sessions;
 use crate::tunnel::Tunnels;
+use crate::turns::Turns;
 use crate::{Backend, policies, session, tunnel_calls};
-
-/// Sessions that are opened at the same time. If thousands of agents come at once, as after the loss of a replica, they are
-/// served in order. Served together, all of them would wait so long that they give up.
-pub(crate) const OPENING: usize = 256;
 
 /// What an agent is sent; an error is the end.
 pub type SessionResponses = BoxStream<'static, Result<SessionResponse, Status>>;
@@ -76,8 +73,7 @@ pub(crate) struct Inner {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) options: Options,
     pub(crate) sessions: Sessions,
-    /// Turns of the sessions that are being opened.
-    pub(crate) opening: Arc<Semaphore>,
+    pub(crate) turns: Turns,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) tunnels: Tunnels,
     pub(crate) feed: Feed,
@@ -95,7 +91,7 @@ impl Dispatcher {
             backend,
             options,
             sessions: Sessions::new(limits::SESSIONS),
-            opening: Arc::new(Semaphore::new(OPENING)),
+            turns: Turns::new(),
             heartbeats: Heartbeats::default(),
             tunnels: Tunnels::new(),
             feed,

@@ -26,6 +26,7 @@ mod sessions;
 mod statuses;
 mod tunnel;
 mod tunnel_calls;
+mod turns;
 mod write;
 
 #[cfg(test)]

@@ -61,8 +61,9 @@ pub(crate) async fn serve(
     let ended = async {
         let hello = first(&mut incoming).await?;
         caller.must_be(&hello.node_name)?;
+        let opening = Session::open(Arc::clone(&inner), hello, outgoing.clone());
         // Boxed, so that its memory is freed while the session lasts.
-        let opening = Box::pin(Session::open(inner, hello, outgoing.clone()));
+        let opening = inner.turns.take(Box::pin(opening));
         // An agent that has given up may have another session by now, which this one must not replace.
         let (mut session, ticket) = tokio::select! {
             biased;
@@ -131,7 +132,6 @@ impl Session {
         hello: Hello,
         outgoing: Outgoing,
     ) -> Result<(Self, Ticket), Status> {
-        let _turn = Arc::clone(&inner.opening).acquire_owned().await;
         if *inner.stopping.borrow() {
             return Err(Status::unavailable("this replica is stopping"));
         }

@@ -16,7 +16,6 @@ use kontiki_state::{Op, Precondition};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::dispatcher::OPENING;
 use crate::fake::{Agent, World, names, node_status};
 use crate::heartbeats::report_to;
 use crate::write::{kind, update};
@@ -447,17 +446,11 @@ async fn logs_are_found_on_whichever_replica_has_the_session() {
 }
 
 #[tokio::test]
-async fn sessions_wait_for_their_turn_and_one_that_was_given_up_costs_nothing() {
+async fn a_session_that_its_agent_has_given_up_is_not_opened() {
     let world = World::new();
     let dispatcher = world.replica(1);
-    let all_turns = dispatcher.0.opening.try_acquire_many(OPENING as u32);
-    let impatient = Agent::hello(&dispatcher, "n1", "n1").await;
-    let mut patient = Agent::hello(&dispatcher, "n2", "n2").await;
-    tokio::task::yield_now().await;
-    assert!(world.get("nodes", "", "n2").is_none());
-    drop(impatient);
-    drop(all_turns.unwrap());
-    assert!(matches!(patient.next().await, Ok(ToAgent::Welcome(_))));
+    drop(Agent::hello(&dispatcher, "n1", "n1").await);
+    let _agent = Agent::start(&dispatcher, "n2").await;
     assert!(world.get("nodes", "", "n1").is_none());
     assert_eq!(dispatcher.n_sessions(), 1);
 }

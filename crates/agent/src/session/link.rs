@@ -25,6 +25,8 @@ use crate::node_status::{self, Health};
 use crate::{Error, machine};
 
 const CONNECT: Duration = Duration::from_secs(5);
+/// Longest wait until a server accepts the stream of a session.
+const ACCEPT: Duration = Duration::from_secs(15);
 const KEEPALIVE: Duration = Duration::from_secs(20);
 const KEEPALIVE_ANSWER: Duration = Duration::from_secs(10);
 /// Bytes that a tunnel may have under way towards the agent.
@@ -85,7 +87,7 @@ impl Link {
             .await
             .map_err(|error| End::Broken(error.to_string()))?;
         let opening = client.session(ReceiverStream::new(receiver));
-        let response = tokio::time::timeout(super::WELCOME, opening).await;
+        let response = tokio::time::timeout(ACCEPT, opening).await;
         let incoming = response
             .map_err(|_| End::Silent)?
             .map_err(broken)?
