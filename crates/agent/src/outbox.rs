@@ -116,6 +116,14 @@ impl Outbox {
         }
     }
 
+    /// Waits until a pod's status can be sent that no other is about to replace.
+    pub async fn ready_with_news(&self) {
+        let is_news = |unsent: &Unsent| unsent.not_before.is_none();
+        while !(self.sendable() && self.inner.lock().pods.values().any(is_news)) {
+            self.changed.notified().await;
+        }
+    }
+
     fn sendable(&self) -> bool {
         let inner = self.inner.lock();
         let something = !inner.pods.is_empty() || inner.node.is_some() || !inner.events.is_empty();
@@ -276,5 +284,16 @@ mod tests {
             let expected = n < BATCHES_IN_FLIGHT as u64;
             assert_eq!(outbox.take().is_some(), expected, "batch {n}");
         }
+    }
+
+    #[tokio::test]
+    async fn events_and_passing_statuses_are_no_news() {
+        use futures::FutureExt as _;
+        let outbox = Outbox::default();
+        outbox.put_event(Bytes::new());
+        outbox.put_passing(PodStatusUpdate::default());
+        assert!(outbox.ready_with_news().now_or_never().is_none());
+        outbox.put_pod(PodStatusUpdate::default());
+        assert!(outbox.ready_with_news().now_or_never().is_some());
     }
 }

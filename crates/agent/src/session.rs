@@ -31,7 +31,8 @@ use crate::{Error, Loop, node_status, services, tunnel};
 
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
-/// Statuses that arrive within this time are sent together.
+/// Statuses and events that arrive within this time are sent together. A pod's status does not wait if no other was sent for so
+/// long: users are waiting for it.
 const COALESCE: Duration = Duration::from_millis(75);
 /// Longest wait for the welcome of a server that has accepted the stream. It may have thousands of agents in line, and one that
 /// cannot serve them says so much sooner.
@@ -213,10 +214,16 @@ impl Work<'_> {
         let node = Arc::clone(&self.node);
         let mut next_heartbeat = link::jittered(self.heartbeat_period, node.random.as_ref());
         let mut flush_at: Option<Instant> = None;
+        let mut quiet_at = Instant::now();
         loop {
+            let quiet = tokio::time::sleep_until(quiet_at);
+            let news = async {
+                quiet.await;
+                node.outbox.ready_with_news().await;
+            };
             let flush = async {
                 match flush_at {
-                    Some(at) => tokio::time::sleep_until(at).await,
+                    Some(at) => tokio::time::timeout_at(at, news).await.unwrap_or(()),
                     None => node.outbox.ready().await,
                 }
             };
@@ -232,6 +239,9 @@ impl Work<'_> {
                 } else {
                     flush_at = None;
                     while let Some(batch) = node.outbox.take() {
+                        if !batch.pods.is_empty() {
+                            quiet_at = Instant::now() + COALESCE;
+                        }
                         link.statuses(batch).await?;
                     }
                 },
