@@ -3,7 +3,10 @@
 //! If a task panics, the process exits, rather than continue without one of its parts.
 
 use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
+use pin_project_lite::pin_project;
 use tokio::task::JoinHandle;
 
 macro_rules! kinds {
@@ -64,15 +67,29 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    tokio::spawn(async move {
-        let guard = PanicGuard(kind);
-        let output = future.await;
-        std::mem::forget(guard);
-        output
-    })
+    tokio::spawn(Guarded { kind, future })
 }
 
-/// Ends the process when a panic unwinds through a task. Does nothing when a task is cancelled.
+pin_project! {
+    /// A future whose panic ends the process. An `async` block would contain the future twice, once as what it has captured and
+    /// once as what it awaits, and so double the memory of every task.
+    struct Guarded<F> {
+        kind: TaskKind,
+        #[pin]
+        future: F,
+    }
+}
+
+impl<F: Future> Future for Guarded<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let _guard = PanicGuard(self.kind);
+        self.project().future.poll(context)
+    }
+}
+
+/// Ends the process when a panic unwinds through it.
 struct PanicGuard(TaskKind);
 
 impl Drop for PanicGuard {
