@@ -175,11 +175,11 @@ impl Pods {
 
     fn employ(&self, pod: Arc<Pod>, refusal: Option<Refusal>) -> Entry {
         let mailbox = Arc::new(Mailbox::default());
-        let mut worker = Worker::new(
+        let mut worker = Box::new(Worker::new(
             Arc::clone(&self.node),
             Arc::clone(&mailbox),
             Arc::clone(&pod),
-        );
+        ));
         // A critical pod may have got the room of pods that are still ending.
         let waits = refusal.is_none() && stays(&pod) && is_new(&pod);
         if let Some(refusal) = refusal {

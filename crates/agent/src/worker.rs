@@ -144,11 +144,12 @@ impl Worker {
         self.memory.failed = Some((reason, format!("Pod was rejected: {message}")));
     }
 
-    /// Works until the pod is gone.
-    pub async fn run(mut self) {
+    /// Works until the pod is gone. The box keeps the futures around this one from holding copies of the worker.
+    pub async fn run(mut self: Box<Self>) {
         let mut relist = true;
         loop {
-            let turn = self.turn(relist).await;
+            // Boxed, so that a worker that waits does not keep the memory of a turn, which is many times its own.
+            let turn = Box::pin(self.turn(relist)).await;
             relist = turn.is_err();
             match turn {
                 Ok(Some(wait)) => tokio::select! {

@@ -219,7 +219,7 @@ fn hire(node: &Arc<Node>, mailbox: &Arc<Mailbox>, pod: &Value) -> tokio::task::J
 }
 
 fn spawn_worker(worker: Worker) -> tokio::task::JoinHandle<()> {
-    kontiki_base::task::spawn(kontiki_base::task::TaskKind::PodWorker, worker.run())
+    kontiki_base::task::spawn(kontiki_base::task::TaskKind::PodWorker, Box::new(worker).run())
 }
 
 fn pod(spec: Value) -> Value {
