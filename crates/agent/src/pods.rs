@@ -230,7 +230,7 @@ impl Pods {
     pub fn is_evicting(&self) -> bool {
         let workers = self.workers.lock();
         let mut evicted = workers.values().filter(|entry| entry.is_evicted);
-        evicted.any(|entry| !entry.task.is_finished() && !entry.mailbox.is_reclaimed())
+        evicted.any(|entry| !entry.task.is_finished() && !entry.mailbox.is_settled())
     }
 
     /// Ends a pod that the node cannot keep.

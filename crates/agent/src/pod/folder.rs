@@ -1,4 +1,4 @@
-//! Deletes the folders of finished pods, after unmounting everything in them.
+//! The folders of pods. Those of finished pods are deleted, after unmounting everything in them.
 //!
 //! Nothing is removed while something is mounted below: what is mounted is not the folder's.
 
@@ -7,6 +7,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
+
+/// Where the volumes that the agent makes are, below the folder of their pod.
+pub const VOLUMES: &str = "volumes";
+/// Where parts of volumes are mounted for containers, likewise. It has to be removed before the volumes.
+pub const SUB_PATHS: &str = "sub-paths";
 
 /// Removes a folder that may not be there.
 pub fn remove(folder: &Path) -> io::Result<()> {

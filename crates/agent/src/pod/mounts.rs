@@ -9,6 +9,7 @@ use kontiki_runtime::{ContainerSpec, Device, ImageMount, Mount, Recursion};
 
 use super::container::{message_file, message_path};
 use super::env::expand;
+use super::folder::SUB_PATHS;
 use super::{PodExt as _, claims, image_volume, recursion, sub_path, volumes};
 use crate::node::Node;
 
@@ -42,7 +43,7 @@ pub fn add_volumes(
         }
         let mut source = volumes::source(node, pod, volume);
         if !sub_path.is_empty() {
-            let place = node.pod_dir(pod.uid()).join("sub-paths");
+            let place = node.pod_dir(pod.uid()).join(SUB_PATHS);
             let place = place.join(&container.name).join(idx.to_string());
             sub_path::expose(&source, &sub_path, &place)?;
             source = place;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::fields::Place;
+use super::folder::VOLUMES;
 use super::{PodExt as _, atomic_writer, claims, empty_dir, host_path, nfs, projected};
 use crate::csi;
 use crate::node::Node;
@@ -81,7 +82,7 @@ pub fn is_read_only(volume: &Volume) -> bool {
 
 /// The folder of a volume that this agent makes.
 pub fn folder(node: &Node, pod: &Pod, name: &str) -> PathBuf {
-    node.pod_dir(pod.uid()).join("volumes").join(name)
+    node.pod_dir(pod.uid()).join(VOLUMES).join(name)
 }
 
 /// A folder with these permissions, whatever the umask.

@@ -13,6 +13,7 @@ use kontiki_runtime::labels;
 
 use crate::node::Node;
 use crate::pod::PodExt as _;
+use crate::pod::folder::VOLUMES;
 
 /// The maximum number of files and directories that are counted in a volume.
 const ENTRIES: usize = 1_000_000;
@@ -51,7 +52,7 @@ pub(super) async fn used(node: &Arc<Node>, pod: &Arc<Pod>) -> Written {
 }
 
 async fn volumes(node: &Arc<Node>, pod: &Arc<Pod>) -> BTreeMap<String, u64> {
-    let folder = node.pod_dir(pod.uid()).join("volumes");
+    let folder = node.pod_dir(pod.uid()).join(VOLUMES);
     let all = pod.spec().volumes.iter().flatten();
     let on_disk = all.filter(|volume| {
         let source = volume.empty_dir.as_ref();

@@ -52,7 +52,7 @@ pub struct Mailbox {
     notify: Notify,
     /// The same for who waits for the end: the loop is to hear all that came meanwhile.
     notify_end: Notify,
-    is_reclaimed: AtomicBool,
+    is_settled: AtomicBool,
 }
 
 impl Mailbox {
@@ -114,13 +114,13 @@ impl Mailbox {
     }
 
     /// The worker's only answer: its pod is over, and has freed all memory and disk that it could.
-    pub fn note_reclaimed(&self) {
-        self.is_reclaimed.store(true, Ordering::Release);
+    pub fn note_settled(&self) {
+        self.is_settled.store(true, Ordering::Release);
     }
 
     /// Whether the worker has given that answer.
-    pub fn is_reclaimed(&self) -> bool {
-        self.is_reclaimed.load(Ordering::Acquire)
+    pub fn is_settled(&self) -> bool {
+        self.is_settled.load(Ordering::Acquire)
     }
 
     /// Takes what came.

@@ -10,9 +10,6 @@ use super::instances::Instances;
 use super::status::is_evicted;
 use crate::pod::{PodExt as _, folder};
 
-/// The folders below that of a pod that hold its volumes. The first contains mounts of parts of the second.
-const VOLUME_FOLDERS: [&str; 2] = ["sub-paths", "volumes"];
-
 impl Worker {
     /// Does so once, when the final status is reported and nothing runs any more.
     pub(super) async fn reclaim(&mut self) -> Result<(), RuntimeError> {
@@ -24,7 +21,7 @@ impl Worker {
             false => self.remove_volumes(),
         };
         // Also after a failure: the node must be able to evict further pods.
-        self.mailbox.note_reclaimed();
+        self.mailbox.note_settled();
         self.is_reclaimed = reclaimed.is_ok();
         reclaimed
     }
@@ -41,7 +38,7 @@ impl Worker {
             return Ok(());
         }
         let pod_dir = self.node.pod_dir(self.pod.uid());
-        let mut folders = VOLUME_FOLDERS.iter();
+        let mut folders = [folder::SUB_PATHS, folder::VOLUMES].into_iter();
         let removed = folders.try_for_each(|name| folder::remove(&pod_dir.join(name)));
         removed.map_err(|why| RuntimeError::Refused(format!("volumes cannot be removed: {why}")))
     }

@@ -13,7 +13,7 @@ async fn writer(test: &str) -> (Rig, PathBuf, PathBuf) {
     let file = folder.join("pods/u1/volumes/v/file");
     std::fs::write(&file, "written").unwrap();
     rig.pass(SECOND).await;
-    assert!(file.exists() && !rig.mailbox.is_reclaimed());
+    assert!(file.exists() && !rig.mailbox.is_settled());
     (rig, folder, file)
 }
 
@@ -44,7 +44,7 @@ async fn an_evicted_pod_leaves_nothing_but_its_status_also_with_the_next_agent()
         grace_s: 1,
     });
     rig.pass(3 * SECOND).await;
-    assert!(!file.exists() && rig.fake.names().is_empty() && rig.mailbox.is_reclaimed());
+    assert!(!file.exists() && rig.fake.names().is_empty() && rig.mailbox.is_settled());
     let status = serde_json::to_value(rig.status()).unwrap();
     let ended = &status["containerStatuses"][0]["state"]["terminated"];
     assert_eq!(
