@@ -32,6 +32,7 @@ use crate::options::{Context, Target};
 use crate::server::ApiServer;
 use config::{Config, Flow};
 use levels::{Levels, Limit, Seated};
+use queues::Charge;
 
 /// Longest that a request waits for a seat: a quarter of its time, as upstream.
 const QUEUE_WAIT: Duration = Duration::from_secs(15);
@@ -56,8 +57,8 @@ pub struct Seat {
     fairness: Arc<Fairness>,
     level_idx: usize,
     width: u32,
-    /// The queue that it waited in, and since when it is served.
-    queue: Option<(usize, Duration)>,
+    /// What the queue that it waited in was charged, and since when it is served.
+    queue: Option<(Charge, Duration)>,
     cells: Option<[Arc<Metric>; 2]>,
 }
 
@@ -171,7 +172,7 @@ impl Fairness {
         self: &Arc<Self>,
         level_idx: usize,
         width: u32,
-        queue: Option<(usize, Duration)>,
+        queue: Option<(Charge, Duration)>,
         flow: &Flow,
     ) -> Seat {
         let mut seat = Seat {
@@ -197,7 +198,7 @@ impl Fairness {
                 fairness: Arc::clone(self),
                 level_idx: one.level_idx,
                 width: one.width,
-                queue: Some((one.queue_idx, now)),
+                queue: Some((one.charge, now)),
                 cells: None,
             };
             drop(one.item.send(seat));
@@ -219,12 +220,9 @@ impl Drop for Seat {
             executing.sub(1);
             seats.sub(u64::from(self.width));
         }
-        let queue = self.queue.map(|(queue_idx, since)| {
+        let queue = self.queue.map(|(charge, since)| {
             let took = self.fairness.clock.monotonic().saturating_sub(since);
-            (
-                queue_idx,
-                u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-            )
+            (charge, u64::try_from(took.as_micros()).unwrap_or(u64::MAX))
         });
         let seated = {
             let mut levels = self.fairness.levels.lock();

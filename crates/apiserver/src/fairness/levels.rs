@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use super::queues::{Queues, Shape};
+use super::queues::{Charge, Queues, Shape};
 
 /// What the configuration says of a level.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Seated<T> {
     pub item: T,
     pub level_idx: usize,
     pub width: u32,
-    pub queue_idx: usize,
+    pub charge: Charge,
 }
 
 const NO_QUEUES: Shape = Shape {
@@ -205,14 +205,14 @@ impl<T> Levels<T> {
         self.pool_taken += level.borrowed(level.executing) - before;
     }
 
-    /// Returns the seats of a finished request. `queue` is the queue in which it waited, if any, and its execution time.
-    pub fn give(&mut self, level_idx: usize, width: u32, queue: Option<(usize, u64)>) {
+    /// Returns the seats of a finished request. If it has waited, `queue` is what its queue was charged, and its execution time.
+    pub fn give(&mut self, level_idx: usize, width: u32, queue: Option<(Charge, u64)>) {
         let level = &mut self.levels[level_idx];
         let before = level.borrowed(level.executing);
         level.executing -= width;
         self.pool_taken -= before - level.borrowed(level.executing);
-        if let Some((queue_idx, took_us)) = queue {
-            level.queues.settle(queue_idx, width, took_us);
+        if let Some((charge, took_us)) = queue {
+            level.queues.settle(charge, width, took_us);
         }
     }
 
@@ -246,7 +246,7 @@ impl<T> Levels<T> {
                 item: next.item,
                 level_idx,
                 width: next.width,
-                queue_idx: next.queue_idx,
+                charge: next.charge,
             });
         }
         seated

@@ -8,8 +8,10 @@
 
 use std::collections::VecDeque;
 
-/// What a request is thought to take before it is known, in microseconds (upstream's `estimatedServiceDuration`).
-const USUAL_US: u64 = 3000;
+/// What a request is thought to take at least, in microseconds (upstream's `estimatedServiceDuration`).
+const LEAST_US: u64 = 3000;
+/// The usual duration of requests is an average over about so many.
+const AVERAGED: u64 = 16;
 
 /// How a level queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +28,9 @@ pub struct Queues<T> {
     shape: Shape,
     /// When, in virtual time, the last dispatched request started.
     now: u64,
+    /// What requests have taken lately, in microseconds. Upstream always assumes `LEAST_US`. But under overload requests take a
+    /// hundred times as long, and one queue would get many turns before the first is settled, and then none for seconds.
+    usual_us: u64,
     n_waiting: usize,
 }
 
@@ -48,7 +53,15 @@ struct Waiting<T> {
 pub struct Dispatched<T> {
     pub item: T,
     pub width: u32,
-    pub queue_idx: usize,
+    pub charge: Charge,
+}
+
+/// What a queue has paid in advance for a request.
+#[derive(Debug, Clone, Copy)]
+pub struct Charge {
+    queue_idx: usize,
+    /// For each seat, in microseconds.
+    estimate_us: u64,
 }
 
 impl<T> Queues<T> {
@@ -57,6 +70,7 @@ impl<T> Queues<T> {
             queues: Vec::new(),
             shape,
             now: 0,
+            usual_us: LEAST_US,
             n_waiting: 0,
         };
         this.reshape(shape);
@@ -117,23 +131,28 @@ impl<T> Queues<T> {
         let queue = &mut self.queues[queue_idx];
         let Waiting { width, item, .. } = queue.waiting.pop_front()?;
         self.now = self.now.max(queue.next_start);
-        queue.next_start += u64::from(width) * USUAL_US;
+        let estimate_us = self.usual_us.max(LEAST_US);
+        queue.next_start += u64::from(width) * estimate_us;
         self.n_waiting -= 1;
         Some(Dispatched {
             item,
             width,
-            queue_idx,
+            charge: Charge {
+                queue_idx,
+                estimate_us,
+            },
         })
     }
 
     /// Settles what a request of a queue really took.
-    pub fn settle(&mut self, queue_idx: usize, width: u32, took_us: u64) {
-        if let Some(queue) = self.queues.get_mut(queue_idx) {
+    pub fn settle(&mut self, charge: Charge, width: u32, took_us: u64) {
+        self.usual_us = self.usual_us - self.usual_us / AVERAGED + took_us / AVERAGED;
+        if let Some(queue) = self.queues.get_mut(charge.queue_idx) {
             let width = u64::from(width);
             queue.next_start = queue
                 .next_start
                 .saturating_add(width.saturating_mul(took_us))
-                .saturating_sub(width * USUAL_US);
+                .saturating_sub(width * charge.estimate_us);
         }
     }
 
@@ -242,14 +261,39 @@ mod tests {
         for _ in 0..22 {
             let next = queues.pop().unwrap();
             let took_us = if next.item == "slow" {
-                10 * USUAL_US
+                10 * LEAST_US
             } else {
-                USUAL_US
+                LEAST_US
             };
             slow += usize::from(next.item == "slow");
-            queues.settle(next.queue_idx, next.width, took_us);
+            queues.settle(next.charge, next.width, took_us);
         }
         assert!((2..=3).contains(&slow), "{slow}");
+    }
+
+    #[test]
+    fn the_queues_of_a_flood_of_slow_requests_take_turns() {
+        const SEATS: usize = 200;
+        let mut queues = Queues::new(SHAPE);
+        let (mut executing, mut longest) = (VecDeque::new(), 0);
+        for turn in 0..4000 {
+            while queues.push(1, turn, 1, turn).is_ok() {}
+            let next = queues.pop().unwrap();
+            // The first requests are sent off before anything is known of their duration.
+            if turn > 2000 {
+                longest = longest.max(turn - next.item);
+            }
+            executing.push_back(next.charge);
+            if executing.len() > SEATS {
+                let took_us = 100 * LEAST_US + turn % 7 * 1000;
+                queues.settle(executing.pop_front().unwrap(), 1, took_us);
+            }
+        }
+        let n_waiting = (SHAPE.hand_size * SHAPE.max_length) as u64;
+        assert!(
+            longest <= 2 * n_waiting,
+            "one has waited for {longest} turns"
+        );
     }
 
     #[test]
