@@ -91,12 +91,12 @@ impl Key {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        let header: Header = serde_json::from_slice(&decode(header)?).ok()?;
-        if header.alg != "ES256" || header.kid != self.id {
-            return None;
-        }
         let digest: [u8; 32] = Sha256::digest(token).into();
         if !self.known.lock().contains(&digest) {
+            let header: Header = serde_json::from_slice(&decode(header)?).ok()?;
+            if header.alg != "ES256" || header.kid != self.id {
+                return None;
+            }
             let public = self.pair.public_key().as_ref();
             let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, public);
             key.verify(signed.as_bytes(), &decode(signature)?).ok()?;
