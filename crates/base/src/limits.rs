@@ -51,10 +51,12 @@ pub const CONTINUE_TTL: Duration = Duration::from_secs(300);
 pub const NESTING_DEPTH: usize = 100;
 /// Operations of one JSON patch (kube-apiserver's `maxJSONPatchOperations`).
 pub const PATCH_OPS: usize = 10_000;
-/// Connections accepted by one replica.
+/// Connections without a client certificate that a replica, a gateway or a port of a node's proxy accepts.
 pub const CONNECTIONS: usize = 16 * KIB;
-/// Connections without a client certificate, so that some remain for nodes, gateways and administrators.
-pub const STRANGERS_CONNECTIONS: usize = CONNECTIONS / 4 * 3;
+/// Further connections that a replica or a gateway accepts from clients with a certificate: one for each node, and some more.
+pub const CERTIFIED_CONNECTIONS: usize = SESSIONS + TUNNELS;
+/// Open files that the connections of clients leave to the rest of a process: its databases, peers and webhooks.
+pub const RESERVED_FILES: usize = 2 * KIB;
 /// Concurrent HTTP/2 streams of one connection.
 pub const STREAMS_PER_CONNECTION: u32 = 256;
 /// Flow-control window of an HTTP/2 connection, in bytes. h2 also closes a connection if small unread frames add up to half of

@@ -3,6 +3,8 @@
 //! An error of one connection never affects others. Slow clients have time-outs in every phase: handshake, first request,
 //! headers, and writes that make no progress.
 
+mod places;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +21,17 @@ use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_base::guarded_io::GuardedIo;
 use kontiki_base::limits::{
-    CONNECTION_WINDOW_BYTES, CONNECTIONS, HANDSHAKE_TIMEOUT, STRANGERS_CONNECTIONS,
-    STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION, TUNNEL_FRAME_BYTES,
+    CONNECTION_WINDOW_BYTES, HANDSHAKE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION,
+    TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::task::{TaskKind, spawn};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
 
+use self::places::Place;
+pub use self::places::Places;
 use crate::gathered::Gathered;
 use crate::router::Faces;
 use crate::until_stop::bounded;
@@ -52,8 +56,7 @@ struct Shared {
     acceptor: TlsAcceptor,
     builder: Builder<TokioExecutor>,
     faces: Faces,
-    /// Limits connections without a client certificate.
-    strangers: Semaphore,
+    places: Places,
 }
 
 /// Serves connections until `shutdown`, then lets open requests end for at most ten seconds.
@@ -64,15 +67,17 @@ pub fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     faces: Faces,
+    places: Places,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept(listener, tls, faces, shutdown))
+    Box::pin(accept(listener, tls, faces, places, shutdown))
 }
 
 async fn accept(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     faces: Faces,
+    places: Places,
     mut shutdown: BoxFuture<'static, ()>,
 ) {
     let acceptor = TlsAcceptor::from(tls);
@@ -80,9 +85,8 @@ async fn accept(
         acceptor,
         builder: http_builder(),
         faces,
-        strangers: Semaphore::new(STRANGERS_CONNECTIONS),
+        places,
     });
-    let slots = Arc::new(Semaphore::new(CONNECTIONS));
     let graceful = GracefulShutdown::new();
     let (cut, cut_seen) = watch::channel(());
     let (stop, stopping) = watch::channel(false);
@@ -102,18 +106,19 @@ async fn accept(
             }
         };
         // Too many connections. Closing immediately is the cheapest answer, and clients retry.
-        let Ok(slot) = slots.clone().try_acquire_owned() else {
+        let Some(place) = shared.places.for_handshake() else {
             continue;
         };
         let (watcher, stopping) = (graceful.watcher(), stopping.clone());
-        let connection = serve_connection(shared.clone(), stream, peer, watcher, stopping);
+        let connection = serve_connection(shared.clone(), stream, peer, place, watcher, stopping);
+        // Boxed, because the task would contain it twice.
+        let connection = Box::pin(connection);
         let mut cut_seen = cut_seen.clone();
         spawn(TaskKind::Connection, async move {
             tokio::select! {
                 () = connection => {}
                 _ = cut_seen.changed() => {}
             }
-            drop(slot);
         });
     }
     drop((listener, cut_seen));
@@ -160,6 +165,7 @@ async fn serve_connection(
     shared: Arc<Shared>,
     stream: TcpStream,
     peer: SocketAddr,
+    place: Place,
     watcher: Watcher,
     stopping: watch::Receiver<bool>,
 ) {
@@ -174,9 +180,7 @@ async fn serve_connection(
     let cert = certs
         .and_then(<[_]>::first)
         .map(|cert| PeerCert::new(Bytes::copy_from_slice(cert)));
-    // Clients without a certificate have a limit of their own, so that nodes, gateways and administrators can always connect.
-    let place = cert.is_none().then(|| shared.strangers.try_acquire());
-    let Ok(_place) = place.transpose() else {
+    let Some(_place) = shared.places.after_handshake(place, cert.is_some()) else {
         return;
     };
     let faces = shared.faces.clone();
@@ -288,7 +292,8 @@ mod tests {
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let server = spawn(TaskKind::Listener, async move {
             let shutdown = Box::pin(async { drop(stopped.await) });
-            serve(listener, Arc::new(tls), router.into(), shutdown).await;
+            let places = Places::within(1024);
+            serve(listener, Arc::new(tls), router.into(), places, shutdown).await;
         });
         Served {
             pki,

@@ -19,7 +19,7 @@ use crate::join;
 use crate::pki::{self, Subject};
 use crate::renewal::{Kept, Signer, Trusted};
 use crate::server::listen::listen;
-use crate::serving::told_to_end;
+use crate::serving::{places, told_to_end};
 
 /// How often the replicas are asked which authorities to trust: gateways are few, nothing else tells them, and a rotation
 /// waits for them.
@@ -60,7 +60,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
         end.await;
         tracing::info!("stopping");
     };
-    kontiki_gateway::serve(listener, tls, router.into(), Box::pin(shutdown)).await;
+    kontiki_gateway::serve(listener, tls, router.into(), places()?, Box::pin(shutdown)).await;
     renewal.abort();
     Ok(())
 }

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::config::{ServerConfig, parse_cidrs};
-use crate::serving::told_to_end;
+use crate::serving::{places, told_to_end};
 use crate::{files, pki};
 use audit::AuditLog;
 use authority::Authorities;
@@ -124,7 +124,7 @@ impl Replica {
         let cert = tls::ServerCert::from_pem(&shown.cert_pem, &shown.key_pem)?;
         let tls = tls::server_config(cert.clone(), authorities.clients.clone())?;
         let stop = watch::Sender::new(false);
-        let serving = serve(listeners, &Arc::new(tls), &faces, &stop);
+        let serving = serve(listeners, &Arc::new(tls), &faces, &stop)?;
         tracing::info!(name = config.name, replica = identity.replica_id, api = %config.listen, "serving");
 
         let leadership = consensus.leadership();
@@ -201,17 +201,18 @@ fn serve(
     tls: &Arc<rustls::ServerConfig>,
     faces: &Faces,
     stop: &watch::Sender<bool>,
-) -> Vec<JoinHandle<()>> {
+) -> Result<Vec<JoinHandle<()>>> {
+    let places = places()?;
     let on = |listener| {
         let mut stopping = stop.subscribe();
         let shutdown = async move {
             let _ = stopping.wait_for(|stop| *stop).await;
         };
-        let (tls, faces) = (tls.clone(), faces.clone());
-        let serving = kontiki_gateway::serve(listener, tls, faces, Box::pin(shutdown));
+        let (tls, faces, places) = (tls.clone(), faces.clone(), places.clone());
+        let serving = kontiki_gateway::serve(listener, tls, faces, places, Box::pin(shutdown));
         spawn(TaskKind::Listener, serving)
     };
-    listeners.into_iter().map(on).collect()
+    Ok(listeners.into_iter().map(on).collect())
 }
 
 fn consensus_config(

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use kontiki_gateway::Places;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -42,6 +43,12 @@ pub fn begin() -> Result<()> {
     }
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most).context("cannot open more files")
+}
+
+/// The places for the connections of this process, as far as it may open files.
+pub fn places() -> Result<Places> {
+    let (n_files, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(Places::within(n_files.try_into().unwrap_or(usize::MAX)))
 }
 
 /// Is over with SIGTERM or SIGINT, which from this call on end nothing by themselves.
