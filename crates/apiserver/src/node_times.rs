@@ -1,7 +1,7 @@
 //! Node data that is only kept in memory and added to responses: heartbeat times, and the Lease that a kubelet would renew.
 //!
-//! Lists have the leases on their last page; watches show what is stored. A replica that has not heard a node itself tells no time; the leader hears of
-//! all.
+//! Lists have the leases on their last page; watches show what is stored. Only the leader and the replica that has a
+//! node's session tell its time.
 
 use std::sync::Arc;
 

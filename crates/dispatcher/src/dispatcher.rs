@@ -142,6 +142,11 @@ impl Dispatcher {
 
 impl NodeLiveness for Dispatcher {
     fn last_heartbeat_unix_ms(&self, node: &str) -> Option<u64> {
+        // What another replica remembers gets older and older while the node talks to a third one.
+        let leader = self.0.backend.leadership().borrow().leader;
+        if leader != Some(self.0.backend.id()) && self.0.sessions.outgoing(node).is_none() {
+            return None;
+        }
         let heard_ms = self.0.heartbeats.last(node)?;
         let age_ms = self.0.counted_ms().saturating_sub(heard_ms);
         Some(self.0.now_unix_ms().saturating_sub(age_ms))

@@ -392,6 +392,19 @@ async fn the_leader_hears_of_heartbeats_on_other_replicas() {
 }
 
 #[tokio::test]
+async fn a_follower_tells_no_time_of_a_node_that_has_left_it() {
+    let follower = World::new().replica(2);
+    let (mut agent, _) = Agent::start(&follower, "n1").await;
+    assert!(follower.last_heartbeat_unix_ms("n1").is_some());
+    follower.shutdown();
+    assert!(matches!(agent.next().await, Ok(ToAgent::Redirect(_))));
+    while follower.n_sessions() > 0 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(follower.last_heartbeat_unix_ms("n1"), None);
+}
+
+#[tokio::test]
 async fn logs_are_found_on_whichever_replica_has_the_session() {
     let world = World::new();
     let (near, far) = (world.replica(1), world.replica(2));
