@@ -138,6 +138,7 @@ catalog! {
     sessions "gauge" "Agents' sessions on this replica.",
     heartbeats_total "counter" "Heartbeats received.",
     statuses_total "counter" "Pod statuses received.",
+    events_shed_total "counter" "Normal events of nodes that were dropped because commits were slow.",
     assignments_total "counter" "Assignment changes sent.",
     tunnels "gauge" "Tunnels open on this replica.",
     bindings_total "counter" "Pods bound.",

@@ -12,10 +12,12 @@ use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::node_service_server::NodeServiceServer;
 use kontiki_proto::node::{SessionRequest, SessionResponse};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use crate::events::Shedding;
 use crate::feed::Feed;
 use crate::heartbeats::{self, Heartbeats};
 use crate::identity::Caller;
@@ -75,6 +77,7 @@ pub(crate) struct Inner {
     pub(crate) sessions: Sessions,
     pub(crate) turns: Turns,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) shedding: Mutex<Shedding>,
     pub(crate) tunnels: Tunnels,
     pub(crate) feed: Feed,
     pub(crate) policies: watch::Receiver<Arc<policies::All>>,
@@ -93,6 +96,7 @@ impl Dispatcher {
             sessions: Sessions::new(limits::SESSIONS),
             turns: Turns::new(),
             heartbeats: Heartbeats::default(),
+            shedding: Mutex::default(),
             tunnels: Tunnels::new(),
             feed,
             policies,

@@ -1,14 +1,18 @@
 //! Creates core/v1 Events from the events that agents report. They are the first to be dropped under high load.
 
+mod shedding;
+
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::Bytes;
 use kontiki_api::k8s_openapi::api::core::v1::Event;
 use kontiki_api::time;
+use kontiki_base::metrics::METRICS;
 use kontiki_consensus::Lane;
 use kontiki_state::{Op, Proposal, Snapshot};
 use serde_json::json;
 
+pub(crate) use self::shedding::Shedding;
 use crate::dispatcher::Inner;
 use crate::write::{create, kind, update, writer};
 
@@ -41,6 +45,16 @@ fn op(inner: &Inner, snapshot: &Snapshot, node: &str, now: &str, sent: &[u8]) ->
     let event: Event = serde_json::from_slice(sent)
         .inspect_err(|error| tracing::warn!(node, %error, "event is malformed"))
         .ok()?;
+    let is_warning = event.type_.as_deref() == Some("Warning");
+    if !is_warning
+        && !inner
+            .shedding
+            .lock()
+            .admits(inner.options.clock.monotonic())
+    {
+        METRICS.events_shed_total.inc();
+        return None;
+    }
     let about = &event.involved_object;
     let namespace = about
         .namespace
@@ -99,7 +113,25 @@ fn fingerprint(event: &Event) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::fake::World;
+
+    #[tokio::test]
+    async fn warnings_are_recorded_while_other_events_are_shed() {
+        let dispatcher = World::new().replica(1);
+        let inner = &dispatcher.0;
+        // Congested, and in debt for longer than this test takes.
+        let later = inner.options.clock.monotonic() + Duration::from_secs(3600);
+        inner.shedding.lock().note_commit(Duration::ZERO, later);
+        assert!(inner.shedding.lock().admits(later));
+        for (kind, n_ops) in [("Normal", 0), ("Warning", 1)] {
+            let event = json!({"metadata": {}, "involvedObject": {"name": "web"}, "type": kind});
+            let events = [Bytes::from(event.to_string())];
+            assert_eq!(ops(inner, "n1", &events).len(), n_ops, "{kind}");
+        }
+    }
 
     #[test]
     fn repetitions_share_a_name_and_later_series_do_not() {

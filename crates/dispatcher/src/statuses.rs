@@ -72,7 +72,10 @@ pub(crate) async fn commit(inner: Arc<Inner>, node: Arc<str>, mut waiting: Waiti
         if ops.is_empty() {
             continue;
         }
+        let clock = &inner.options.clock;
+        let began = clock.monotonic();
         let results = inner.propose(ops, Lane::System).await?;
+        inner.shedding.lock().note_commit(began, clock.monotonic());
         debug_assert_eq!(results.len(), asked.len());
         let lost = settle(&results, asked, &mut waiting);
         if lost {
