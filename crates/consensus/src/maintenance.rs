@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kontiki_base::metrics::METRICS;
+use kontiki_base::task::{TaskKind, spawn};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
@@ -150,6 +151,10 @@ pub(crate) async fn end_on_failure(replica: Arc<Replica>) {
     // After a panic there is no recorded error.
     let error = state.err().unwrap_or(Fatal::Panicked);
     if *replica.stopping.borrow() || matches!(error, Fatal::Stopped) {
+        return;
+    }
+    // A runtime that ends drops Raft's task, which looks like a panic from here. By then it no longer runs new tasks.
+    if spawn(TaskKind::Housekeeping, async {}).await.is_err() {
         return;
     }
     tracing::error!(%error, "raft failed; ending the process");
