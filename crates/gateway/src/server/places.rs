@@ -1,7 +1,8 @@
 //! Limits the connections of a process, on all its ports together.
 //!
 //! Every node has a connection, so there must be room for very many. But only clients with a certificate may use that room, and
-//! connections must never take the last files that the process may open: a replica that cannot open a file for its log ends.
+//! connections must leave some of the files that the process may open: a replica that cannot open a file for its log ends.
+//! A connection that is upgraded to a stream gives up its place, and only counts against `limits::TUNNELS` from then on.
 
 use std::sync::Arc;
 
