@@ -7,6 +7,8 @@ use kontiki::https::Client;
 use kontiki::kubeconfig::{self, Access};
 use kontiki::local::settings::loopback;
 use kontiki::pki::Pair;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::{Kubectl, LocalCluster, eventually, free_address, kontiki_binary};
 
@@ -92,6 +94,11 @@ impl Gateway {
     /// Where it is, and the administrator's identity.
     pub fn access(&self) -> Access {
         kubeconfig::read(&self.kubeconfig()).unwrap()
+    }
+
+    /// Sends a signal to its process.
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.process.id().cast_signed()), signal).unwrap();
     }
 
     /// Its own certificate.

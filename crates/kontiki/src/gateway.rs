@@ -150,14 +150,16 @@ async fn renew_once(
     shown_cert: &mut String,
     clients: &ClientCerts,
 ) -> Result<()> {
-    let (trusted, servers) = kept.follow(remote).await?;
-    // As replicas do: clients may not know the newest authority yet.
-    if pki::is_outdated(shown_cert, &trusted.ca_pem)? {
-        cert.renew(&trusted.pair.cert_pem, &trusted.pair.key_pem)?;
-        shown_cert.clone_from(&trusted.pair.cert_pem);
-    }
-    clients.renew(&trusted.ca_pem)?;
-    show_end(&trusted.pair.cert_pem)?;
+    let apply = |trusted: &Trusted| {
+        // As replicas do: clients may not know the newest authority yet.
+        if pki::is_outdated(shown_cert, &trusted.ca_pem)? {
+            cert.renew(&trusted.pair.cert_pem, &trusted.pair.key_pem)?;
+            shown_cert.clone_from(&trusted.pair.cert_pem);
+        }
+        clients.renew(&trusted.ca_pem)?;
+        show_end(&trusted.pair.cert_pem)
+    };
+    let (trusted, servers) = kept.follow(remote, apply).await?;
     remote.learn(&servers);
     remote.show(shown(trusted));
     Ok(())

@@ -59,9 +59,14 @@ impl Kept {
         Ok(Some(Trusted { pair, ca_pem }))
     }
 
-    /// Learns the authorities, gets a certificate of the first of them if the present one is not, or ends soon, and tells that
-    /// it has done so. Answers what is kept then, and which replicas there are.
-    pub async fn follow(&self, signer: &impl Signer) -> Result<(Trusted, Vec<String>)> {
+    /// Learns the authorities, gets a certificate of the first of them if the present one is not, or ends soon, and puts both
+    /// to use with `apply`. Only then it tells the cluster, which may take the next step of a rotation at once. Answers what is
+    /// kept, and which replicas there are.
+    pub async fn follow(
+        &self,
+        signer: &impl Signer,
+        apply: impl FnOnce(&Trusted) -> Result<()>,
+    ) -> Result<(Trusted, Vec<String>)> {
         let mut trusted = self.load()?.context("there is no certificate to renew")?;
         let ask = |trusted: &Trusted, csr_pem| RenewCertificateRequest {
             csr_pem,
@@ -91,6 +96,7 @@ impl Kept {
             trusted.pair.cert_pem = cert_pem;
             tracing::info!("the certificate was renewed");
         }
+        apply(&trusted)?;
         if learnt || due {
             answer = signer.renew(&trusted, ask(&trusted, String::new())).await?;
         }
@@ -174,9 +180,12 @@ async fn keep(kept: &Kept, replicas: &Replicas, identity: &Identity, wanted: &st
     if wanted.is_empty() && !pki::is_due(&now.pair.cert_pem, &now.ca_pem)? {
         return Ok(());
     }
-    let (trusted, _) = kept.follow(replicas).await?;
+    let apply = |trusted: &Trusted| {
+        identity.renew(node_tls(trusted.clone()));
+        Ok(())
+    };
+    let (trusted, _) = kept.follow(replicas, apply).await?;
     let lags = !wanted.is_empty() && digest(&trusted.ca_pem) != wanted;
-    identity.renew(node_tls(trusted));
     ensure!(
         !lags,
         "the replica that was asked does not know the new authorities yet"

@@ -146,6 +146,15 @@ pub struct ServerIdentity {
     pub settings: HashMap<String, String>,
 }
 
+/// A step in a rotation of the cluster's authorities.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RotationStep {
+    /// "trust", "sign" or "retire".
+    pub name: String,
+    /// SHA-256 of the authorities that everybody is to follow after it, in hex.
+    pub ca_digest: String,
+}
+
 /// Who decides on joining. Wrong tokens are `Unauthorized`, without a hint at what was wrong.
 pub trait JoinAuthority: Send + Sync + 'static {
     /// The keys that all replicas share, by file name: part of each snapshot.
@@ -169,8 +178,8 @@ pub trait JoinAuthority: Send + Sync + 'static {
     fn renew(&self, request: Renew) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
     /// This replica's certificates, and the gateways that it knows to lag.
     fn certificates(&self) -> proto::ReplicaCertificates;
-    /// The last step of a rotation of authorities; empty when there never was one.
-    fn rotation_step(&self) -> String;
+    /// The last step of a rotation of authorities; none when there never was one.
+    fn rotation_step(&self) -> Option<RotationStep>;
     /// Takes the next step of a rotation; answers which.
     fn rotate(&self) -> BoxFuture<'_, Result<String, Status>>;
     /// Whether a client's certificate, in DER, is one that the port of the API takes.

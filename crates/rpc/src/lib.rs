@@ -39,8 +39,8 @@ pub use error::to_tonic;
 pub use gateway::service as gateway_service;
 pub use guard::guarded;
 pub use join::{
-    ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, ServerIdentity,
-    TokenInfo,
+    ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
+    ServerIdentity, TokenInfo,
 };
 
 use crate::face::Face;

@@ -2,7 +2,8 @@
 
 use kontiki::https::Client;
 use kontiki::kubeconfig::{self, Access};
-use kontiki_tests::{Gateway, LocalCluster};
+use kontiki_tests::{Gateway, LocalCluster, eventually};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::load::{Load, MAPS};
@@ -43,6 +44,17 @@ async fn authorities_rotate_and_nobody_is_disconnected() {
     let others = others.to_str().unwrap();
     cluster.must(&["certificates", "renew", "--kubeconfig", others]);
 
+    // That a gateway has followed the last step says nothing about the next one.
+    gateway.signal(Signal::SIGSTOP);
+    cluster.refused(&["certificates", "rotate", "--retire", "--wait", "0"]);
+    eventually("only the stopped gateway is behind", || async {
+        let status = cluster.kontiki(&["certificates", "status", "--json"]);
+        let status: Value = serde_json::from_slice(&status.stdout).ok()?;
+        let port = gateway.access().server.rsplit(':').next()?.to_owned();
+        (status["behind"] == json!([format!("gateway gateway-{port}")])).then_some(())
+    })
+    .await;
+    gateway.signal(Signal::SIGCONT);
     cluster.must(&["certificates", "rotate", "--retire"]);
     load.goes_on().await;
     assert_eq!(
@@ -52,7 +64,8 @@ async fn authorities_rotate_and_nobody_is_disconnected() {
     let now = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let renewed = kubeconfig::read(others.as_ref()).unwrap();
     for access in [&now, &renewed] {
-        assert!(answers(access).await && answers(&at_gateway(access)).await);
+        assert!(answers(access).await);
+        assert!(answers(&at_gateway(access)).await);
     }
     let mixed = Access {
         identity: before.identity.clone(),

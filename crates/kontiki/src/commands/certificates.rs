@@ -79,17 +79,13 @@ pub async fn run(args: Args) -> Result<()> {
             let wait = Duration::from_secs(wait);
             let last = status(which).await?.step;
             match (retire, last.as_str()) {
-                (true, "sign") => step(which, "retire", &last, wait, force).await?,
+                (true, "sign" | "retire") => step(which, "retire", &last, wait, force).await?,
                 (true, _) => {
                     bail!("no rotation is ready for that; begin with `kontiki certificates rotate`")
                 }
-                (false, "sign") => {
-                    println!("New authorities sign already.");
-                }
-                (false, last) => {
-                    if last != "trust" {
-                        step(which, "trust", last, wait, force).await?;
-                    }
+                (false, "trust" | "sign") => step(which, "sign", &last, wait, force).await?,
+                (false, _) => {
+                    step(which, "trust", &last, wait, force).await?;
                     step(which, "sign", "trust", wait, force).await?;
                 }
             }
@@ -110,14 +106,15 @@ async fn status(which: &Which) -> Result<GetCertificatesResponse> {
     Ok(answer.map_err(client::refused)?.into_inner())
 }
 
-/// Takes one step when all follow the last one, and waits until all follow this one.
+/// Takes the step `name` when all follow the step `after`, and waits until all follow this one. If both are the same, an earlier
+/// command has taken the step and given up waiting.
 async fn step(which: &Which, name: &str, after: &str, wait: Duration, force: bool) -> Result<()> {
     let deadline = tokio::time::Instant::now() + wait;
     let mut steps = Steps::default();
     steps.begin(name);
-    let mut taken = false;
+    let mut taken = name == after;
     loop {
-        let left = match status(which).await {
+        let mut left = match status(which).await {
             Ok(status) if !taken && (status.behind.is_empty() || force) => {
                 let mut cluster = client::cluster(&which.access()?).await?;
                 let after = after.to_owned();
@@ -129,14 +126,14 @@ async fn step(which: &Which, name: &str, after: &str, wait: Duration, force: boo
                 taken = true;
                 vec!["everybody".to_owned()]
             }
+            Ok(status) if taken && status.step != name => vec!["the replica that was asked".into()],
             Ok(status) => status.behind,
             Err(error) => vec![format!("{error:#}")],
         };
-        if taken {
-            // Before the next connection: it may meet a certificate of the new authorities.
-            renew(which).await?;
-        }
-        if taken && (left.is_empty() || force) {
+        // Before the next connection: it may meet a certificate of the new authorities.
+        if taken && let Err(error) = renew(which).await {
+            left = vec![format!("this kubeconfig ({error:#})")];
+        } else if taken && (left.is_empty() || force) {
             steps.end("all follow");
             return Ok(());
         }

@@ -15,7 +15,7 @@ use super::PKI;
 use crate::config::ServerConfig;
 use crate::join::SERVER_FILES;
 use crate::pki::{self, API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Pair, Subject};
-use crate::{files, kubeconfig};
+use crate::{files, kubeconfig, renewal};
 
 pub use joins::Joins;
 pub use rotation::Rotation;
@@ -30,6 +30,8 @@ pub struct Authorities {
     now: Mutex<Arc<Signers>>,
     /// Revision of the last step of a rotation that was taken in.
     followed: Mutex<Revision>,
+    /// See `digest_in_use`.
+    in_use: Mutex<String>,
 }
 
 /// The authorities at one moment: they change when they are rotated.
@@ -55,6 +57,7 @@ impl Authorities {
             dir,
             kubeconfig: config.data_dir.join("kubeconfig"),
             server: format!("https://{}", config.advertise),
+            in_use: Mutex::new(renewal::digest(signers.api.cert_pem())),
             now: Mutex::new(Arc::new(signers)),
             followed: Mutex::default(),
         };
@@ -68,6 +71,19 @@ impl Authorities {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+
+    /// The digest of the authorities that this replica's ports go by. For a moment after a step of a rotation, these are not
+    /// yet those of `now`.
+    pub fn digest_in_use(&self) -> String {
+        let in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        in_use.clone()
+    }
+
+    /// Notes that the ports show certificates that are good under these authorities.
+    pub fn note_in_use(&self, signers: &Signers) {
+        let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        *in_use = renewal::digest(signers.api.cert_pem());
     }
 
     /// Updates the key directory to the latest step of a rotation, and applies it. This is cheap if nothing has changed, so

@@ -60,6 +60,7 @@ fn renew(
     tokens: &Tokens,
 ) -> Result<()> {
     authorities.follow(&consensus.store().snapshot())?;
+    let signers = authorities.now();
     let gateway = authorities.gateway_pair(config)?;
     cert.renew(&gateway.cert_pem, &gateway.key_pem)?;
     let peer = authorities.peer_pair(consensus.id())?;
@@ -69,11 +70,12 @@ fn renew(
         key_pem: peer.key_pem,
     })?;
     authorities.write_kubeconfig()?;
+    show_to_extensions(authorities, api)?;
+    authorities.note_in_use(&signers);
     let first = authorities.ends().map(|(_, unix_s)| unix_s).min();
     METRICS
         .certificate_expires_seconds
         .set(first.unwrap_or(0).unsigned_abs());
-    show_to_extensions(authorities, api)?;
     if let Some(file) = &config.token_auth_file {
         tokens.load(&files::read(file)?)?;
     }

@@ -62,8 +62,11 @@ pub(super) async fn status(
         }
     });
     let replicas = join_all(asked).await;
-    let step = authority.rotation_step();
-    let wanted = authority.certificates().ca_digest;
+    // From the state, because this replica may lag as well.
+    let (step, wanted) = match authority.rotation_step() {
+        Some(step) => (step.name, step.ca_digest),
+        None => (String::new(), authority.certificates().ca_digest),
+    };
     let lag = replicas
         .iter()
         .filter(|replica| replica.ca_digest != wanted);

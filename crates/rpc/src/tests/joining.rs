@@ -70,8 +70,8 @@ impl JoinAuthority for Strict {
         proto::ReplicaCertificates::default()
     }
 
-    fn rotation_step(&self) -> String {
-        String::new()
+    fn rotation_step(&self) -> Option<crate::RotationStep> {
+        None
     }
 
     fn rotate(&self) -> BoxFuture<'_, Result<String, Status>> {

@@ -22,8 +22,8 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::{Consensus, Member};
 use kontiki_proto::cluster as proto;
 use kontiki_rpc::{
-    ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, ServerIdentity,
-    TokenInfo,
+    ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
+    ServerIdentity, TokenInfo,
 };
 use serde_json::{Value, json};
 use sha2::Digest as _;
@@ -32,6 +32,7 @@ use super::{Authorities, Rotation, rotation};
 use crate::config::ServerConfig;
 use crate::join::Token;
 use crate::pki::{self, ADMIN_GROUP, NODE_GROUP, Subject};
+use crate::renewal;
 
 const NAMESPACE: &str = "kube-system";
 const SECRET_TYPE: &str = "kontiki.io/join-token";
@@ -50,8 +51,21 @@ pub struct Joins {
     settings: BTreeMap<String, String>,
     /// By this address pods know the replicas.
     service_ip: String,
-    /// Gateways that asked for the authorities: when, and whether they follow them.
-    gateways: Mutex<BTreeMap<String, (u64, bool)>>,
+    /// Gateways that asked for the authorities, by name.
+    gateways: Mutex<BTreeMap<String, Heard>>,
+}
+
+/// A gateway's last request for the authorities.
+struct Heard {
+    unix_ms: u64,
+    /// The digest of the authorities that it followed then. After the next step of a rotation, it is behind until it asks again.
+    followed: Option<String>,
+}
+
+impl Heard {
+    fn is_recent(&self, now_unix_ms: u64) -> bool {
+        self.unix_ms + GATEWAY_SILENCE_MS > now_unix_ms
+    }
 }
 
 impl Joins {
@@ -173,13 +187,14 @@ impl Joins {
             return self.signed(&request.csr_pem, &subject);
         }
         let ca_pem = self.authorities.now().api.cert_pem().to_owned();
-        let follows = request.ca_digest == pki::digest_of_der(ca_pem.as_bytes())
+        let follows = request.ca_digest == renewal::digest(&ca_pem)
             && pki::is_signed_by(&request.cert_der, &ca_pem).map_err(bad)?;
         if let Some(name) = subject.name.strip_prefix(GATEWAY_PREFIX) {
-            let now_ms = self.api.options().clock.unix_ms();
+            let unix_ms = self.api.options().clock.unix_ms();
+            let followed = follows.then_some(request.ca_digest);
             let mut gateways = self.gateways.lock().unwrap_or_else(PoisonError::into_inner);
-            gateways.retain(|_, (seen_ms, _)| *seen_ms + GATEWAY_SILENCE_MS > now_ms);
-            gateways.insert(name.to_owned(), (now_ms, follows));
+            gateways.retain(|_, heard| heard.is_recent(unix_ms));
+            gateways.insert(name.to_owned(), Heard { unix_ms, followed });
         } else if let Some(name) = subject.name.strip_prefix(NODE_PREFIX)
             && follows
         {
@@ -340,13 +355,13 @@ impl JoinAuthority for Joins {
     }
 
     fn certificates(&self) -> proto::ReplicaCertificates {
-        let ca_pem = self.authorities.now().api.cert_pem().to_owned();
+        let ca_digest = self.authorities.digest_in_use();
         let now_ms = self.api.options().clock.unix_ms();
         let ends = self.authorities.ends();
         let gateways = self.gateways.lock().unwrap_or_else(PoisonError::into_inner);
-        let behind = gateways
-            .iter()
-            .filter(|(_, (seen_ms, follows))| !follows && *seen_ms + GATEWAY_SILENCE_MS > now_ms);
+        let behind = gateways.iter().filter(|(_, heard)| {
+            heard.is_recent(now_ms) && heard.followed.as_ref() != Some(&ca_digest)
+        });
         proto::ReplicaCertificates {
             certificates: ends
                 .map(|(name, expires_unix_s)| proto::Certificate {
@@ -354,15 +369,18 @@ impl JoinAuthority for Joins {
                     expires_unix_s,
                 })
                 .collect(),
-            ca_digest: pki::digest_of_der(ca_pem.as_bytes()),
             gateways_behind: behind.map(|(name, _)| name.clone()).collect(),
+            ca_digest,
             ..proto::ReplicaCertificates::default()
         }
     }
 
-    fn rotation_step(&self) -> String {
-        let rotation = Rotation::of(&self.consensus.store().snapshot());
-        rotation.map_or_else(String::new, |it| it.step.as_str().to_owned())
+    fn rotation_step(&self) -> Option<RotationStep> {
+        let rotation = Rotation::of(&self.consensus.store().snapshot())?;
+        Some(RotationStep {
+            name: rotation.step.as_str().to_owned(),
+            ca_digest: renewal::digest(rotation.files.get("api-ca.crt")?),
+        })
     }
 
     fn rotate(&self) -> BoxFuture<'_, Result<String, Status>> {
