@@ -4,6 +4,7 @@
 //! Many keys are reconciled with the same snapshot, and their writes share a proposal. A key can only be reconciled again after
 //! its writes were applied on this replica, so that a controller always sees its own earlier writes.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kontiki_api::Kinds;
+use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_consensus::{Lane, ProposeError};
 use kontiki_controllers::commit::{Stamp, draft, settle};
@@ -24,6 +26,7 @@ use crate::backend::Backend;
 use crate::events::Events;
 use crate::feed::{Feed, News};
 use crate::queue::Queue;
+use crate::sweep::{SLICE, Sweep};
 use crate::{Ended, LeaderTerm, Options};
 
 mod bundle;
@@ -74,6 +77,9 @@ struct Loop<B> {
     options: Options,
     leader_term: LeaderTerm,
     feed: Feed,
+    sweep: Sweep,
+    /// What the sweep has queued so far. Without this, a set would be reconciled again for every slice of its pods.
+    swept: HashSet<Job>,
     /// The kinds as of the last look.
     kinds: Kinds,
     queue: Queue<Job>,
@@ -94,6 +100,8 @@ pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTe
         options,
         leader_term,
         feed,
+        sweep: Sweep::default(),
+        swept: HashSet::new(),
         kinds,
         queue: Queue::default(),
         admitting: FuturesUnordered::new(),
@@ -108,10 +116,13 @@ pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTe
             this.enqueue((idx, key));
         }
     }
-    this.enqueue_all(&snapshot);
+    this.sweep_all(&snapshot);
     drop(snapshot);
     loop {
         this.work();
+        if !this.sweep.is_done() {
+            tokio::task::yield_now().await;
+        }
         if let Some(ended) = this.wait().await {
             return ended;
         }
@@ -160,27 +171,40 @@ impl<B: Backend> Loop<B> {
         if kinds.is_same(&self.kinds) {
             return;
         }
-        let (added, snapshot) = self.feed.follow(&resources(&kinds));
+        let (added, _) = self.feed.follow(&resources(&kinds));
         self.kinds = kinds;
-        let jobs = self.with_view(&snapshot, |view| {
-            let objects = added
-                .iter()
-                .flat_map(|resource| snapshot.list(resource, None, None));
-            objects
-                .flat_map(|object| concerned(view, &object))
-                .collect::<Vec<_>>()
-        });
-        jobs.into_iter().for_each(|job| self.enqueue(job));
+        self.sweep.add(added);
+        self.swept.clear();
     }
 
-    fn enqueue_all(&mut self, snapshot: &Snapshot) {
-        let jobs = self.with_view(snapshot, |view| {
-            snapshot
-                .objects()
-                .flat_map(|object| concerned(view, object))
-                .collect::<Vec<_>>()
+    /// Begins to look at all objects. Large resources come last, so that the others don't have to wait for a million pods.
+    fn sweep_all(&mut self, snapshot: &Snapshot) {
+        let mut resources: Vec<Arc<str>> = snapshot.resources().cloned().collect();
+        resources.sort_by_key(|resource| snapshot.count(resource) / SLICE);
+        self.sweep.add(resources);
+        self.swept.clear();
+    }
+
+    /// The sweep leaves half of the queue to events.
+    fn can_sweep(&self) -> bool {
+        !self.sweep.is_done() && self.queue.len() < limits::WORK_QUEUE_KEYS / 2
+    }
+
+    fn sweep_slice(&mut self) {
+        let snapshot = self.backend.store().snapshot();
+        let slice = self.sweep.next_slice(&snapshot);
+        let jobs = self.with_view(&snapshot, |view| {
+            let jobs = slice.iter().flat_map(|object| concerned(view, object));
+            jobs.collect::<Vec<_>>()
         });
-        jobs.into_iter().for_each(|job| self.enqueue(job));
+        for job in jobs {
+            if self.swept.insert(job.clone()) {
+                self.enqueue(job);
+            }
+        }
+        if self.sweep.is_done() || self.swept.len() >= limits::WORK_QUEUE_KEYS {
+            self.swept = HashSet::new();
+        }
     }
 
     fn take_news(&mut self) {
@@ -189,7 +213,7 @@ impl<B: Backend> Loop<B> {
         self.take_kinds();
         let events = match news {
             News::Relist(snapshot) => {
-                self.enqueue_all(&snapshot);
+                self.sweep_all(&snapshot);
                 return;
             }
             News::Events(events) if events.is_empty() => return,
@@ -220,7 +244,10 @@ impl<B: Backend> Loop<B> {
         self.queue.tick(self.options.clock.monotonic());
         if std::mem::take(&mut self.overflowed) {
             let snapshot = self.backend.store().snapshot();
-            self.enqueue_all(&snapshot);
+            self.sweep_all(&snapshot);
+        }
+        if self.can_sweep() {
+            self.sweep_slice();
         }
         self.take_admitted();
         while self.in_flight.len() < IN_FLIGHT
@@ -404,11 +431,12 @@ impl<B: Backend> Loop<B> {
         }));
     }
 
-    /// Sleeps until something changes, a deadline is reached, or a proposal is finished.
+    /// Sleeps until something changes, a deadline is reached, or a proposal is finished, unless the sweep can continue.
     async fn wait(&mut self) -> Option<Ended> {
         let now = self.options.clock.monotonic();
         let due = self.queue.next_due().map(|due| due.saturating_sub(now));
         let sleep = tokio::time::sleep(due.unwrap_or(Duration::from_secs(3600)));
+        let can_sweep = self.can_sweep();
         tokio::select! {
             biased;
             Some(outcome) = self.in_flight.next(), if !self.in_flight.is_empty() => {
@@ -425,6 +453,7 @@ impl<B: Backend> Loop<B> {
             }
             () = self.events.settled() => {}
             () = self.feed.changed() => {}
+            () = std::future::ready(()), if can_sweep => {}
             () = sleep => {}
         }
         None

@@ -14,6 +14,7 @@ mod placement;
 mod queue;
 mod recorder;
 mod scheduler_loop;
+mod sweep;
 
 use std::sync::Arc;
 use std::time::Duration;

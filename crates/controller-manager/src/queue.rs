@@ -59,6 +59,11 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         true
     }
 
+    /// Number of keys that wait to be worked on, without the delayed ones.
+    pub fn len(&self) -> usize {
+        self.queued.len()
+    }
+
     /// Adds a key at a time, or earlier if it is due earlier already.
     pub fn add_at(&mut self, key: K, at: Duration) {
         match self.due.get(&key) {

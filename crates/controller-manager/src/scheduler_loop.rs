@@ -26,6 +26,7 @@ use crate::events::Events;
 use crate::feed::{Feed, News};
 use crate::placement::devices::{self, Binding, Group};
 use crate::placement::{FIELD_MANAGER, place};
+use crate::sweep::Sweep;
 use crate::{Ended, LeaderTerm, Options};
 
 /// Component of the scheduler's events.
@@ -97,6 +98,8 @@ struct Loop<B> {
     options: Options,
     leader_term: LeaderTerm,
     feed: Feed,
+    /// The objects that the scheduler has not seen yet. It makes no decisions before it knows all.
+    sweep: Sweep,
     scheduler: Scheduler,
     /// The scheduler had to start over while bindings were being committed, so it does not know the resources that they use.
     blind: bool,
@@ -125,22 +128,22 @@ async fn propose_until_known<B: Backend>(
 /// Runs until fenced.
 pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTerm) -> Ended {
     let resources = RESOURCES.map(Arc::from);
-    let (feed, snapshot) = Feed::start(backend.store(), &resources);
+    let (feed, _) = Feed::start(backend.store(), &resources);
     let scheduler = Scheduler::new(options.profiles.clone());
     let mut this = Loop {
         backend,
         options,
         leader_term,
         feed,
+        sweep: Sweep::default(),
         scheduler,
         blind: false,
         in_flight: FuturesUnordered::new(),
         events: Events::new(FIELD_MANAGER),
     };
-    this.load(&snapshot);
-    drop(snapshot);
+    this.sweep.add(resources);
     loop {
-        this.take_news();
+        this.catch_up().await;
         this.decide();
         this.events
             .flush(&this.backend, &this.options, this.leader_term);
@@ -156,21 +159,28 @@ impl<B: Backend> Loop<B> {
         self.options.clock.monotonic().as_millis() as u64
     }
 
-    fn load(&mut self, snapshot: &Snapshot) {
-        let now_ms = self.counted_ms();
-        for resource in RESOURCES {
-            for object in snapshot.list(resource, None, None) {
+    /// Returns when the scheduler knows all objects and all events so far.
+    async fn catch_up(&mut self) {
+        self.take_news();
+        while !self.sweep.is_done() {
+            let now_ms = self.counted_ms();
+            for object in self.sweep.next_slice(&self.backend.store().snapshot()) {
                 self.scheduler.observe(&Seen(&object), true, now_ms);
             }
+            if !self.sweep.is_done() {
+                tokio::task::yield_now().await;
+            }
+            self.take_news();
         }
     }
 
     fn take_news(&mut self) {
         let events = match self.feed.take() {
             News::Events(events) => events,
-            News::Relist(snapshot) => {
+            News::Relist(_) => {
                 self.scheduler = Scheduler::new(self.options.profiles.clone());
-                self.load(&snapshot);
+                self.sweep = Sweep::default();
+                self.sweep.add(RESOURCES.map(Arc::from));
                 self.blind = true;
                 return;
             }

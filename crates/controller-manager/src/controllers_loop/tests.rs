@@ -235,6 +235,53 @@ async fn a_deployment_becomes_bound_pods_and_then_all_is_quiet() {
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn a_new_leader_works_while_it_looks_at_many_objects_and_misses_none() {
+    let bare = Bare::default();
+    bare.create("namespaces", json!({"metadata": {"name": "default"}}))
+        .await;
+    let map = |name: String| json!({"metadata": {"name": name, "namespace": "default"}});
+    for n in 0..8 * SLICE {
+        bare.create("configmaps", map(format!("many-{n}"))).await;
+    }
+    let mut orphan = map("orphan".into());
+    orphan["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "Secret", "name": "gone", "uid": "gone"}]);
+    bare.create("configmaps", orphan).await;
+    let deployment = json!({
+        "metadata": {"name": "web", "namespace": "default"},
+        "spec": {"selector": {"matchLabels": {"app": "web"}},
+            "template": {
+                "metadata": {"labels": {"app": "web"}},
+                "spec": {"containers": [{"name": "c", "image": "i"}]}}},
+    });
+    bare.create("deployments.apps", deployment).await;
+    let leader_term = LeaderTerm {
+        term: TERM,
+        since: Duration::ZERO,
+    };
+    let options = Options {
+        only: Some(&["deployment-controller", "garbage-collector-controller"]),
+        ..options()
+    };
+    let has_orphan = || {
+        let snapshot = bare.store.snapshot();
+        snapshot.find("configmaps", "default", "orphan").is_some()
+    };
+    let story = async {
+        while bare.store.snapshot().count("replicasets.apps") == 0 {
+            tokio::task::yield_now().await;
+        }
+        assert!(has_orphan(), "the last of the many has not been looked at");
+        bare.settle().await;
+        assert!(!has_orphan());
+    };
+    tokio::select! {
+        ended = run(bare.clone(), options, leader_term) => panic!("controllers ended: {ended:?}"),
+        () = story => {}
+    }
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn a_step_of_a_rotation_is_published_without_waiting_for_a_period() {
     let bare = Bare::default();
     let known = bare.clone();

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::*;
+use crate::sweep::SLICE;
 
 const TERM: u64 = 3;
 
@@ -319,4 +320,16 @@ async fn a_pod_keeps_its_room_until_its_volume_is_there() {
     let quick = Quick::new(objects, late_volume);
     schedule_for_long(quick.clone()).await;
     assert_eq!(bound(&quick.store), ["first"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_bound_before_the_last_pod_is_known() {
+    let elsewhere = (0..2 * SLICE).map(|n| pod(&format!("b-{n}"), Some("n2")));
+    let rivals = [node("1"), pod("a-waiting", None), pod("z-old", Some("n1"))];
+    let quick = Quick::new(elsewhere.chain(rivals).collect(), |_| Vec::new());
+    schedule_for_long(quick.clone()).await;
+    assert_eq!(bound(&quick.store), ["z-old"]);
+    let waiting = quick.store.snapshot().find("pods", "default", "a-waiting");
+    let condition = &waiting.unwrap().value()["status"]["conditions"][0];
+    assert_eq!(condition["reason"], "Unschedulable");
 }

@@ -1,0 +1,112 @@
+//! Goes through all objects of some resources, a slice at a time.
+//!
+//! A new leader has to look at every object, which takes many seconds in a large cluster. Between two slices, a loop can process
+//! new events, do its work, or be stopped. Each slice is read from the newest snapshot; what changes behind the sweep arrives as an
+//! event of the feed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use kontiki_state::{Object, Snapshot};
+
+/// Objects in one slice. Decoding them takes a few milliseconds.
+pub const SLICE: usize = 256;
+
+/// What remains to be looked at.
+#[derive(Default)]
+pub struct Sweep {
+    /// The resource that is being read, and the last object that was returned of it.
+    current: Option<(Arc<str>, Option<Arc<Object>>)>,
+    waiting: VecDeque<Arc<str>>,
+}
+
+impl Sweep {
+    /// Adds resources at the end. One that is being read is finished first and then read again, so that a sweep gets to the last
+    /// object however often this is called.
+    pub fn add(&mut self, resources: impl IntoIterator<Item = Arc<str>>) {
+        for resource in resources {
+            if !self.waiting.contains(&resource) {
+                self.waiting.push_back(resource);
+            }
+        }
+    }
+
+    /// Whether nothing remains.
+    pub fn is_done(&self) -> bool {
+        self.current.is_none() && self.waiting.is_empty()
+    }
+
+    /// The next objects, at most `SLICE`.
+    pub fn next_slice(&mut self, snapshot: &Snapshot) -> Vec<Arc<Object>> {
+        let mut slice = Vec::new();
+        while let Some((resource, last)) = self.next_place() {
+            let after = last.as_ref().map(|it| (&*it.key.namespace, &*it.key.name));
+            let objects = snapshot.list(&resource, None, after);
+            slice.extend(objects.take(SLICE - slice.len()));
+            if slice.len() == SLICE {
+                self.current = Some((resource, slice.last().cloned()));
+                break;
+            }
+        }
+        slice
+    }
+
+    fn next_place(&mut self) -> Option<(Arc<str>, Option<Arc<Object>>)> {
+        let current = self.current.take();
+        current.or_else(|| Some((self.waiting.pop_front()?, None)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_state::{Command, Header, Key, Op, Proposal, Store};
+
+    use super::*;
+
+    fn store_with(counts: &[(&str, usize)]) -> Store {
+        let store = Store::default();
+        for (resource, count) in counts {
+            for n in 0..*count {
+                let op = Op::Create {
+                    key: Key::new(*resource, format!("ns-{}", n % 3), n.to_string()),
+                    header: Header::default(),
+                    bytes: "{}".into(),
+                };
+                let proposals = vec![Proposal::batch(vec![op])];
+                let index = store.snapshot().index() + 1;
+                store.apply(index, 1, &Command::Batch { proposals });
+            }
+        }
+        store
+    }
+
+    fn rest(sweep: &mut Sweep, snapshot: &Snapshot) -> Vec<Key> {
+        let mut keys = Vec::new();
+        while !sweep.is_done() {
+            let slice = sweep.next_slice(snapshot);
+            assert!(slice.len() <= SLICE);
+            keys.extend(slice.iter().map(|object| object.key.clone()));
+        }
+        keys
+    }
+
+    #[test]
+    fn every_object_comes_once() {
+        let store = store_with(&[("nodes", SLICE), ("pods", 2 * SLICE + 1), ("secrets", 1)]);
+        let (snapshot, mut sweep) = (store.snapshot(), Sweep::default());
+        sweep.add(["leases", "nodes", "pods", "pods", "secrets"].map(Arc::from));
+        let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
+        assert_eq!(rest(&mut sweep, &snapshot), all);
+    }
+
+    #[test]
+    fn a_resource_that_is_added_again_is_finished_and_then_repeated() {
+        let snapshot = store_with(&[("pods", SLICE + 1)]).snapshot();
+        let mut sweep = Sweep::default();
+        sweep.add(["pods".into()]);
+        assert_eq!(sweep.next_slice(&snapshot).len(), SLICE);
+        sweep.add(["pods".into()]);
+        let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
+        assert_eq!(rest(&mut sweep, &snapshot), [&all[SLICE..], &all].concat());
+    }
+}
