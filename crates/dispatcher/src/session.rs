@@ -10,6 +10,7 @@
 //! give a node back a pod that was deleted meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use kontiki_state::{Interest, Key, Revision, Snapshot, Subscription, Waker};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, broadcast, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 
 use crate::assignment::{self, Sent};
@@ -61,6 +62,7 @@ pub(crate) async fn serve(
     let ended = async {
         let hello = first(&mut incoming).await?;
         caller.must_be(&hello.node_name)?;
+        let waiting = alive_in_line(&inner, Arc::from(hello.node_name.as_str()));
         let opening = Session::open(Arc::clone(&inner), hello, outgoing.clone());
         // Boxed, so that its memory is freed while the session lasts.
         let opening = inner.turns.take(Box::pin(opening));
@@ -69,6 +71,7 @@ pub(crate) async fn serve(
             biased;
             () = outgoing.closed() => return Ok(()),
             opened = opening => opened?,
+            never = waiting => match never {},
         };
         session.run(incoming, ticket).await
     };
@@ -76,6 +79,15 @@ pub(crate) async fn serve(
         tracing::info!(?caller, code = ?status.code(), why = status.message(), "session ended");
         // A full queue means that nobody reads: the closed stream says enough.
         let _ = outgoing.try_send(Err(status));
+    }
+}
+
+/// Counts an agent that waits for its turn as alive: it sends no heartbeats before its welcome. Otherwise the end of a long line
+/// would be marked as lost, and the writes for that would slow the line down further.
+async fn alive_in_line(inner: &Inner, node: Arc<str>) -> Infallible {
+    loop {
+        sleep(Duration::from_millis(inner.heartbeat_period_ms().into())).await;
+        inner.heartbeats.beat(&node, inner.counted_ms());
     }
 }
 

@@ -1,5 +1,7 @@
 //! Sessions end to end: an agent's messages in, the store and the agent's answers out.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
@@ -389,6 +391,20 @@ async fn the_leader_hears_of_heartbeats_on_other_replicas() {
     assert_eq!(leader.last_heartbeat_unix_ms("n1"), None);
     report_to(&follower.0, 1).await;
     assert!(leader.last_heartbeat_unix_ms("n1").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_waits_for_its_session_is_not_silent() {
+    let world = World::new();
+    let dispatcher = world.replica(1);
+    world.errors.lock().resize(1000, ProposeError::NoLeader);
+    let _agent = Agent::hello(&dispatcher, "n1", "n1").await;
+    let period = Duration::from_millis(dispatcher.0.heartbeat_period_ms().into());
+    tokio::time::sleep(period / 2).await;
+    assert_eq!(dispatcher.last_heartbeat_unix_ms("n1"), None);
+    tokio::time::sleep(period).await;
+    assert_eq!(dispatcher.n_sessions(), 0);
+    assert!(dispatcher.last_heartbeat_unix_ms("n1").is_some());
 }
 
 #[tokio::test]
