@@ -18,7 +18,7 @@ use crate::config::GatewayConfig;
 use crate::join;
 use crate::pki::{self, Subject};
 use crate::renewal::{Kept, Signer, Trusted};
-use crate::server::listen::listen;
+use crate::server::listen::Port;
 use crate::serving::{places, told_to_end};
 
 /// How often the replicas are asked which authorities to trust: gateways are few, nothing else tells them, and a rotation
@@ -28,7 +28,7 @@ const RENEW_PERIOD: Duration = Duration::from_secs(2);
 /// Runs until SIGTERM or SIGINT.
 pub async fn run(config: GatewayConfig) -> Result<()> {
     // Bound before anything else: a taken port is found at once and changes nothing.
-    let listener = listen(config.listen, false)?;
+    let port = Port::bind(config.listen, false)?;
     let mut servers = config.servers.clone();
     if let Some(from) = &config.join {
         servers.extend(join::gateway(&config, from).await?);
@@ -54,6 +54,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
         renew(kept, remote.clone(), cert, shown, clients),
     );
     let router = relay::router(remote as Arc<dyn Replicas>);
+    let listener = port.listen()?;
     tracing::info!(name = config.name, listen = %config.listen, ?servers, "serving");
     let end = told_to_end()?;
     let shutdown = async {

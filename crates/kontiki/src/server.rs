@@ -56,7 +56,7 @@ pub const PKI: &str = "pki";
 /// Runs a replica until SIGTERM or SIGINT.
 pub async fn run(config: ServerConfig) -> Result<()> {
     // Bound before anything else: a taken port is found at once and changes nothing.
-    let listeners = listen::bind(&config)?;
+    let ports = listen::bind(&config)?;
     files::create_private_dir(&config.data_dir)?;
     let identity = Identity::find(&config).await?;
     let authorities = Arc::new(Authorities::load(&config)?);
@@ -68,6 +68,8 @@ pub async fn run(config: ServerConfig) -> Result<()> {
         .with_context(|| format!("replica {} cannot start", identity.replica_id))?;
     Identity::note_store(&config.data_dir)?;
     identity.bootstrap(&config, &consensus).await?;
+    let listeners = ports.into_iter().map(listen::Port::listen);
+    let listeners = listeners.collect::<Result<_>>()?;
     let replica = Replica::start(config, identity, authorities, consensus, listeners)?;
     told_to_end()?.await;
     tracing::info!("stopping");
