@@ -26,11 +26,22 @@ need_packages() {
 need_build_tools() {
     need_packages build-essential ca-certificates clang libclang-dev curl git mold sccache
     need_rust
+    claim_target_dir
     # RocksDB takes a quarter of an hour to compile; the cache brings it back in half a minute.
     export RUSTC_WRAPPER=sccache
     export SCCACHE_CACHE_SIZE=${SCCACHE_CACHE_SIZE:-10G}
     export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUSTFLAGS="-C link-arg=-fuse-ld=mold"
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS="-C link-arg=-fuse-ld=mold"
+}
+
+# Clones share the target directory, and cargo only compares times: it would take what another clone has built later for a build
+# of this one, with that clone's code and paths.
+claim_target_dir() {
+    local last=$CARGO_TARGET_DIR/last-clone
+    [ "$(cat "$last" 2>/dev/null)" != "$ROOT" ] || return 0
+    find "$ROOT/crates" "$ROOT/tests" -name '*.rs' -exec touch {} +
+    mkdir -p "$CARGO_TARGET_DIR"
+    echo "$ROOT" >"$last"
 }
 
 # Rust as new as the workspace wants it: Debian's is older.
