@@ -9,6 +9,9 @@ use std::sync::Arc;
 use kontiki_base::limits::{CERTIFIED_CONNECTIONS, CONNECTIONS, RESERVED_FILES};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+/// Of the places for connections without a certificate, one in so many is kept for handshakes.
+const HANDSHAKE_SHARE: usize = 4;
+
 /// The places for connections. Clones share them.
 #[derive(Clone)]
 pub struct Places {
@@ -36,7 +39,7 @@ impl Places {
         Self {
             all: places(n_all),
             uncertified: places(n_uncertified),
-            strangers: places(n_uncertified / 4 * 3),
+            strangers: places(n_uncertified - n_uncertified / HANDSHAKE_SHARE),
         }
     }
 
