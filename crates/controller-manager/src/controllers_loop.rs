@@ -94,7 +94,7 @@ struct Loop<B> {
 /// Runs until fenced.
 pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTerm) -> Ended {
     let kinds = defined(&Kinds::built_in(), &backend.store().snapshot());
-    let (feed, snapshot) = Feed::start(backend.store(), &resources(&kinds));
+    let feed = Feed::start(backend.store(), &resources(&kinds));
     let mut this = Loop {
         backend,
         options,
@@ -116,8 +116,7 @@ pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTe
             this.enqueue((idx, key));
         }
     }
-    this.sweep_all(&snapshot);
-    drop(snapshot);
+    this.sweep_all();
     loop {
         this.work();
         if !this.sweep.is_done() {
@@ -171,14 +170,15 @@ impl<B: Backend> Loop<B> {
         if kinds.is_same(&self.kinds) {
             return;
         }
-        let (added, _) = self.feed.follow(&resources(&kinds));
+        let added = self.feed.follow(&resources(&kinds));
         self.kinds = kinds;
         self.sweep.add(added);
         self.swept.clear();
     }
 
     /// Begins to look at all objects. Large resources come last, so that the others don't have to wait for a million pods.
-    fn sweep_all(&mut self, snapshot: &Snapshot) {
+    fn sweep_all(&mut self) {
+        let snapshot = self.backend.store().snapshot();
         let mut resources: Vec<Arc<str>> = snapshot.resources().cloned().collect();
         resources.sort_by_key(|resource| snapshot.count(resource) / SLICE);
         self.sweep.add(resources);
@@ -212,8 +212,8 @@ impl<B: Backend> Loop<B> {
         let news = self.feed.take();
         self.take_kinds();
         let events = match news {
-            News::Relist(snapshot) => {
-                self.sweep_all(&snapshot);
+            News::Relist => {
+                self.sweep_all();
                 return;
             }
             News::Events(events) if events.is_empty() => return,
@@ -243,8 +243,7 @@ impl<B: Backend> Loop<B> {
         self.take_news();
         self.queue.tick(self.options.clock.monotonic());
         if std::mem::take(&mut self.overflowed) {
-            let snapshot = self.backend.store().snapshot();
-            self.sweep_all(&snapshot);
+            self.sweep_all();
         }
         if self.can_sweep() {
             self.sweep_slice();

@@ -1,13 +1,13 @@
-//! Follows resources of the store: first a snapshot, then every event after it.
+//! Follows resources of the store: every event from now on. What is already there is read by a `Sweep`.
 //!
 //! Events move into the feed's own backlog as soon as they are applied. The store's rings cover less than a second of a busy
-//! cluster, and a single step of a controller may take longer. Only a reader that is behind by the whole backlog gets a new
-//! snapshot. That must be rare: going through a million objects takes so long that the reader falls behind again.
+//! cluster, and a single step of a controller may take longer. Only a reader that is behind by the whole backlog has to
+//! start over. That must be rare: going through a million objects takes so long that the reader falls behind again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kontiki_state::{Event, Interest, Revision, Snapshot, Store, Subscription};
+use kontiki_state::{Event, Interest, Revision, Store, Subscription};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -41,15 +41,15 @@ struct Backlog {
 
 /// What is new.
 pub enum News {
-    /// Start over from this.
-    Relist(Snapshot),
+    /// Events were missed: all objects have to be read again.
+    Relist,
     /// These happened, in order for each resource.
     Events(Vec<Arc<Event>>),
 }
 
 impl Feed {
-    /// Follows `resources` from now; the snapshot is what there is.
-    pub fn start(store: &Store, resources: &[Arc<str>]) -> (Self, Snapshot) {
+    /// Follows `resources` from now.
+    pub fn start(store: &Store, resources: &[Arc<str>]) -> Self {
         let shared = Shared {
             store: store.clone(),
             backlog: Mutex::default(),
@@ -59,16 +59,16 @@ impl Feed {
             shared: Arc::new(shared),
             subscriptions: BTreeMap::new(),
         };
-        let (_, snapshot) = feed.follow(resources);
-        (feed, snapshot)
+        feed.follow(resources);
+        feed
     }
 
-    /// Changes the followed resources to `resources`. Returns the new ones, and a snapshot with their objects.
-    pub fn follow(&mut self, resources: &[Arc<str>]) -> (Vec<Arc<str>>, Snapshot) {
+    /// Changes the followed resources to `resources`. Returns the new ones.
+    pub fn follow(&mut self, resources: &[Arc<str>]) -> Vec<Arc<str>> {
         self.subscriptions.retain(|it, _| resources.contains(it));
         let is_new = |resource: &&Arc<str>| !self.subscriptions.contains_key(*resource);
         let added: Vec<Arc<str>> = resources.iter().filter(is_new).cloned().collect();
-        // Subscribed first: nothing between the snapshot and the first wait is missed.
+        // Subscribed first: nothing between this revision and the first wait is missed.
         for resource in &added {
             let (shared, followed) = (self.shared.clone(), resource.clone());
             let waker = Arc::new(move || shared.collect(&followed));
@@ -77,11 +77,11 @@ impl Feed {
             self.subscriptions.insert(resource.clone(), subscription);
         }
         let mut backlog = self.shared.backlog.lock();
-        let snapshot = self.shared.store.snapshot();
+        let revision = self.shared.store.revision();
         backlog.cursors.retain(|it, _| resources.contains(it));
-        let cursors = added.iter().map(|it| (it.clone(), snapshot.revision()));
+        let cursors = added.iter().map(|it| (it.clone(), revision));
         backlog.cursors.extend(cursors);
-        (added, snapshot)
+        added
     }
 
     /// Returns when there may be something new.
@@ -106,7 +106,7 @@ impl Feed {
             n_objects = snapshot.len(),
             "controllers or scheduler have missed changes, and read all objects again"
         );
-        News::Relist(snapshot)
+        News::Relist
     }
 }
 
@@ -174,14 +174,14 @@ mod tests {
     fn each_event_is_taken_once_also_of_what_is_followed_later() {
         let store = Store::default();
         create(&store, "pods", "old");
-        let (mut feed, _) = Feed::start(&store, &["nodes".into(), "pods".into()]);
+        let mut feed = Feed::start(&store, &["nodes".into(), "pods".into()]);
         create(&store, "pods", "a");
         create(&store, "secrets", "b");
         create(&store, "nodes", "c");
         assert_eq!(taken(&mut feed), ["a", "c"]);
         assert!(taken(&mut feed).is_empty());
 
-        let (added, _) = feed.follow(&["secrets".into(), "pods".into()]);
+        let added = feed.follow(&["secrets".into(), "pods".into()]);
         assert_eq!((added.len(), &*added[0]), (1, "secrets"));
         create(&store, "nodes", "d");
         create(&store, "secrets", "e");
@@ -210,13 +210,13 @@ mod tests {
         let large = Bytes::from(vec![b' '; 1 << 20]);
         let n_events = BACKLOG_BYTES / large.len();
         let store = Store::default();
-        let (mut feed, _) = Feed::start(&store, &["pods".into()]);
+        let mut feed = Feed::start(&store, &["pods".into()]);
         churn(&store, &large, n_events / 2);
         assert!(store.events_since("pods", 0, 1).is_err());
         assert_eq!(taken(&mut feed).len(), n_events);
 
         churn(&store, &large, n_events / 2 + 1);
-        assert!(matches!(feed.take(), News::Relist(_)));
+        assert!(matches!(feed.take(), News::Relist));
         create(&store, "pods", "next");
         assert_eq!(taken(&mut feed), ["next"]);
     }

@@ -128,7 +128,7 @@ async fn propose_until_known<B: Backend>(
 /// Runs until fenced.
 pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTerm) -> Ended {
     let resources = RESOURCES.map(Arc::from);
-    let (feed, _) = Feed::start(backend.store(), &resources);
+    let feed = Feed::start(backend.store(), &resources);
     let scheduler = Scheduler::new(options.profiles.clone());
     let mut this = Loop {
         backend,
@@ -177,7 +177,7 @@ impl<B: Backend> Loop<B> {
     fn take_news(&mut self) {
         let events = match self.feed.take() {
             News::Events(events) => events,
-            News::Relist(_) => {
+            News::Relist => {
                 self.scheduler = Scheduler::new(self.options.profiles.clone());
                 self.sweep = Sweep::default();
                 self.sweep.add(RESOURCES.map(Arc::from));
