@@ -34,7 +34,7 @@ use tokio::task::JoinHandle;
 
 use crate::config::{ServerConfig, parse_cidrs};
 use crate::serving::{places, told_to_end};
-use crate::{files, pki};
+use crate::{files, pki, renewal};
 use audit::AuditLog;
 use authority::Authorities;
 pub use identity::{IDENTITY, Identity, next_cluster_id};
@@ -340,7 +340,7 @@ fn manager_options(
             kontiki_controllers::Settings {
                 rotated_ca_digest: match authority::Rotation::revision(&snapshot) {
                     0 => String::new(),
-                    _ => pki::digest_of_der(root_ca_pem.as_bytes()),
+                    _ => renewal::digest(&root_ca_pem),
                 },
                 api_endpoints: api_endpoints(&consensus.members(), pod_listen),
                 root_ca_pem,
