@@ -10,9 +10,11 @@ mod forwarding;
 mod links;
 mod namespace;
 mod programs;
+pub mod reset;
 pub mod routes;
 mod stack;
 mod tunnel;
+pub mod virtual_ip;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};

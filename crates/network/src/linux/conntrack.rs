@@ -1,10 +1,10 @@
-//! UDP has no end of a connection, so the kernel's connection tracking keeps sending a client's packets to the same endpoint,
-//! even after that endpoint is gone. Such entries are removed when the endpoints of a Service change.
+//! Deletes entries of the kernel's connection tracking. An entry keeps sending a client's packets to the same endpoint, even after
+//! that endpoint is gone.
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
-use crate::{Address, End};
+use crate::{Address, End, Protocol};
 
 /// `NFNL_SUBSYS_CTNETLINK` with `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE`.
 const GET: u16 = 0x101;
@@ -19,14 +19,23 @@ const HEAD: usize = 16;
 const FAMILY: usize = 4;
 /// The type of an attribute without its flags.
 const TYPE: u16 = 0x3fff;
+const TCP: u8 = 6;
 const UDP: u8 = 17;
 /// Bytes of one answer: the kernel sends no more at once.
 const ANSWER_BYTES: usize = 32 * 1024;
 
-/// Removes the tracked UDP exchanges for which `is_stale` returns true. Its arguments are the original destination and the
-/// address that answers.
-pub fn forget<A: Address>(is_stale: impl Fn(End<A>, End<A>) -> bool) -> std::io::Result<usize> {
-    let (source, destination) = A::TRACKED;
+/// A tracked connection, or exchange of datagrams.
+pub struct Flow<A> {
+    pub protocol: Protocol,
+    pub client: End<A>,
+    /// The destination as the client names it.
+    pub destination: End<A>,
+    /// The address that answers.
+    pub endpoint: End<A>,
+}
+
+/// Deletes the TCP and UDP flows for which `is_stale` returns true, and returns them.
+pub fn forget<A: Address>(is_stale: impl Fn(&Flow<A>) -> bool) -> std::io::Result<Vec<Flow<A>>> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
@@ -45,19 +54,16 @@ pub fn forget<A: Address>(is_stale: impl Fn(End<A>, End<A>) -> bool) -> std::io:
             let (Some(asked), Some(answers)) = (asked, answers) else {
                 continue;
             };
-            // Of the first packet its destination, of an answer its source.
-            if let (Some(to), Some(from)) = (end(asked, destination, 3), end(answers, source, 2))
-                && is_stale(to, from)
-            {
-                stale.push(nested(1, asked));
+            if let Some(flow) = flow(asked, answers).filter(&is_stale) {
+                stale.push((flow, nested(1, asked)));
             }
         }
     }
-    for tuple in &stale {
+    for (_, tuple) in &stale {
         // One that has ended meanwhile is gone as well.
         socket.send(&message::<A>(DELETE, REQUEST, tuple), 0)?;
     }
-    Ok(stale.len())
+    Ok(stale.into_iter().map(|(flow, _)| flow).collect())
 }
 
 fn message<A: Address>(kind: u16, flags: u16, attributes: &[u8]) -> Vec<u8> {
@@ -111,12 +117,25 @@ fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     parts(bytes, 4, read).find_map(|(kind, body)| (kind == wanted).then_some(body))
 }
 
-/// One end of a UDP exchange: address and port by their attributes' types.
+/// Reads a flow from the tuples of its first packet and of the answers.
+fn flow<A: Address>(original: &[u8], reply: &[u8]) -> Option<Flow<A>> {
+    let (source, destination) = A::TRACKED;
+    let protocol = match attribute(attribute(original, 2)?, 1)? {
+        [TCP] => Protocol::Tcp,
+        [UDP] => Protocol::Udp,
+        _ => return None,
+    };
+    Some(Flow {
+        protocol,
+        client: end(original, source, 2)?,
+        destination: end(original, destination, 3)?,
+        endpoint: end(reply, source, 2)?,
+    })
+}
+
+/// One end of a tuple: address and port by their attributes' types.
 fn end<A: Address>(tuple: &[u8], ip: u16, port: u16) -> Option<End<A>> {
     let (addresses, protocol) = (attribute(tuple, 1)?, attribute(tuple, 2)?);
-    if attribute(protocol, 1)? != [UDP] {
-        return None;
-    }
     let port: [u8; 2] = attribute(protocol, port)?.try_into().ok()?;
     Some(End {
         ip: A::of_bytes(attribute(addresses, ip)?)?,

@@ -1,18 +1,19 @@
 //! The services of one address family: the desired state, and the state of the kernel.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
-use super::{conntrack, programs};
+use super::conntrack::{self, Flow};
+use super::{kernel, programs, reset};
 use crate::services::ServiceName;
 use crate::services::catalog::Catalog;
 use crate::services::frame::Frame;
 use crate::services::rules::Rules;
 use crate::services::table::{Moved, Table};
-use crate::{Address, Change, Result};
+use crate::{Address, Change, End, Protocol, Result};
 
 /// The services of one family.
 pub struct Stack<A: Address> {
@@ -100,16 +101,36 @@ fn is_own<A: Address>(ip: A) -> bool {
     UdpSocket::bind(SocketAddr::new(ip.into(), 0)).is_ok()
 }
 
-/// Ends exchanges of datagrams with endpoints that are none any more.
+/// Ends the flows to endpoints that are gone.
 async fn forget<A: Address>(moved: Vec<Moved<A>>) {
     if moved.is_empty() {
         return;
     }
-    let is_stale = move |to, from| moved.iter().any(|it| it.is_stale(to, from, is_own));
-    let forgotten = tokio::task::spawn_blocking(|| conntrack::forget::<A>(is_stale)).await;
-    match forgotten {
-        Ok(Ok(n_entries)) => tracing::debug!(n_entries, "stale exchanges forgotten"),
-        Ok(Err(error)) => tracing::warn!(%error, "stale exchanges of datagrams may go on"),
-        Err(error) => tracing::warn!(%error, "stale exchanges of datagrams may go on"),
+    let forgetting = tokio::task::spawn_blocking(move || forget_blocking(&moved));
+    if let Ok(Err(error)) = forgetting.await {
+        tracing::warn!(%error, "failed to end connections to endpoints that are gone");
     }
+}
+
+fn forget_blocking<A: Address>(moved: &[Moved<A>]) -> Result<()> {
+    let is_stale = |flow: &Flow<A>| {
+        let mut ports = moved.iter().filter(|port| port.protocol == flow.protocol);
+        ports.any(|port| port.is_stale(flow.destination, flow.endpoint, is_own))
+    };
+    let flows = conntrack::forget(is_stale);
+    let flows = flows.map_err(|error| kernel("delete conntrack entries", &error))?;
+    tracing::debug!(n_entries = flows.len(), "deleted stale conntrack entries");
+    let ipv4 = |end: End<A>| match end.ip.into() {
+        IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, end.port)),
+        IpAddr::V6(_) => None,
+    };
+    let connections: Vec<_> = flows
+        .iter()
+        .filter(|flow| flow.protocol == Protocol::Tcp)
+        .filter_map(|flow| ipv4(flow.destination).zip(ipv4(flow.client)))
+        .collect();
+    if connections.is_empty() {
+        return Ok(());
+    }
+    reset::provoke(connections)
 }

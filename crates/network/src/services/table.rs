@@ -31,9 +31,11 @@ pub struct Table<A = Ipv4Addr> {
     moved: Vec<Moved<A>>,
 }
 
-/// A UDP port whose endpoints have changed.
+/// A port whose endpoints have changed, and whose flows must follow.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Moved<A = Ipv4Addr> {
+    /// The port's protocol.
+    pub protocol: Protocol,
     place: Place<A>,
     port: u16,
     /// Those of now.
@@ -170,14 +172,21 @@ impl<A: Address> Placed<A> {
         }
     }
 
-    /// Ways in for datagrams that lost an endpoint, or have their first.
+    /// The ports that lost an endpoint or have their first, as far as their flows must follow. Those of UDP must, because they have
+    /// no end. Connections to pods may outlast their endpoint. But a replica leaves the Service `kubernetes` because it does not
+    /// serve, and its clients would wait in vain.
     fn moved(&self, before: Option<&Self>) -> Vec<Moved<A>> {
         let mut moved = Vec::new();
         let Target::Virtual(cluster_ip) = self.service.target else {
             return moved;
         };
         let ports = self.service.ports.iter().zip(&self.slots);
-        for (port, slots) in ports.filter(|(port, _)| port.protocol == Protocol::Udp) {
+        let name = &self.service.name;
+        let is_api = name.namespace == "default" && name.name == "kubernetes";
+        let must_follow = |(port, slots): &(&Port<A>, &Slots<A>)| {
+            port.protocol == Protocol::Udp || is_api && !slots.all.is_empty()
+        };
+        for (port, slots) in ports.filter(must_follow) {
             let before = before.and_then(|before| before.slots_of(port));
             let before = before.map(|slots| slots.all.as_slice()).unwrap_or_default();
             let lost = before.iter().any(|end| !slots.all.contains(end));
@@ -187,7 +196,9 @@ impl<A: Address> Placed<A> {
             let addresses = std::iter::once(cluster_ip).chain(self.service.external_addresses());
             let addresses = addresses.map(|ip| (Place::Address(ip), port.port));
             let node = port.node_port.map(|port| (Place::Node, port));
+            let protocol = port.protocol;
             moved.extend(addresses.chain(node).map(|(place, port)| Moved {
+                protocol,
                 place,
                 port,
                 ends: slots.all.clone(),
