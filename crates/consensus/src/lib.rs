@@ -7,6 +7,7 @@
 mod call;
 mod config;
 mod consensus;
+mod contact;
 mod error;
 mod forward;
 mod grpc;
@@ -31,6 +32,7 @@ mod types;
 pub use call::{CallHandler, CallStream};
 pub use config::{Config, Member, PeerTls, ReplicaId, Retention, Timing, lineage};
 pub use consensus::{Consensus, Lane, Leadership, Status};
+pub use contact::Contact;
 pub use error::{CallError, MembershipError, ProposeError, ReadError, StartError};
 pub use kontiki_storage::{KEYRING, KeyId, KeyInfo, Resources, Sealing, Tally};
 pub use sealing::Encryption;

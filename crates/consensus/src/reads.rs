@@ -54,7 +54,7 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Reader>
 }
 
 /// Asks the leader up to which index readers must have applied the log; `None` if no leader is known.
-async fn round(replica: &Replica) -> Option<u64> {
+pub(crate) async fn round(replica: &Replica) -> Option<u64> {
     let leader = replica.leadership.borrow().leader?;
     if leader == replica.config.replica_id {
         confirm(replica).await

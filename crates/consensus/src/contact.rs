@@ -1,0 +1,84 @@
+//! Tells whether this replica is in contact with a leader that has a quorum.
+//!
+//! Raft's own state does not say so: with pre-vote, a follower that is cut off keeps the leader it knew last. So the replica asks
+//! for a read index once a second, and checks that its state keeps moving towards that index.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_base::limits::READ_TIMEOUT;
+use kontiki_base::task::TaskKind;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::replica::Replica;
+use crate::{Consensus, reads, start};
+
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// How long a check may fail before the contact counts as lost. It is well above the time of an election.
+const LOST_AFTER: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Whether a replica is in contact with its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contact {
+    /// The replica has just started.
+    Pending,
+    /// It has a leader and receives that leader's entries.
+    Confirmed,
+    /// It has had no such leader for a few seconds.
+    Lost,
+}
+
+impl Consensus {
+    /// Starts a task that monitors the contact until the replica stops.
+    pub fn monitor_contact(&self) -> watch::Receiver<Contact> {
+        let (contact, receiver) = watch::channel(Contact::Pending);
+        let monitoring = monitor(Arc::clone(&self.replica), contact);
+        start::until_stopped(&self.replica, TaskKind::Housekeeping, monitoring);
+        receiver
+    }
+}
+
+async fn monitor(replica: Arc<Replica>, contact: watch::Sender<Contact>) {
+    let set = |new| contact.send_if_modified(|old| std::mem::replace(old, new) != new);
+    // The next index to apply at the last successful check.
+    let mut reached = None;
+    loop {
+        if timeout(LOST_AFTER, confirm(&replica, reached))
+            .await
+            .is_err()
+        {
+            tracing::warn!("this replica has no contact with a leader and stops serving");
+            set(Contact::Lost);
+            confirm(&replica, None).await;
+            tracing::info!("this replica has a leader and serves");
+        }
+        set(Contact::Confirmed);
+        reached = Some(replica.machine.progress.borrow().next_index);
+        sleep(CHECK_PERIOD).await;
+    }
+}
+
+/// Returns once a leader has confirmed its quorum and this replica has caught up with it. For a replica that serves already, any
+/// progress beyond `reached` is enough: to drop its clients because it lags under load would only add to the load of the others.
+async fn confirm(replica: &Replica, reached: Option<u64>) {
+    let mut leadership = replica.leadership.subscribe();
+    loop {
+        leadership.mark_unchanged();
+        let check = async {
+            let next = reads::round(replica).await?;
+            let wanted = reached.map_or(next, |reached| next.min(reached + 1));
+            let applied = replica.await_progress(READ_TIMEOUT, |now| now.next_index >= wanted);
+            applied.await.ok()
+        };
+        tokio::select! {
+            checked = check => match checked {
+                Some(()) => return,
+                None => drop(timeout(RETRY_DELAY, leadership.changed()).await),
+            },
+            // A request to the previous leader would only time out.
+            _ = leadership.changed() => {}
+        }
+    }
+}
