@@ -29,6 +29,7 @@ const FLOORS: &[(&str, u8)] = &[
     ("kontiki-runtime", 2),
     ("kontiki-network", 2),
     ("kontiki-ingress", 2),
+    ("kontiki-failover", 2),
     ("kontiki-consensus", 3),
     ("kontiki-apiserver", 4),
     ("kontiki-dispatcher", 4),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_failover::ReplicaPicker;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::Runtime;
 use parking_lot::RwLock;
@@ -18,8 +19,8 @@ use crate::hollow;
 pub struct AgentConfig {
     /// Node name; the certificate must say `system:node:NAME`.
     pub node_name: String,
-    /// Servers (`host:port`), any of which will do; the others are learnt from it.
-    pub servers: Vec<String>,
+    /// Chooses the replica for each session.
+    pub replicas: Arc<ReplicaPicker>,
     /// Identity and trust.
     pub tls: Identity,
     /// The container engine.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::clock::SystemClock;
+use kontiki_failover::ReplicaPicker;
 use kontiki_network::Cidr;
 use kontiki_runtime::fake::{Fake, Pace, once_ends};
 use parking_lot::Mutex;
@@ -107,14 +108,14 @@ impl Drop for Seat {
 /// The configuration of a hollow node, by its number.
 pub fn config(
     idx: u32,
-    servers: Vec<String>,
+    replicas: Arc<ReplicaPicker>,
     tls: TlsConfig,
     version: String,
     host: Arc<Host>,
 ) -> AgentConfig {
     AgentConfig {
         node_name: format!("{}-{idx}", host.name),
-        servers,
+        replicas,
         tls: tls.into(),
         runtime: Arc::new(Fake::with_pace(
             SystemClock::shared(),

@@ -2,7 +2,7 @@
 //! the container engine and the network match.
 //!
 //! The agent listens on no ports, except for its pods' DNS and the health checks of load balancers. Its only persistent state
-//! is the cluster's id; everything else is in the containers' labels. It never stops a container because the control plane is
+//! is the cluster's id and members; everything else is in the containers' labels. It never stops a container because the control plane is
 //! unreachable.
 //!
 //! Not here: the store, consensus, decisions about where pods run.

@@ -16,21 +16,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
-use kontiki_base::random::{Random, SystemRandom};
+use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::{Welcome, session_response};
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
 
 use self::assignments::{Assignments, News};
-use self::link::{End, Link};
+use self::link::{End, Link, Server};
 use crate::config::AgentConfig;
 use crate::node::{ClusterSettings, Node};
 use crate::pods::Pods;
 use crate::{Error, Loop, node_status, services, tunnel};
 
-const FIRST_WAIT: Duration = Duration::from_millis(200);
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// Statuses and events that arrive within this time are sent together. A pod's status does not wait if no other was sent for so
 /// long: users are waiting for it.
 const COALESCE: Duration = Duration::from_millis(75);
@@ -44,15 +44,18 @@ pub async fn introduce(
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<Option<String>, Error> {
     let node = crate::build_node(config, String::new()).await?;
-    let mut servers = Servers::new(config);
+    let mut backoff = RECONNECT;
     loop {
-        let server = servers.next();
         let attempt = async {
             let health = health(&node).await;
-            let mut link = Link::open(config, &server, &node, &health, Vec::new()).await?;
-            tokio::time::timeout(WELCOME, link.welcome())
-                .await
-                .unwrap_or(Err(End::Silent))
+            let server = Server::connect(config).await?;
+            let channel = server.channel.clone();
+            let welcome = async {
+                let mut link = Link::open(config, channel, &node, &health, Vec::new()).await?;
+                let welcome = tokio::time::timeout(WELCOME, link.welcome()).await;
+                welcome.unwrap_or(Err(End::Silent))
+            };
+            server.while_serving(config, welcome).await
         };
         let outcome = tokio::select! {
             outcome = attempt => outcome,
@@ -61,10 +64,10 @@ pub async fn introduce(
         match outcome {
             Ok(welcome) => return Ok(Some(welcome.cluster_id)),
             Err(End::Fatal(error)) => return Err(error),
-            Err(end) => tracing::warn!(server, "no session: {end}"),
+            Err(end) => tracing::warn!("no session: {end}"),
         }
         tokio::select! {
-            () = servers.pause() => {}
+            () = sleep(backoff.next_delay(&SystemRandom)) => {}
             () = stopped(&mut shutdown) => return Ok(None),
         }
     }
@@ -77,7 +80,6 @@ pub async fn run(
     pods: &Arc<Pods>,
     network_changed: Arc<Notify>,
 ) -> Result<(), Error> {
-    let mut servers = Servers::new(config);
     let mut work = Work {
         config,
         node: Arc::clone(node),
@@ -86,17 +88,25 @@ pub async fn run(
         loops: Vec::new(),
         assignments: Assignments::default(),
         heartbeat_period: Duration::ZERO,
+        backoff: RECONNECT,
     };
     loop {
-        let server = servers.next();
-        let Err(end) = work.session(&server, &mut servers).await;
+        match Server::connect(config).await {
+            Ok(server) => {
+                let (endpoint, channel) = (server.endpoint.clone(), server.channel.clone());
+                // Pinned here, because `while_serving` would hold the future twice.
+                let session = std::pin::pin!(work.session(&endpoint, channel));
+                match server.while_serving(config, session).await {
+                    Err(End::Fatal(error)) => return Err(error),
+                    Err(end) => tracing::warn!(server = endpoint, "session ended: {end}"),
+                }
+            }
+            Err(End::Fatal(error)) => return Err(error),
+            Err(end) => tracing::warn!("no session: {end}"),
+        }
         work.node.tokens.disconnected();
         work.node.objects.disconnected();
-        match end {
-            End::Fatal(error) => return Err(error),
-            end => tracing::warn!(server, "session ended: {end}"),
-        }
-        servers.pause().await;
+        sleep(work.backoff.next_delay(&SystemRandom)).await;
     }
 }
 
@@ -112,55 +122,6 @@ pub(crate) async fn health(node: &Node) -> node_status::Health {
     node_status::health(node, Default::default(), None).await
 }
 
-/// The servers to try, beginning with those that a server has announced.
-struct Servers {
-    configured: Vec<String>,
-    round: Vec<String>,
-    learnt: Vec<String>,
-    backoff: Backoff,
-}
-
-impl Servers {
-    fn new(config: &AgentConfig) -> Self {
-        Self {
-            configured: config.servers.clone(),
-            round: Vec::new(),
-            learnt: Vec::new(),
-            backoff: Backoff::new(FIRST_WAIT, LONGEST_WAIT),
-        }
-    }
-
-    /// Returns another server each time, in random order, so that nodes spread over all servers.
-    fn next(&mut self) -> String {
-        if self.round.is_empty() {
-            self.round = self.learnt.clone();
-            for server in &self.configured {
-                if !self.round.contains(server) {
-                    self.round.push(server.clone());
-                }
-            }
-        }
-        let idx = SystemRandom.below(self.round.len() as u64) as usize;
-        if self.round.is_empty() {
-            String::new()
-        } else {
-            self.round.swap_remove(idx)
-        }
-    }
-
-    /// A session came about.
-    fn welcomed(&mut self, welcome: &Welcome) {
-        self.learnt = welcome.server_endpoints.clone();
-        self.round.clear();
-        self.backoff.reset();
-    }
-
-    /// Waits before the next attempt.
-    async fn pause(&mut self) {
-        tokio::time::sleep(self.backoff.next_delay(&SystemRandom)).await;
-    }
-}
-
 /// What the agent does with the messages of its sessions.
 struct Work<'a> {
     config: &'a AgentConfig,
@@ -173,6 +134,8 @@ struct Work<'a> {
     assignments: Assignments,
     /// The interval that the server asks for.
     heartbeat_period: Duration,
+    /// The pause before the next attempt.
+    backoff: Backoff,
 }
 
 fn heartbeat_period(wanted_ms: u32) -> Duration {
@@ -181,10 +144,10 @@ fn heartbeat_period(wanted_ms: u32) -> Duration {
 
 impl Work<'_> {
     /// Opens a session with a server and keeps it until it ends.
-    async fn session(&mut self, server: &str, servers: &mut Servers) -> Result<Infallible, End> {
+    async fn session(&mut self, server: &str, channel: Channel) -> Result<Infallible, End> {
         let health = health(&self.node).await;
         let running = self.pods.running_uids();
-        let mut link = Link::open(self.config, server, &self.node, &health, running).await?;
+        let mut link = Link::open(self.config, channel, &self.node, &health, running).await?;
         let welcome = tokio::time::timeout(WELCOME, link.welcome()).await;
         let welcome = welcome.unwrap_or(Err(End::Silent))?;
         let node = Arc::clone(&self.node);
@@ -195,7 +158,8 @@ impl Work<'_> {
                 theirs: welcome.cluster_id,
             }));
         }
-        servers.welcomed(&welcome);
+        self.config.replicas.learn(&welcome.server_endpoints);
+        self.backoff.reset();
         self.take_settings(&welcome);
         self.assignments = Assignments::default();
         tracing::info!(server, "session open");

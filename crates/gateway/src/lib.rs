@@ -40,5 +40,5 @@ mod version;
 mod watch;
 
 pub use router::{Faces, GatewayOptions, router};
-pub use server::{Places, serve};
+pub use server::{ListenerState, OpenConnections, Places, serve};
 pub use version::Build;

@@ -3,6 +3,7 @@
 //! An error of one connection never affects others. Slow clients have time-outs in every phase: handshake, first request,
 //! headers, and writes that make no progress.
 
+mod connections;
 mod places;
 
 use std::net::SocketAddr;
@@ -17,7 +18,6 @@ use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_base::guarded_io::GuardedIo;
 use kontiki_base::limits::{
@@ -30,14 +30,17 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
 
+pub use self::connections::OpenConnections;
 use self::places::Place;
 pub use self::places::Places;
 use crate::gathered::Gathered;
 use crate::router::Faces;
-use crate::until_stop::bounded;
+use crate::until_stop::{Draining, bounded};
 
 /// How long open requests may continue when the server stops. Watches end immediately.
 const GRACE: Duration = Duration::from_secs(10);
+/// How long a connection that is opened while the server is unavailable stays open, so that health checks get their answer.
+const UNAVAILABLE_CONNECTION_TIME: Duration = Duration::from_secs(2);
 /// Pause after an error of the whole process (such as no free file descriptors), so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Longest pause between two requests of an HTTP/1 connection, as in kube-apiserver. It is long because clients reuse
@@ -51,12 +54,27 @@ const PENDING_RESETS: usize = 64;
 /// Bytes buffered towards one HTTP/2 stream.
 const STREAM_SEND_BYTES: usize = 256 * 1024;
 
+/// What the listeners of a process share.
+#[derive(Clone)]
+pub struct ListenerState {
+    /// The limit on connections.
+    pub places: Places,
+    /// The connections that are open.
+    pub connections: OpenConnections,
+    /// True while the process cannot serve. Watches and streams then end, and connections are closed after their requests, so that
+    /// clients connect again and reach another server.
+    pub unavailable: watch::Receiver<bool>,
+}
+
 /// What every connection is served with.
 struct Shared {
     acceptor: TlsAcceptor,
     builder: Builder<TokioExecutor>,
     faces: Faces,
-    places: Places,
+    state: ListenerState,
+    /// True while the process is unavailable, and once it stops.
+    draining: watch::Receiver<bool>,
+    stopping: watch::Receiver<bool>,
 }
 
 /// Serves connections until `shutdown`, then lets open requests end for at most ten seconds.
@@ -67,32 +85,40 @@ pub fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     faces: Faces,
-    places: Places,
+    state: ListenerState,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept(listener, tls, faces, places, shutdown))
+    Box::pin(accept(listener, tls, faces, state, shutdown))
 }
 
 async fn accept(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     faces: Faces,
-    places: Places,
+    state: ListenerState,
     mut shutdown: BoxFuture<'static, ()>,
 ) {
     let acceptor = TlsAcceptor::from(tls);
+    let mut unavailable = state.unavailable.clone();
+    let (drain, draining) = watch::channel(*unavailable.borrow_and_update());
+    let (stop, stopping) = watch::channel(false);
     let shared = Arc::new(Shared {
         acceptor,
         builder: http_builder(),
         faces,
-        places,
+        state,
+        draining,
+        stopping,
     });
-    let graceful = GracefulShutdown::new();
+    // Each connection holds a receiver, so the sender also tells when all have ended.
     let (cut, cut_seen) = watch::channel(());
-    let (stop, stopping) = watch::channel(false);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            Ok(()) = unavailable.changed() => {
+                drain.send_replace(*unavailable.borrow_and_update());
+                continue;
+            }
             () = &mut shutdown => break,
         };
         let (stream, peer) = match accepted {
@@ -106,11 +132,10 @@ async fn accept(
             }
         };
         // Too many connections. Closing immediately is the cheapest answer, and clients retry.
-        let Some(place) = shared.places.for_handshake() else {
+        let Some(place) = shared.state.places.for_handshake() else {
             continue;
         };
-        let (watcher, stopping) = (graceful.watcher(), stopping.clone());
-        let connection = serve_connection(shared.clone(), stream, peer, place, watcher, stopping);
+        let connection = serve_connection(shared.clone(), stream, peer, place);
         // Boxed, because the task would contain it twice.
         let connection = Box::pin(connection);
         let mut cut_seen = cut_seen.clone();
@@ -123,10 +148,8 @@ async fn accept(
     }
     drop((listener, cut_seen));
     stop.send_replace(true);
-    if tokio::time::timeout(GRACE, graceful.shutdown())
-        .await
-        .is_err()
-    {
+    drain.send_replace(true);
+    if tokio::time::timeout(GRACE, cut.closed()).await.is_err() {
         tracing::info!("closing connections that did not end in time");
         cut.send_replace(());
     }
@@ -161,16 +184,11 @@ fn http_builder() -> Builder<TokioExecutor> {
     builder
 }
 
-async fn serve_connection(
-    shared: Arc<Shared>,
-    stream: TcpStream,
-    peer: SocketAddr,
-    place: Place,
-    watcher: Watcher,
-    stopping: watch::Receiver<bool>,
-) {
+async fn serve_connection(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, place: Place) {
     // Watch events are small and must be sent immediately.
     let _ = stream.set_nodelay(true);
+    let local = stream.local_addr();
+    let _registration = local.map(|local| shared.state.connections.register(local, peer));
     let handshake = shared.acceptor.accept(stream);
     let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
         tracing::debug!(%peer, "TLS handshake failed");
@@ -180,27 +198,50 @@ async fn serve_connection(
     let cert = certs
         .and_then(<[_]>::first)
         .map(|cert| PeerCert::new(Bytes::copy_from_slice(cert)));
-    let Some(_place) = shared.places.after_handshake(place, cert.is_some()) else {
+    let Some(_place) = shared.state.places.after_handshake(place, cert.is_some()) else {
         return;
     };
-    let faces = shared.faces.clone();
+    let (faces, draining) = (shared.faces.clone(), shared.draining.clone());
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(peer));
         if let Some(cert) = &cert {
             request.extensions_mut().insert(cert.clone());
         }
+        if request.headers().contains_key(http::header::UPGRADE) {
+            request.extensions_mut().insert(Draining(draining.clone()));
+        }
         let face = faces.of(&request).clone();
-        let (answer, stopping) = (face.oneshot(request), stopping.clone());
-        answer.map_ok(|response| bounded(response, stopping))
+        let (answer, draining) = (face.oneshot(request), draining.clone());
+        answer.map_ok(|response| bounded(response, draining))
     });
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let io = GuardedIo::new(Gathered::new(stream, is_http2));
     let connection = shared
         .builder
         .serve_connection_with_upgrades(TokioIo::new(io), service);
-    if let Err(error) = watcher.watch(connection).await {
+    let mut connection = std::pin::pin!(connection);
+    let ended = tokio::select! {
+        ended = &mut connection => ended,
+        () = shared.time_to_close() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
         tracing::debug!(%peer, %error, "connection ended");
+    }
+}
+
+impl Shared {
+    /// Returns when a connection that is opened now should take no further requests.
+    async fn time_to_close(&self) {
+        let (mut draining, mut stopping) = (self.draining.clone(), self.stopping.clone());
+        if *draining.borrow() {
+            let stop = stopping.wait_for(|stop| *stop);
+            let _ = tokio::time::timeout(UNAVAILABLE_CONNECTION_TIME, stop).await;
+        }
+        let _ = draining.wait_for(|draining| *draining).await;
     }
 }
 
@@ -270,6 +311,7 @@ mod tests {
         pki: Pki,
         cert: Arc<ServerCert>,
         address: SocketAddr,
+        unavailable: watch::Sender<bool>,
         stop: tokio::sync::oneshot::Sender<()>,
         server: tokio::task::JoinHandle<()>,
     }
@@ -290,15 +332,21 @@ mod tests {
                 .to_string()
         });
         let (stop, stopped) = tokio::sync::oneshot::channel();
+        let unavailable = watch::Sender::new(false);
+        let state = ListenerState {
+            places: Places::within(1024),
+            connections: OpenConnections::default(),
+            unavailable: unavailable.subscribe(),
+        };
         let server = spawn(TaskKind::Listener, async move {
             let shutdown = Box::pin(async { drop(stopped.await) });
-            let places = Places::within(1024);
-            serve(listener, Arc::new(tls), router.into(), places, shutdown).await;
+            serve(listener, Arc::new(tls), router.into(), state, shutdown).await;
         });
         Served {
             pki,
             cert,
             address,
+            unavailable,
             stop,
             server,
         }
@@ -359,6 +407,18 @@ mod tests {
         served.stop.send(()).unwrap();
         served.server.await.unwrap();
         assert!(TcpStream::connect(served.address).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_unavailable_server_closes_connections_but_answers_on_new_ones() {
+        let served = served().await;
+        let anonymous = served.pki.connector(None);
+        let stream = TokioIo::new(connect(&served, &anonymous).await.unwrap());
+        let handshake = http2::handshake::<_, _, Body>(TokioExecutor::new(), stream);
+        let (_client, connection) = handshake.await.unwrap();
+        served.unavailable.send_replace(true);
+        let _closed = connection.await;
+        assert_eq!(get(&served, &anonymous).await.0, StatusCode::OK);
     }
 
     #[tokio::test]

@@ -1,5 +1,5 @@
-//! Ends long-running responses (watches, followed logs, gRPC streams) properly when the server stops, so that clients
-//! immediately reconnect to another replica and the shutdown does not wait for them.
+//! Ends long-running responses (watches, followed logs, gRPC streams) properly when the server stops or cannot serve, so that
+//! clients immediately reconnect to another replica and the shutdown does not wait for them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,6 +18,20 @@ use crate::codec;
 /// Marks a response that has no end of its own.
 #[derive(Clone)]
 pub(crate) struct Endless;
+
+/// Tells the handler of an upgraded connection when to end it: its response has no body that could be ended here.
+#[derive(Clone)]
+pub(crate) struct Draining(pub watch::Receiver<bool>);
+
+impl Draining {
+    /// Returns when long-running responses should end; never for a request that did not come through a listener.
+    pub(crate) async fn wait(draining: Option<Self>) {
+        match draining {
+            Some(Self(mut draining)) => drop(draining.wait_for(|draining| *draining).await),
+            None => std::future::pending().await,
+        }
+    }
+}
 
 /// gRPC's UNAVAILABLE: to be tried elsewhere.
 const UNAVAILABLE: HeaderValue = HeaderValue::from_static("14");

@@ -66,11 +66,16 @@ impl Interceptor for Bearer {
 
 /// Opens a channel to the administrative service.
 pub async fn cluster(access: &Access) -> Result<Cluster> {
-    let shown = |token: &String| format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
-    let shown = access.token.as_ref().map(shown).transpose();
-    let shown = Bearer(shown.context("the kubeconfig's token is malformed")?);
+    let shown = Bearer(bearer(access)?);
     let channel = channel(access).await?;
     Ok(ClusterServiceClient::with_interceptor(channel, shown))
+}
+
+/// The `authorization` header for a kubeconfig's token, if it has one.
+pub fn bearer(access: &Access) -> Result<Option<MetadataValue<Ascii>>> {
+    let header = |token: &String| format!("Bearer {token}").parse();
+    let header = access.token.as_ref().map(header).transpose();
+    header.context("the kubeconfig's token is malformed")
 }
 
 /// A refused call, in one line.

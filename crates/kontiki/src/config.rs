@@ -3,6 +3,7 @@
 
 mod gateway;
 mod scheduling;
+mod shared_address;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -42,6 +43,10 @@ pub struct ServerConfig {
     pub advertise: String,
     /// `host:port` under which peers reach this replica; `peer-listen` when empty.
     pub advertise_peer: String,
+    /// An unused address on the replicas' link, which one serving replica holds. It applies to all replicas.
+    pub virtual_ip: Option<Ipv4Addr>,
+    /// `host` or `host:port` that leads to all replicas, for kubeconfigs and certificates. It applies to all replicas.
+    pub control_plane_endpoint: Option<String>,
     /// Further names and addresses for the server certificate.
     pub hosts: Vec<String>,
     /// Identity of the cluster; made at the first start when empty.
@@ -179,6 +184,8 @@ impl Default for ServerConfig {
             peer_listen: SocketAddr::from(([0, 0, 0, 0], 6444)),
             advertise: String::new(),
             advertise_peer: String::new(),
+            virtual_ip: None,
+            control_plane_endpoint: None,
             hosts: Vec::new(),
             cluster_id: String::new(),
             initial_members: Vec::new(),
@@ -316,6 +323,7 @@ impl ServerConfig {
                 "the IPv6 network in cluster-cidr has no more than 64 bits: each node gets so many"
             );
         }
+        self.complete_shared_address()?;
         self.sealed_resources()?;
         if self.node_port_first > self.node_port_last {
             bail!("node-port-first is above node-port-last");

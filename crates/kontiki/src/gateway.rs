@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use kontiki_apiserver::relay::Replicas;
 use kontiki_base::metrics::METRICS;
-use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_gateway::tls::ClientCerts;
-use kontiki_gateway::{relay, tls};
+use kontiki_gateway::{ListenerState, OpenConnections, relay, tls};
 use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use kontiki_rpc::remote::{Identity, Remote};
+use tokio::sync::watch;
 
 use crate::config::GatewayConfig;
 use crate::join;
 use crate::pki::{self, Subject};
 use crate::renewal::{Kept, Signer, Trusted};
 use crate::server::listen::Port;
-use crate::serving::{places, told_to_end};
+use crate::serving::{places, replica_picker, told_to_end};
 
 /// How often the replicas are asked which authorities to trust: gateways are few, nothing else tells them, and a rotation
 /// waits for them.
@@ -29,12 +29,11 @@ const RENEW_PERIOD: Duration = Duration::from_secs(2);
 pub async fn run(config: GatewayConfig) -> Result<()> {
     // Bound before anything else: a taken port is found at once and changes nothing.
     let port = Port::bind(config.listen, false)?;
-    let mut servers = config.servers.clone();
+    let picker = replica_picker(&config.servers, &config.data_dir);
     if let Some(from) = &config.join {
-        servers.extend(join::gateway(&config, from).await?);
+        picker.learn(&join::gateway(&config, from).await?);
     }
-    servers.sort();
-    servers.dedup();
+    let servers = picker.candidates();
     let kept = Kept {
         dir: config.data_dir.join("pki"),
         name: "gateway",
@@ -46,9 +45,9 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let clients = ClientCerts::under(&identity.ca_pem)?;
     let shown = identity.cert_pem.clone();
     let tls = Arc::new(tls::server_config(cert.clone(), clients.clone())?);
-    // Gateways begin at different replicas.
-    let first = SystemRandom.below(servers.len() as u64) as usize;
-    let remote = Arc::new(Remote::new(&servers, identity, first));
+    let remote = Arc::new(Remote::new(picker, identity));
+    let (report, unavailable) = watch::channel(false);
+    let following = spawn(TaskKind::Housekeeping, remote.clone().follow(report));
     let renewal = spawn(
         TaskKind::Housekeeping,
         renew(kept, remote.clone(), cert, shown, clients),
@@ -61,7 +60,13 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
         end.await;
         tracing::info!("stopping");
     };
-    kontiki_gateway::serve(listener, tls, router.into(), places()?, Box::pin(shutdown)).await;
+    let state = ListenerState {
+        places: places()?,
+        connections: OpenConnections::default(),
+        unavailable,
+    };
+    kontiki_gateway::serve(listener, tls, router.into(), state, Box::pin(shutdown)).await;
+    following.abort();
     renewal.abort();
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! kubeconfig files: written by `up`, read by every client command.
 
+mod admin;
 mod config;
+mod failover;
 pub mod shared;
 
 use std::path::{Path, PathBuf};
@@ -11,13 +13,16 @@ use base64::engine::general_purpose::STANDARD;
 
 use crate::files;
 use crate::local::layout::Layout;
-use crate::pki::{Pair, elliptic};
+use crate::pki::Pair;
+pub use admin::{write, write_with_replicas};
 use config::Config;
 
 /// The name of the cluster and the context in kubeconfigs that we write.
 const CONTEXT: &str = "kontiki";
 /// The name of the user in these kubeconfigs.
 const USER: &str = "kontiki-admin";
+/// The extension of a cluster entry that lists the endpoints of its replicas.
+const REPLICAS_EXTENSION: &str = "kontiki.io/replicas";
 
 /// What a client needs to reach and trust the API.
 #[derive(Debug, Clone)]
@@ -40,10 +45,23 @@ impl Access {
             .trim_end_matches('/')
     }
 
+    /// The same credentials, for another `host:port`.
+    pub fn at(&self, endpoint: &str) -> Self {
+        Self {
+            server: format!("https://{endpoint}"),
+            ..self.clone()
+        }
+    }
+
+    /// Whether the server is on this machine's loopback interface.
+    fn is_local(&self) -> bool {
+        self.endpoint().starts_with("127.")
+    }
+
     /// The hint for the user if the server does not respond.
     pub fn silence(&self) -> String {
         let endpoint = self.endpoint();
-        let advice = match endpoint.starts_with("127.") {
+        let advice = match self.is_local() {
             true => "; `kontiki up` starts a cluster of this machine again",
             false => "",
         };
@@ -117,32 +135,6 @@ impl Which {
     pub fn namespace(&self) -> Result<String> {
         Config::read(&self.files())?.namespace(self.context.as_deref())
     }
-}
-
-/// Writes a kubeconfig with the single context `kontiki`. If there already is one for this server, its namespace and everything
-/// that users have added are kept.
-pub fn write(path: &Path, server: &str, ca_pem: &str, identity: &Pair) -> Result<()> {
-    let there = Config::read(&[path.to_owned()]).and_then(|it| it.access(Some(CONTEXT)));
-    let is_good = |there: Access| {
-        there.server == server
-            && there.ca_pem == ca_pem
-            && there.identity.as_ref() == Some(identity)
-    };
-    if there.is_ok_and(is_good) {
-        return Ok(());
-    }
-    let text = format!(
-        "apiVersion: v1\nkind: Config\ncurrent-context: {CONTEXT}\n\
-         clusters:\n- name: {CONTEXT}\n  cluster:\n    server: {server}\n    \
-         certificate-authority-data: {}\n\
-         contexts:\n- name: {CONTEXT}\n  context:\n    cluster: {CONTEXT}\n    user: {USER}\n\
-         users:\n- name: {USER}\n  user:\n    client-certificate-data: {}\n    \
-         client-key-data: {}\n",
-        STANDARD.encode(ca_pem),
-        STANDARD.encode(&identity.cert_pem),
-        STANDARD.encode(elliptic::for_kubeconfig(&identity.key_pem)),
-    );
-    files::write_private(path, text.as_bytes())
 }
 
 /// Reads the current context of a kubeconfig.

@@ -77,7 +77,9 @@ impl Resource {
 impl Objects {
     /// Connects and asks what kinds there are.
     pub async fn connect(which: &Which) -> Result<Self> {
-        let mut connection = Client::new(which.access()?)?.connect().await?;
+        let mut connection = Client::new(which.serving_access().await?)?
+            .connect()
+            .await?;
         let mut resources = Vec::new();
         for root in ["/api", "/apis"] {
             let answer = connection

@@ -2,11 +2,13 @@
 //! authorities. The private key is kept, so that only one file has to be replaced.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_agent::{Identity, TlsConfig};
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_failover::ReplicaPicker;
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
 use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use tokio::time::{sleep, timeout};
@@ -109,8 +111,8 @@ pub fn digest(ca_pem: &str) -> String {
     pki::digest_of_der(ca_pem.as_bytes())
 }
 
-/// The replicas, one after the other.
-struct Replicas(Vec<String>);
+/// Whichever replica serves.
+struct Replicas(Arc<ReplicaPicker>);
 
 impl Signer for Replicas {
     async fn renew(
@@ -118,16 +120,10 @@ impl Signer for Replicas {
         trusted: &Trusted,
         request: RenewCertificateRequest,
     ) -> Result<RenewCertificateResponse> {
-        let first = SystemRandom.below(self.0.len().max(1) as u64) as usize;
-        let mut why = anyhow::anyhow!("no replica is known");
-        for nth in 0..self.0.len() {
-            let endpoint = &self.0[(first + nth) % self.0.len()];
-            match client::replica(endpoint, &trusted.ca_pem, &trusted.pair).await {
-                Ok(channel) => return ask(channel, request).await,
-                Err(error) => why = error,
-            }
-        }
-        Err(why)
+        let dial = |endpoint: String| async move {
+            client::replica(&endpoint, &trusted.ca_pem, &trusted.pair).await
+        };
+        ask(self.0.connect(dial).await?.channel, request).await
     }
 }
 
@@ -153,12 +149,12 @@ pub fn node_tls(trusted: Trusted) -> TlsConfig {
 }
 
 /// Keeps a node's identity good until aborted.
-pub async fn keep_node(pki: PathBuf, servers: Vec<String>, identity: Identity) {
+pub async fn keep_node(pki: PathBuf, picker: Arc<ReplicaPicker>, identity: Identity) {
     let kept = Kept {
         dir: pki,
         name: "node",
     };
-    let replicas = Replicas(servers);
+    let replicas = Replicas(picker);
     let mut published = identity.published();
     loop {
         let wanted = published.borrow_and_update().clone();

@@ -6,6 +6,7 @@ mod announce;
 mod audit;
 pub mod authority;
 mod components;
+mod directory;
 mod identity;
 pub mod listen;
 mod manifests;
@@ -14,7 +15,6 @@ mod readiness;
 mod renew;
 mod threads;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -25,9 +25,9 @@ use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_consensus::{Config, Consensus, Member, PeerTls, Sealing};
+use kontiki_consensus::{Config, Consensus, Contact, Member, PeerTls, Sealing};
 use kontiki_dispatcher::Dispatcher;
-use kontiki_gateway::{Build, Faces, GatewayOptions, tls};
+use kontiki_gateway::{Build, Faces, GatewayOptions, ListenerState, OpenConnections, tls};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -37,6 +37,7 @@ use crate::serving::{places, told_to_end};
 use crate::{files, pki, renewal};
 use audit::AuditLog;
 use authority::Authorities;
+use directory::Addresses;
 pub use identity::{IDENTITY, Identity, next_cluster_id};
 pub use kontiki_consensus::KEYRING;
 use threads::Threads;
@@ -68,9 +69,11 @@ pub async fn run(config: ServerConfig) -> Result<()> {
         .with_context(|| format!("replica {} cannot start", identity.replica_id))?;
     Identity::note_store(&config.data_dir)?;
     identity.bootstrap(&config, &consensus).await?;
+    // On Raft's threads, so that busy request handlers do not look like a lost leader.
+    let contact = raft.run(|| consensus.monitor_contact());
     let listeners = ports.into_iter().map(listen::Port::listen);
     let listeners = listeners.collect::<Result<_>>()?;
-    let replica = Replica::start(config, identity, authorities, consensus, listeners)?;
+    let replica = Replica::start(config, identity, authorities, consensus, contact, listeners)?;
     told_to_end()?.await;
     tracing::info!("stopping");
     replica.end().await;
@@ -86,6 +89,7 @@ struct Replica {
     /// Tells the listeners to end.
     stop: watch::Sender<bool>,
     serving: Vec<JoinHandle<()>>,
+    directory: directory::Tasks,
     housekeeping: Vec<JoinHandle<()>>,
     consensus: Consensus,
     audit_log: Option<AuditLog>,
@@ -98,8 +102,14 @@ impl Replica {
         identity: Identity,
         authorities: Arc<Authorities>,
         consensus: Consensus,
+        contact: watch::Receiver<Contact>,
         listeners: Vec<TcpListener>,
     ) -> Result<Self> {
+        let connections = OpenConnections::default();
+        let directory =
+            directory::Tasks::start(&config, &consensus, contact.clone(), connections.clone());
+        authorities.set_addresses(Addresses::current(&config, &consensus));
+        authorities.write_kubeconfig()?;
         let tokens = Arc::new(load_tokens(&config)?);
         let dispatcher = dispatcher(&config, &consensus);
         let audit_log = AuditLog::start(&config)?;
@@ -112,7 +122,7 @@ impl Replica {
             },
         );
         renew::show_to_extensions(&authorities, &api)?;
-        let rest = rest(&config, &consensus, &api);
+        let rest = rest(&config, &consensus, &contact, &api);
         let control = Threads::start("kontiki-control")?;
         let manager = control.run(|| {
             let options =
@@ -120,13 +130,27 @@ impl Replica {
             options.map(|options| kontiki_controller_manager::start(consensus.clone(), options))
         })?;
         let joins = authority::Joins::new(&config, &consensus, &api, authorities.clone());
-        let faces = both_faces(rest, &consensus, &dispatcher, &api, joins);
+        let faces = both_faces(
+            rest,
+            &consensus,
+            &contact,
+            &directory,
+            &dispatcher,
+            &api,
+            joins,
+        );
 
         let shown = authorities.gateway_pair(&config)?;
         let cert = tls::ServerCert::from_pem(&shown.cert_pem, &shown.key_pem)?;
         let tls = tls::server_config(cert.clone(), authorities.clients.clone())?;
         let stop = watch::Sender::new(false);
-        let serving = serve(listeners, &Arc::new(tls), &faces, &stop)?;
+        let state = ListenerState {
+            places: places()?,
+            connections,
+            unavailable: readiness::unavailable(contact),
+        };
+        let serving = serve(listeners, &Arc::new(tls), &faces, &state, &stop);
+        directory.set_listening(true);
         tracing::info!(name = config.name, replica = identity.replica_id, api = %config.listen, "serving");
 
         let leadership = consensus.leadership();
@@ -147,6 +171,7 @@ impl Replica {
             dispatcher,
             stop,
             serving,
+            directory,
             housekeeping,
             consensus,
             audit_log,
@@ -155,12 +180,14 @@ impl Replica {
 
     /// Requests that are under way are answered first; the audit log has them all.
     async fn end(self) {
+        self.directory.set_listening(false);
         self.manager.abort();
         self.dispatcher.shutdown();
         self.stop.send_replace(true);
         for served in self.serving {
             let _ = served.await;
         }
+        self.directory.stop().await;
         for task in self.housekeeping {
             task.abort();
         }
@@ -171,11 +198,16 @@ impl Replica {
     }
 }
 
-fn rest(config: &ServerConfig, consensus: &Consensus, api: &ApiServer) -> Router {
+fn rest(
+    config: &ServerConfig,
+    consensus: &Consensus,
+    contact: &watch::Receiver<Contact>,
+    api: &ApiServer,
+) -> Router {
     let options = GatewayOptions {
         build: BUILD,
         advertise: config.advertise.clone(),
-        checks: readiness::checks(consensus),
+        checks: readiness::checks(consensus, contact.clone()),
     };
     kontiki_gateway::router(api.clone(), options)
 }
@@ -184,16 +216,20 @@ fn rest(config: &ServerConfig, consensus: &Consensus, api: &ApiServer) -> Router
 fn both_faces(
     rest: Router,
     consensus: &Consensus,
+    contact: &watch::Receiver<Contact>,
+    directory: &directory::Tasks,
     dispatcher: &Arc<Dispatcher>,
     api: &ApiServer,
     joins: authority::Joins,
 ) -> Faces {
     let joins = Arc::new(joins);
     let gateways = kontiki_rpc::gateway_service(api.clone(), rest.clone(), joins.clone());
-    let grpc = kontiki_rpc::routes(api.clone(), consensus.clone(), joins)
+    let grpc = kontiki_rpc::routes(api.clone(), consensus.clone(), contact.clone(), joins)
+        .add_service(kontiki_rpc::replica_service(directory.list.clone()))
         .add_service(dispatcher.service(api.clone()))
         .add_service(gateways);
-    let grpc = kontiki_rpc::guarded(grpc.into_axum_router(), api.clone());
+    let grpc = kontiki_rpc::only_with_leader(grpc.into_axum_router(), contact.clone());
+    let grpc = kontiki_rpc::guarded(grpc, api.clone());
     Faces::with_grpc(rest, kontiki_rpc::refined(grpc))
 }
 
@@ -202,19 +238,19 @@ fn serve(
     listeners: Vec<TcpListener>,
     tls: &Arc<rustls::ServerConfig>,
     faces: &Faces,
+    state: &ListenerState,
     stop: &watch::Sender<bool>,
-) -> Result<Vec<JoinHandle<()>>> {
-    let places = places()?;
+) -> Vec<JoinHandle<()>> {
     let on = |listener| {
         let mut stopping = stop.subscribe();
         let shutdown = async move {
             let _ = stopping.wait_for(|stop| *stop).await;
         };
-        let (tls, faces, places) = (tls.clone(), faces.clone(), places.clone());
-        let serving = kontiki_gateway::serve(listener, tls, faces, places, Box::pin(shutdown));
+        let (tls, faces, state) = (tls.clone(), faces.clone(), state.clone());
+        let serving = kontiki_gateway::serve(listener, tls, faces, state, Box::pin(shutdown));
         spawn(TaskKind::Listener, serving)
     };
-    Ok(listeners.into_iter().map(on).collect())
+    listeners.into_iter().map(on).collect()
 }
 
 fn consensus_config(
@@ -342,7 +378,7 @@ fn manager_options(
                     0 => String::new(),
                     _ => renewal::digest(&root_ca_pem),
                 },
-                api_endpoints: api_endpoints(&consensus.members(), pod_listen),
+                api_endpoints: directory::api_endpoints(&consensus, pod_listen),
                 root_ca_pem,
                 front_proxy_ca_pem: signers.front_proxy.cert_pem().to_owned(),
                 signer: Some(signers.api.clone()),
@@ -355,20 +391,6 @@ fn manager_options(
         ask: questions::asking(rest.clone()),
         only: None,
     })
-}
-
-/// Where replicas serve the API, for the endpoints of `default/kubernetes`; loopback means nothing to a pod.
-fn api_endpoints(members: &[Member], pod_listen: Option<SocketAddr>) -> Vec<(String, u16)> {
-    let addresses = members
-        .iter()
-        .filter_map(|member| member.api_endpoint.parse().ok());
-    let mut endpoints: Vec<(String, u16)> = addresses
-        .filter(|address: &SocketAddr| !address.ip().is_loopback())
-        .chain(pod_listen)
-        .map(|address| (address.ip().to_string(), address.port()))
-        .collect();
-    endpoints.sort();
-    endpoints
 }
 
 /// The first members, as consensus wants them.

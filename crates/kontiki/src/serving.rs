@@ -1,8 +1,10 @@
 //! What server, agent and gateway have in common: startup, shutdown by signals, and the flags for joining.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use kontiki_failover::ReplicaPicker;
 use kontiki_gateway::Places;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -43,6 +45,11 @@ pub fn begin() -> Result<()> {
     }
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most).context("cannot open more files")
+}
+
+/// The picker of an agent or a gateway, which remembers the members in its data directory.
+pub fn replica_picker(configured: &[String], data_dir: &Path) -> Arc<ReplicaPicker> {
+    Arc::new(ReplicaPicker::new(configured.to_vec()).with_file(data_dir.join("replicas.json")))
 }
 
 /// The places for the connections of this process, as far as it may open files.

@@ -1,7 +1,8 @@
-//! `grpc.health.v1`: services are reported as serving while there is a leader, and `Watch` reports changes.
+//! `grpc.health.v1`: services are reported as serving while the replica has a leader, and `Watch` reports changes.
 
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_consensus::Consensus;
+use kontiki_consensus::Contact;
+use tokio::sync::watch;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::{HealthReporter, health_reporter};
@@ -13,15 +14,14 @@ const SERVICES: [&str; 3] = [
     "kontiki.cluster.v1.ClusterService",
 ];
 
-/// The service; its answers follow the leadership.
-pub fn service(consensus: &Consensus) -> HealthServer<impl Health> {
+/// The service; its answers follow the contact with the leader.
+pub fn service(mut contact: watch::Receiver<Contact>) -> HealthServer<impl Health> {
     let (reporter, service) = health_reporter();
-    let mut leadership = consensus.leadership();
     spawn(TaskKind::Housekeeping, async move {
         loop {
-            let is_led = leadership.borrow_and_update().leader.is_some();
+            let is_led = *contact.borrow_and_update() == Contact::Confirmed;
             report(&reporter, is_led).await;
-            if leadership.changed().await.is_err() {
+            if contact.changed().await.is_err() {
                 return report(&reporter, false).await;
             }
         }

@@ -20,6 +20,7 @@ mod join;
 mod object;
 mod pipe;
 pub mod remote;
+mod replicas;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -28,10 +29,11 @@ use std::sync::Arc;
 
 use kontiki_apiserver::ApiServer;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
-use kontiki_consensus::Consensus;
+use kontiki_consensus::{Consensus, Contact};
 use kontiki_proto::api::object_service_server::ObjectServiceServer;
 use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
+use tokio::sync::watch::Receiver;
 use tonic::service::Routes;
 
 pub use codes::refined;
@@ -42,6 +44,7 @@ pub use join::{
     ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
     ServerIdentity, TokenInfo,
 };
+pub use replicas::{only_with_leader, service as replica_service};
 
 use crate::face::Face;
 use crate::guard::OPEN_MESSAGE_BYTES;
@@ -52,7 +55,12 @@ const _: () = assert!(MESSAGE_BYTES > kontiki_base::limits::REQUEST_BYTES);
 const _: () = assert!(MESSAGE_BYTES < RPC_MESSAGE_BYTES);
 
 /// All services of this crate.
-pub fn routes(api: ApiServer, consensus: Consensus, authority: Arc<dyn JoinAuthority>) -> Routes {
+pub fn routes(
+    api: ApiServer,
+    consensus: Consensus,
+    contact: Receiver<Contact>,
+    authority: Arc<dyn JoinAuthority>,
+) -> Routes {
     let cluster =
         cluster::Service::new(Face::new(api.clone()), consensus.clone(), authority.clone());
     let cluster = ClusterServiceServer::new(cluster)
@@ -63,7 +71,7 @@ pub fn routes(api: ApiServer, consensus: Consensus, authority: Arc<dyn JoinAutho
         .max_decoding_message_size(OPEN_MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
     let routes = object_routes(api).add_service(cluster).add_service(join);
-    let health = health::service(&consensus).max_decoding_message_size(OPEN_MESSAGE_BYTES);
+    let health = health::service(contact).max_decoding_message_size(OPEN_MESSAGE_BYTES);
     reflected(routes.add_service(health))
 }
 
@@ -76,11 +84,12 @@ fn object_routes(api: ApiServer) -> Routes {
 }
 
 /// Services that reflection names: those of the public port.
-const PUBLIC: [&str; 6] = [
+const PUBLIC: &[&str] = &[
     "kontiki.api.v1.ObjectService",
     "kontiki.api.v1.GatewayService",
     "kontiki.cluster.v1.ClusterService",
     "kontiki.cluster.v1.JoinService",
+    "kontiki.cluster.v1.ReplicaService",
     "kontiki.node.v1.NodeService",
     "grpc.health.v1.Health",
 ];
@@ -90,7 +99,7 @@ fn reflected(routes: Routes) -> Routes {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(kontiki_proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-        PUBLIC.into_iter().fold(
+        PUBLIC.iter().copied().fold(
             builder,
             tonic_reflection::server::Builder::with_service_name,
         )

@@ -1,29 +1,34 @@
 //! The connection of a separate gateway process to the replicas: over gRPC, with the gateway's certificate.
 //!
-//! One replica is asked as long as it answers; when it does not, the next takes its place for everything that comes after.
+//! One replica is asked as long as it serves; when it does not, the next takes its place for everything that comes after.
 //! Only the opening of a stream is tried again: what was sent may have been done.
 
 mod pool;
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use axum::body::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_api::Kind;
 use kontiki_apiserver::feed::{Feed, Start};
 use kontiki_apiserver::relay::{Client, Io, Replicas};
+use kontiki_base::backoff::Backoff;
 use kontiki_base::limits::{GATEWAY_STREAM_BYTES, RPC_MESSAGE_BYTES};
 use kontiki_base::metrics::METRICS;
+use kontiki_base::random::SystemRandom;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_failover::{Connection, ReplicaPicker};
 use kontiki_proto::api as proto;
 use kontiki_proto::api::forward_request::Content;
 use kontiki_proto::api::gateway_service_client::GatewayServiceClient;
-use parking_lot::RwLock;
-use tokio::sync::mpsc;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -35,38 +40,33 @@ use pool::{Lease, Leased, Replica};
 
 /// Longest wait for a replica that is asked to serve a stream, its connection included; above its own wait for a revision.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long no replica may serve before the gateway sends its own clients elsewhere.
+const UNAVAILABLE_AFTER: Duration = Duration::from_secs(3);
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// How often a replica that sends no list of replicas is asked again: it may have been upgraded.
+const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// The replicas of a cluster.
 pub struct Remote {
-    replicas: RwLock<Vec<Arc<Replica>>>,
-    /// Which of them is asked.
-    current: AtomicUsize,
-    identity: Arc<arc_swap::ArcSwap<Identity>>,
+    picker: Arc<ReplicaPicker>,
+    /// The connections for requests, by `host:port`.
+    pools: Mutex<HashMap<String, Arc<Replica>>>,
+    identity: Arc<ArcSwap<Identity>>,
 }
 
 impl Remote {
-    /// Over the replicas' `host:port`s, beginning with the `first`th, so that several gateways spread.
-    pub fn new(endpoints: &[String], identity: Identity, first: usize) -> Self {
-        let remote = Self {
-            replicas: RwLock::default(),
-            current: AtomicUsize::new(first),
-            identity: Arc::new(arc_swap::ArcSwap::from_pointee(identity)),
-        };
-        remote.learn(endpoints);
-        remote
+    /// Over the replicas that a picker knows.
+    pub fn new(picker: Arc<ReplicaPicker>, identity: Identity) -> Self {
+        Self {
+            picker,
+            pools: Mutex::default(),
+            identity: Arc::new(ArcSwap::from_pointee(identity)),
+        }
     }
 
-    /// Adds replicas that it does not know yet.
+    /// Takes the members from the answer to a renewal, which is all that an older replica tells of them.
     pub fn learn(&self, endpoints: &[String]) {
-        let mut replicas = self.replicas.write();
-        for endpoint in endpoints {
-            if replicas.iter().all(|known| known.endpoint != *endpoint) {
-                replicas.push(Arc::new(Replica::new(
-                    endpoint.clone(),
-                    self.identity.clone(),
-                )));
-            }
-        }
+        self.picker.learn(endpoints);
     }
 
     /// Replaces the client certificate and the trusted authorities for new connections.
@@ -75,8 +75,58 @@ impl Remote {
             return;
         }
         self.identity.store(Arc::new(identity));
-        let replicas = self.replicas.read();
-        replicas.iter().for_each(|replica| replica.hang_up());
+        self.pools.lock().clear();
+    }
+
+    /// Follows a serving replica, which thereby becomes the first choice for requests, and sets `unavailable` while there is none.
+    /// Runs until aborted.
+    pub async fn follow(self: Arc<Self>, unavailable: watch::Sender<bool>) {
+        loop {
+            let mut connecting = std::pin::pin!(self.connect());
+            let mut connection = match timeout(UNAVAILABLE_AFTER, &mut connecting).await {
+                Ok(connection) => connection,
+                Err(_) => {
+                    unavailable.send_replace(true);
+                    connecting.await
+                }
+            };
+            unavailable.send_replace(false);
+            // A pooled channel reconnects by itself, without a check of who has its address by then.
+            let endpoint = connection.endpoint.clone();
+            self.pools.lock().retain(|pooled, _| *pooled == endpoint);
+            if connection.replicas().is_none() {
+                sleep(RECHECK_PERIOD).await;
+                continue;
+            }
+            let failure = self.picker.follow(&mut connection).await;
+            tracing::warn!(replica = endpoint, "leaving the replica: {failure}");
+            self.pools.lock().remove(&endpoint);
+        }
+    }
+
+    async fn connect(&self) -> Connection {
+        let mut backoff = RECONNECT;
+        loop {
+            let dial = |endpoint| pool::dial(endpoint, self.identity.load_full());
+            match self.picker.connect(dial).await {
+                Ok(connection) => return connection,
+                Err(error) => tracing::warn!("{error}"),
+            }
+            sleep(backoff.next_delay(&SystemRandom)).await;
+        }
+    }
+
+    fn pool(&self, endpoint: &str) -> Arc<Replica> {
+        let mut pools = self.pools.lock();
+        let new = || {
+            Replica::new(
+                endpoint.to_owned(),
+                self.identity.clone(),
+                self.picker.clone(),
+            )
+        };
+        let pool = pools.entry(endpoint.to_owned());
+        Arc::clone(pool.or_insert_with(|| Arc::new(new())))
     }
 
     /// Asks for a new certificate, or for the authorities alone.
@@ -100,21 +150,15 @@ impl Remote {
             GatewayServiceClient<Channel>,
         ) -> BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<Leased<tonic::Response<T>>, Status> {
-        let replicas = self.replicas.read().clone();
-        let first = self.current.load(Ordering::Relaxed);
         let mut last = no_replica();
-        for nth in first..first + replicas.len() {
-            let replica = &replicas[nth % replicas.len()];
-            let outcome = tokio::time::timeout(OPEN_TIMEOUT, at(replica, &call)).await;
+        for (nth, endpoint) in self.picker.candidates().iter().enumerate() {
+            let replica = self.pool(endpoint);
+            let outcome = timeout(OPEN_TIMEOUT, at(&replica, &call)).await;
             match outcome.unwrap_or_else(|_| Err(Failure::silent())) {
                 Ok(answer) => {
-                    // Lost races are harmless: both were reached.
-                    let _ = self.current.compare_exchange(
-                        first,
-                        nth,
-                        Ordering::Relaxed,
-                        Ordering::Relaxed,
-                    );
+                    if nth > 0 {
+                        self.picker.prefer(endpoint);
+                    }
                     return Ok(answer);
                 }
                 Err(Failure::Refused(status)) if status.reason == Reason::Forbidden => {
@@ -125,7 +169,8 @@ impl Remote {
                 Err(Failure::Unreachable(why)) => {
                     METRICS.gateway_unreachable_total.inc();
                     tracing::warn!(replica = replica.endpoint, why, "cannot be reached");
-                    replica.hang_up();
+                    self.picker.report_failure(endpoint);
+                    self.pools.lock().remove(endpoint);
                     last = no_replica();
                 }
                 Err(Failure::Full) => last = full(),

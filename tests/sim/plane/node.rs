@@ -94,7 +94,7 @@ fn config(name: &str, engine: &Fake) -> AgentConfig {
             ephemeral_storage_bytes: 16 << 30,
             pods: 110,
         }),
-        ..hollow::config(0, Vec::new(), tls, String::new(), host)
+        ..hollow::config(0, Arc::default(), tls, String::new(), host)
     }
 }
 

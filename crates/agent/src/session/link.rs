@@ -7,6 +7,7 @@ use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, RPC_MESSAGE_BYTES, STREAM_WINDOW_BYTES, TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::random::Random;
+use kontiki_failover::{Connection, describe};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{
     Heartbeat, Hello, SessionRequest, SessionResponse, StatusBatch, Welcome, session_request,
@@ -27,7 +28,7 @@ use crate::{Error, machine};
 const CONNECT: Duration = Duration::from_secs(5);
 /// Longest wait until a server accepts the stream of a session.
 const ACCEPT: Duration = Duration::from_secs(15);
-const KEEPALIVE: Duration = Duration::from_secs(20);
+const KEEPALIVE: Duration = Duration::from_secs(10);
 const KEEPALIVE_ANSWER: Duration = Duration::from_secs(10);
 /// Bytes that a tunnel may have under way towards the agent.
 const TUNNEL_WINDOW_BYTES: u32 = 1024 * 1024;
@@ -61,19 +62,17 @@ pub struct Link {
     outgoing: mpsc::Sender<SessionRequest>,
     incoming: Streaming<SessionResponse>,
     n_heartbeats: u64,
-    _seat: Option<Seat>,
 }
 
 impl Link {
-    /// Connects and says hello.
+    /// Opens the stream and says hello.
     pub async fn open(
         config: &AgentConfig,
-        server: &str,
+        channel: Channel,
         node: &Node,
         health: &Health,
         running_pod_uids: Vec<String>,
     ) -> Result<Self, End> {
-        let (channel, seat) = connect(config, server).await?;
         let mut client = NodeServiceClient::new(channel.clone())
             .max_decoding_message_size(RPC_MESSAGE_BYTES)
             .max_encoding_message_size(RPC_MESSAGE_BYTES);
@@ -98,7 +97,6 @@ impl Link {
             outgoing,
             incoming,
             n_heartbeats: 0,
-            _seat: seat,
         })
     }
 
@@ -189,14 +187,66 @@ pub async fn tunnel(config: &AgentConfig, server: &str) -> Result<Channel, End> 
     open(endpoint).await
 }
 
-async fn connect(config: &AgentConfig, server: &str) -> Result<(Channel, Option<Seat>), End> {
-    let endpoint = || endpoint(config, server);
-    match &config.host {
-        Some(host) => {
-            let (channel, seat) = host.join(server, || endpoint().map(|it| it.connect_lazy()))?;
-            Ok((channel, Some(seat)))
+/// The replica that a session is opened with.
+pub struct Server {
+    /// Its `host:port`.
+    pub endpoint: String,
+    /// The connection to it.
+    pub channel: Channel,
+    /// None for a hollow node: a stream of replica lists for each would double the streams on their shared connections.
+    followed: Option<Box<Connection>>,
+    _seat: Option<Seat>,
+}
+
+impl Server {
+    /// Connects to a replica that serves.
+    pub async fn connect(config: &AgentConfig) -> Result<Self, End> {
+        let first = config.replicas.candidates().into_iter().next();
+        let first = first.ok_or_else(|| End::Broken("no replica is known".into()))?;
+        if let Some(host) = &config.host {
+            let connect = || endpoint(config, &first).map(|it| it.connect_lazy());
+            let (channel, seat) = host.join(&first, connect)?;
+            return Ok(Self {
+                endpoint: first,
+                channel,
+                followed: None,
+                _seat: Some(seat),
+            });
         }
-        None => Ok((open(endpoint()?).await?, None)),
+        // An unusable identity would fail at every replica, for ever.
+        if let Err(fatal @ End::Fatal(_)) = endpoint(config, &first) {
+            return Err(fatal);
+        }
+        let dial = |server: String| async move { open(endpoint(config, &server)?).await };
+        // Boxed, so that its memory is freed while the session lasts.
+        let connection = Box::pin(config.replicas.connect(dial)).await;
+        let connection = connection.map_err(|error| End::Broken(error.to_string()))?;
+        Ok(Self {
+            endpoint: connection.endpoint.clone(),
+            channel: connection.channel.clone(),
+            followed: Some(Box::new(connection)),
+            _seat: None,
+        })
+    }
+
+    /// Runs `session` until it ends or the replica no longer serves. The next session then starts with another replica.
+    pub async fn while_serving<T>(
+        mut self,
+        config: &AgentConfig,
+        session: impl Future<Output = Result<T, End>>,
+    ) -> Result<T, End> {
+        let following = async {
+            match &mut self.followed {
+                Some(connection) => Box::pin(config.replicas.follow(connection)).await,
+                None => std::future::pending().await,
+            }
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = session => ended,
+            failure = following => Err(End::Broken(failure.to_string())),
+        };
+        ended.inspect_err(|_| config.replicas.report_failure(&self.endpoint))
     }
 }
 
@@ -221,14 +271,8 @@ fn endpoint(config: &AgentConfig, server: &str) -> Result<Endpoint, End> {
 }
 
 async fn open(endpoint: Endpoint) -> Result<Channel, End> {
-    endpoint.connect().await.map_err(|error| {
-        // The useful part of a transport error is at its root.
-        let mut root: &dyn std::error::Error = &error;
-        while let Some(source) = root.source() {
-            root = source;
-        }
-        End::Broken(format!("cannot connect: {root}"))
-    })
+    let channel = endpoint.connect().await;
+    channel.map_err(|error| End::Broken(format!("cannot connect: {}", describe(&error))))
 }
 
 fn broken(status: tonic::Status) -> End {

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::upgrade::{self, Asked, Refused};
 use super::websocket::{Event, Reader, Writer, code};
 use crate::respond::Response;
+use crate::until_stop::Draining;
 
 /// The supported protocols: unchanged messages, or base64 for clients that can only read text.
 const PROTOCOLS: &[&str] = &["", "binary.k8s.io", BASE64];
@@ -36,6 +37,7 @@ pub struct Listener {
     connection: OnUpgrade,
     asked: Asked,
     protocol: &'static str,
+    draining: Option<Draining>,
 }
 
 impl Listener {
@@ -56,6 +58,7 @@ impl Listener {
         Ok(Self {
             protocol: asked.protocol(PROTOCOLS, &[])?,
             connection: upgrade::connection(request)?,
+            draining: request.extensions_mut().remove(),
             asked,
         })
     }
@@ -82,6 +85,7 @@ impl Listener {
         context: impl Send + 'static,
         messages: BoxStream<'static, Message>,
     ) -> Response {
+        let messages = messages.take_until(Draining::wait(self.draining)).boxed();
         let serve = move |_, io, early: Bytes| async move { run(io, &early, messages).await };
         upgrade::switch(self.connection, self.asked, self.protocol, context, serve)
     }

@@ -94,22 +94,21 @@ pub async fn run(args: Args) -> Result<()> {
             .await
             .context("this node cannot be cleaned up");
     }
+    let mut learned = Vec::new();
     if let Some(join) = config.join.clone() {
-        let learned = join::node(&config, &join).await?;
+        learned = join::node(&config, &join).await?;
         config.servers.push(join.endpoint);
-        config.servers.extend(learned);
-        config.servers.sort();
-        config.servers.dedup();
     }
     let node = node(&config)?;
-    if config.servers.is_empty() {
+    node.replicas.learn(&learned);
+    if node.replicas.candidates().is_empty() {
         bail!("no replica is named; use --server HOST:PORT, or servers in the config");
     }
     check_root()?;
     docker::check(&config.docker_host).await?;
     let keep = renewal::keep_node(
         config.data_dir.join("pki"),
-        config.servers.clone(),
+        node.replicas.clone(),
         node.tls.clone(),
     );
     let keeping = spawn(TaskKind::Housekeeping, keep);
@@ -184,7 +183,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
     };
     Ok(Node {
         node_name: config.node_name.clone(),
-        servers: config.servers.clone(),
+        replicas: serving::replica_picker(&config.servers, &config.data_dir),
         tls: renewal::node_tls(trusted).into(),
         runtime: Arc::new(Docker::new(&config.docker_host)),
         network: NetworkConfig::Linux {

@@ -101,7 +101,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn status(which: &Which) -> Result<GetCertificatesResponse> {
-    let mut cluster = client::cluster(&which.access()?).await?;
+    let mut cluster = client::cluster(&which.serving_access().await?).await?;
     let answer = cluster.get_certificates(GetCertificatesRequest {}).await;
     Ok(answer.map_err(client::refused)?.into_inner())
 }
@@ -116,7 +116,7 @@ async fn step(which: &Which, name: &str, after: &str, wait: Duration, force: boo
     loop {
         let mut left = match status(which).await {
             Ok(status) if !taken && (status.behind.is_empty() || force) => {
-                let mut cluster = client::cluster(&which.access()?).await?;
+                let mut cluster = client::cluster(&which.serving_access().await?).await?;
                 let after = after.to_owned();
                 let request = RotateAuthoritiesRequest { after, force };
                 cluster
@@ -149,7 +149,7 @@ async fn step(which: &Which, name: &str, after: &str, wait: Duration, force: boo
 
 /// Brings a kubeconfig in line with the authorities.
 async fn renew(which: &Which) -> Result<()> {
-    let access = which.access()?;
+    let access = which.serving_access().await?;
     let Some(pair) = &access.identity else {
         bail!("the kubeconfig holds no client certificate");
     };

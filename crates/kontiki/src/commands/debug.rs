@@ -80,7 +80,7 @@ pub async fn run(args: Args) -> Result<()> {
     let mut bundle = Bundle::default();
     steps.begin("cluster");
     let which = args.which.or_local(args.data_dir.as_deref());
-    match which.access() {
+    match which.serving_access().await {
         Ok(access) => bundle.cluster(&access).await,
         Err(error) => bundle.problem("cluster", &error),
     }

@@ -44,7 +44,7 @@ enum Action {
 
 /// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let access = args.which.access()?;
+    let access = args.which.serving_access().await?;
     let mut cluster = client::cluster(&access).await?;
     match args.action {
         Action::Status { json: as_json } => {

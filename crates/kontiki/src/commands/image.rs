@@ -76,7 +76,7 @@ async fn sample() -> Result<()> {
 }
 
 async fn load(args: Load) -> Result<()> {
-    let client = Client::new(args.which.access()?)?;
+    let client = Client::new(args.which.serving_access().await?)?;
     let nodes = match args.nodes.is_empty() {
         true => nodes(&client).await?,
         false => args.nodes,

@@ -72,7 +72,7 @@ pub async fn run(args: Args) -> Result<()> {
     if let Action::Recover(args) = args.action {
         return recover::run(args).await;
     }
-    let access = args.which.access()?;
+    let access = args.which.serving_access().await?;
     let mut cluster = client::cluster(&access).await?;
     match args.action {
         Action::List { json } => {

@@ -1,6 +1,6 @@
 //! `kontiki server`: one replica of the control plane.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -33,6 +33,12 @@ pub struct Args {
     /// host:port under which peers reach this replica
     #[arg(long)]
     advertise_peer: Option<String>,
+    /// An unused address on the replicas' link, which one serving replica holds for all
+    #[arg(long, value_name = "IP")]
+    virtual_ip: Option<Ipv4Addr>,
+    /// A name that leads to all replicas, for kubeconfigs and certificates
+    #[arg(long, value_name = "HOST[:PORT]")]
+    control_plane_endpoint: Option<String>,
     /// Network of pods, the same on all replicas
     #[arg(long)]
     cluster_cidr: Option<String>,
@@ -79,6 +85,10 @@ fn merge(args: Args) -> Result<ServerConfig> {
         service_cidr,
         log
     );
+    config.virtual_ip = args.virtual_ip.or(config.virtual_ip);
+    config.control_plane_endpoint = args
+        .control_plane_endpoint
+        .or(config.control_plane_endpoint);
     config.audit_policy_file = args.audit_policy_file.or(config.audit_policy_file);
     config.audit_log_file = args.audit_log_file.or(config.audit_log_file);
     config.join = args.join.config().or(config.join);

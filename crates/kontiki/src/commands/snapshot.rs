@@ -89,7 +89,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn save(which: &Which, file: &Path) -> Result<()> {
-    let access = which.access()?;
+    let access = which.serving_access().await?;
     let mut steps = Steps::default();
     steps.begin("saving");
     let mut cluster = client::cluster(&access).await?;

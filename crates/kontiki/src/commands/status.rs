@@ -1,7 +1,7 @@
 //! `kontiki status`: an overview of replicas, nodes and pods.
 
 use anyhow::Result;
-use kontiki_proto::cluster::GetStatusRequest;
+use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
 use serde_json::json;
 
 use crate::kubeconfig::Which;
@@ -19,7 +19,8 @@ pub struct Args {
 
 /// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let access = args.which.access()?;
+    let (access, replicas) = args.which.serving_replica().await?;
+    let virtual_ip = replicas.as_ref().and_then(virtual_ip);
     let mut cluster = client::cluster(&access).await?;
     let status = cluster
         .get_status(GetStatusRequest {})
@@ -36,6 +37,7 @@ pub async fn run(args: Args) -> Result<()> {
             "lastLogIndex": status.last_log_index,
             "revision": status.revision,
             "members": super::member::members_json(&status.members),
+            "virtualIP": virtual_ip.map(|(address, holder)| json!({ "address": address, "holder": holder })),
             "nodes": status.n_nodes,
             "nodesReady": status.n_nodes_ready,
             "pods": status.n_pods,
@@ -46,6 +48,13 @@ pub async fn run(args: Args) -> Result<()> {
     println!("Kontiki {}, cluster {}", status.version, status.cluster_id);
     println!("term {}, revision {}", status.term, status.revision);
     println!("{}", super::member::quorum(&status.members));
+    match virtual_ip {
+        Some((address, Some(holder))) => println!("virtual IP {address} is held by {holder}"),
+        Some((address, None)) => {
+            println!("virtual IP {address} is held by no replica; their logs say why");
+        }
+        None => {}
+    }
     println!("nodes {} of {} ready", status.n_nodes_ready, status.n_nodes);
     println!(
         "pods {} of {} running\n",
@@ -53,4 +62,11 @@ pub async fn run(args: Args) -> Result<()> {
     );
     super::member::print_members(&status.members);
     Ok(())
+}
+
+/// The virtual IP, if the cluster has one, and the name of its holder.
+fn virtual_ip(list: &WatchReplicasResponse) -> Option<(&str, Option<&str>)> {
+    let holder = list.replicas.iter().find(|it| it.holds_virtual_ip);
+    let holder = holder.map(|replica| replica.name.as_str());
+    (!list.virtual_ip.is_empty()).then_some((&list.virtual_ip, holder))
 }

@@ -38,7 +38,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn ask(which: &Which) -> Result<Value> {
-    let client = Client::new(which.access()?)?;
+    let client = Client::new(which.serving_access().await?)?;
     client.get("/version").await?.json()
 }
 

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use super::Access;
+use super::{Access, REPLICAS_EXTENSION};
 use crate::files;
 use crate::pki::{Pair, elliptic};
 
@@ -37,6 +37,14 @@ struct Cluster {
     server: String,
     certificate_authority_data: Option<String>,
     certificate_authority: Option<PathBuf>,
+    extensions: Option<Vec<NamedExtension>>,
+}
+
+#[derive(Deserialize)]
+struct NamedExtension {
+    name: String,
+    #[serde(default)]
+    extension: serde_json::Value,
 }
 
 #[derive(Deserialize)]
@@ -136,14 +144,34 @@ impl Config {
         Ok(namespace.unwrap_or_else(|| "default".to_owned()))
     }
 
+    /// The name of a context's cluster entry.
+    pub fn cluster_name(&self, context: Option<&str>) -> Result<&str> {
+        Ok(&self.context(context)?.cluster)
+    }
+
+    fn cluster(&self, context: Option<&str>) -> Result<&Cluster> {
+        let (name, files) = (self.cluster_name(context)?, &self.files);
+        let mut clusters = self.clusters.iter().flatten();
+        let entry = clusters.find(|entry| entry.name == name);
+        let entry = entry.with_context(|| format!("{files} lacks its context's cluster"))?;
+        Ok(&entry.cluster)
+    }
+
+    /// The endpoints of the replicas of a context's cluster, if the file lists them.
+    pub fn replicas(&self, context: Option<&str>) -> Result<Option<Vec<String>>> {
+        let mut extensions = self.cluster(context)?.extensions.iter().flatten();
+        let found = extensions.find(|entry| entry.name == REPLICAS_EXTENSION);
+        found
+            .map(|entry| Vec::deserialize(&entry.extension["endpoints"]))
+            .transpose()
+            .with_context(|| format!("{}: invalid extension {REPLICAS_EXTENSION}", self.files))
+    }
+
     /// What a client needs for a context, or for the current one.
     pub fn access(&self, context: Option<&str>) -> Result<Access> {
         let files = &self.files;
+        let cluster = self.cluster(context)?;
         let context = self.context(context)?;
-        let mut clusters = self.clusters.iter().flatten();
-        let cluster = clusters.find(|entry| entry.name == context.cluster);
-        let cluster = cluster.with_context(|| format!("{files} lacks its context's cluster"))?;
-        let cluster = &cluster.cluster;
         let mut users = self.users.iter().flatten();
         let user = users.find(|entry| entry.name == context.user);
         let user = user.with_context(|| format!("{files} lacks its context's user"))?;

@@ -101,13 +101,16 @@ fn part<'a>(config: &'a Value, (list, name): (&str, &str)) -> &'a Value {
         .unwrap_or(&Value::Null)
 }
 
-fn read(path: &Path) -> Result<Value> {
+pub(super) fn read(path: &Path) -> Result<Value> {
     let config: Result<Value, _> = serde_saphyr::from_str(&files::read(path)?);
     config.map_err(|error| anyhow!("{}: {error}", path.display()))
 }
 
-fn write(path: &Path, config: &Value) -> Result<()> {
-    files::write_private(path, serde_saphyr::to_string(config)?.as_bytes())
+pub(super) fn write(path: &Path, config: &Value) -> Result<()> {
+    // Each value stays on the line of its key, where scripts look for it.
+    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+    let text = serde_saphyr::to_string_with_options(config, options)?;
+    files::write_private(path, text.as_bytes())
 }
 
 #[cfg(test)]

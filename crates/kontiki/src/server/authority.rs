@@ -12,6 +12,7 @@ use kontiki_gateway::tls::ClientCerts;
 use kontiki_state::{Revision, Snapshot};
 
 use super::PKI;
+use super::directory::Addresses;
 use crate::config::ServerConfig;
 use crate::join::SERVER_FILES;
 use crate::pki::{self, API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Pair, Subject};
@@ -26,7 +27,7 @@ pub struct Authorities {
     pub clients: ClientCerts,
     dir: PathBuf,
     kubeconfig: PathBuf,
-    server: String,
+    addresses: Mutex<Addresses>,
     now: Mutex<Arc<Signers>>,
     /// Revision of the last step of a rotation that was taken in.
     followed: Mutex<Revision>,
@@ -56,13 +57,29 @@ impl Authorities {
             clients: ClientCerts::under(signers.api.cert_pem())?,
             dir,
             kubeconfig: config.data_dir.join("kubeconfig"),
-            server: format!("https://{}", config.advertise),
+            addresses: Mutex::new(Addresses::configured(config)),
             in_use: Mutex::new(renewal::digest(signers.api.cert_pem())),
             now: Mutex::new(Arc::new(signers)),
             followed: Mutex::default(),
         };
-        authorities.write_kubeconfig()?;
+        // An existing one lists the members, which are not known before the state is loaded.
+        if !authorities.kubeconfig.exists() {
+            authorities.write_kubeconfig()?;
+        }
         Ok(authorities)
+    }
+
+    /// Sets the addresses for the next kubeconfig and server certificate.
+    pub fn set_addresses(&self, addresses: Addresses) {
+        *self
+            .addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = addresses;
+    }
+
+    fn addresses(&self) -> Addresses {
+        let addresses = self.addresses.lock();
+        addresses.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// As they are now.
@@ -128,7 +145,17 @@ impl Authorities {
     pub fn write_kubeconfig(&self) -> Result<()> {
         let api = self.now().api.clone();
         let admin = api.ensure(&self.dir, "admin", &Subject::admin())?;
-        kubeconfig::write(&self.kubeconfig, &self.server, api.cert_pem(), &admin)
+        let Addresses {
+            endpoint, replicas, ..
+        } = self.addresses();
+        let server = format!("https://{endpoint}");
+        kubeconfig::write_with_replicas(
+            &self.kubeconfig,
+            &server,
+            &replicas,
+            api.cert_pem(),
+            &admin,
+        )
     }
 
     /// The files of `join::SERVER_FILES`, which every replica has.
@@ -153,7 +180,8 @@ impl Authorities {
     /// The API's server certificate, renewed if necessary. During a rotation, the old one is used until its authority is
     /// removed, because pods and kubeconfigs don't trust the new one yet.
     pub fn gateway_pair(&self, config: &ServerConfig) -> Result<Pair> {
-        let subject = Subject::gateway(&config.certificate_hosts());
+        let hosts = [config.certificate_hosts(), self.addresses().shared_hosts].concat();
+        let subject = Subject::gateway(&hosts);
         self.now().api.ensure_shown(&self.dir, "gateway", &subject)
     }
 

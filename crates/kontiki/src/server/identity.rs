@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use kontiki_base::clock::SystemClock;
 use kontiki_consensus::{Consensus, lineage};
 use serde::{Deserialize, Serialize};
 
@@ -120,8 +121,25 @@ impl Identity {
 }
 
 /// The id of a cluster made of another's data: its nodes know it as theirs, its replicas do not.
+///
+/// Its generation is the time, because a restored snapshot cannot know how many recoveries came after it.
 pub fn next_cluster_id(cluster_id: &str) -> String {
-    format!("{}+{}", lineage(cluster_id), join::random_hex(4))
+    let now_unix_s = SystemClock::shared().unix_ms() / 1000;
+    let generation = now_unix_s.max(generation(cluster_id).saturating_add(1));
+    format!(
+        "{}+{generation}-{}",
+        lineage(cluster_id),
+        join::random_hex(4)
+    )
+}
+
+/// Orders the ids of one lineage by age. Format 1 did not record a generation, so all its restores have the same.
+pub fn generation(cluster_id: &str) -> u64 {
+    let Some((_, suffix)) = cluster_id.split_once('+') else {
+        return 0;
+    };
+    let recorded = suffix.split_once('-').and_then(|(it, _)| it.parse().ok());
+    recorded.unwrap_or(1)
 }
 
 fn path(data_dir: &Path) -> PathBuf {
@@ -131,6 +149,14 @@ fn path(data_dir: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_recovery_has_a_higher_generation_whatever_the_clock_says() {
+        assert_eq!(["c", "c+0a1b2c3d"].map(generation), [0, 1]);
+        for id in ["c", "c+0a1b2c3d", "c+99999999999-0a1b2c3d"] {
+            assert!(generation(&next_cluster_id(id)) > generation(id), "{id}");
+        }
+    }
 
     #[tokio::test]
     async fn an_identity_stays_and_another_cluster_is_refused() {

@@ -135,7 +135,9 @@ async fn report(which: &Which, path: &Path, why: &str) -> Result<()> {
         "lastTimestamp": now,
         "count": 1,
     });
-    let mut connection = Client::new(which.access()?)?.connect().await?;
+    let mut connection = Client::new(which.serving_access().await?)?
+        .connect()
+        .await?;
     let body = Bytes::from(event.to_string());
     connection.send("POST", EVENTS, body).await?.check()
 }

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::authority::Authorities;
+use super::directory::Addresses;
 use crate::config::ServerConfig;
 use crate::files;
 
@@ -60,6 +61,7 @@ fn renew(
     tokens: &Tokens,
 ) -> Result<()> {
     authorities.follow(&consensus.store().snapshot())?;
+    authorities.set_addresses(Addresses::current(config, consensus));
     let signers = authorities.now();
     let gateway = authorities.gateway_pair(config)?;
     cert.renew(&gateway.cert_pem, &gateway.key_pem)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use kontiki_base::limits::{GATEWAY_CONNECTIONS, STREAMS_PER_CONNECTION};
+use kontiki_failover::{ReplicaPicker, describe};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
@@ -37,6 +38,7 @@ pub(super) struct Replica {
     /// `host:port`.
     pub(super) endpoint: String,
     identity: Arc<ArcSwap<Identity>>,
+    picker: Arc<ReplicaPicker>,
     connections: Mutex<Vec<Connection>>,
 }
 
@@ -59,10 +61,15 @@ pub(super) struct Leased<T> {
 }
 
 impl Replica {
-    pub(super) fn new(endpoint: String, identity: Arc<ArcSwap<Identity>>) -> Self {
+    pub(super) fn new(
+        endpoint: String,
+        identity: Arc<ArcSwap<Identity>>,
+        picker: Arc<ReplicaPicker>,
+    ) -> Self {
         Self {
             endpoint,
             identity,
+            picker,
             connections: Mutex::default(),
         }
     }
@@ -86,28 +93,28 @@ impl Replica {
         Ok(lease)
     }
 
-    /// Removes all connections from the pool. Calls that use them continue as long as possible.
-    pub(super) fn hang_up(&self) {
-        self.connections.lock().clear();
-    }
-
     async fn connect(&self) -> Result<Connection, String> {
-        let identity = self.identity.load();
-        let pair = tonic::transport::Identity::from_pem(&identity.cert_pem, &identity.key_pem);
-        let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&identity.ca_pem))
-            .identity(pair)
-            .domain_name(SERVER_NAME);
-        let endpoint = Endpoint::from_shared(format!("https://{}", self.endpoint))
-            .and_then(|endpoint| endpoint.tls_config(tls))
-            .map_err(|error| describe(&error))?;
-        let channel = kept(endpoint).connect().await;
-        let channel = channel.map_err(|error| describe(&error))?;
+        let channel = dial(self.endpoint.clone(), self.identity.load_full()).await?;
+        let verified = self.picker.verify(&self.endpoint, channel).await;
         Ok(Connection {
-            channel,
+            channel: verified.map_err(|failure| failure.to_string())?.channel,
             places: Arc::new(Semaphore::new(STREAMS_PER_CONNECTION as usize)),
         })
     }
+}
+
+/// Opens a channel to a replica.
+pub(super) async fn dial(endpoint: String, identity: Arc<Identity>) -> Result<Channel, String> {
+    let pair = tonic::transport::Identity::from_pem(&identity.cert_pem, &identity.key_pem);
+    let tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(&identity.ca_pem))
+        .identity(pair)
+        .domain_name(SERVER_NAME);
+    let endpoint = Endpoint::from_shared(format!("https://{endpoint}"))
+        .and_then(|endpoint| endpoint.tls_config(tls))
+        .map_err(|error| describe(&error))?;
+    let channel = kept(endpoint).connect().await;
+    channel.map_err(|error| describe(&error))
 }
 
 /// The settings of all connections.
@@ -130,17 +137,6 @@ impl Connection {
             _place: place,
         })
     }
-}
-
-/// An error with what caused it: tonic's own words are "transport error".
-fn describe(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(&format!(": {cause}"));
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

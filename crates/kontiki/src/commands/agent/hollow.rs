@@ -1,6 +1,7 @@
 //! `kontiki agent --hollow N`: many simulated nodes in one process, for scale tests and for sizing a cluster. Their sessions,
 //! pod workers and statuses are real; containers and network only exist in memory.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -8,6 +9,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kontiki_agent::hollow::{Host, config as node};
 use kontiki_agent::{Agent, TlsConfig};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_failover::ReplicaPicker;
 use kontiki_proto::cluster::GetStatusRequest;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -30,7 +32,7 @@ pub async fn run(
     which: &Which,
     stopping: watch::Receiver<bool>,
 ) -> Result<()> {
-    let access = which.access()?;
+    let access = which.serving_access().await?;
     let mut cluster = client::cluster(&access).await?;
     let status = cluster.get_status(GetStatusRequest {}).await;
     let status = status.map_err(client::refused)?.into_inner();
@@ -44,6 +46,7 @@ pub async fn run(
     };
     let step = Duration::from_millis(config.hollow_start_ms.unwrap_or(START_MS));
     let host = Host::new(status.cluster_id, config.node_name.clone(), step);
+    let replicas = Arc::new(ReplicaPicker::new(vec![access.endpoint().to_owned()]));
     let mut nodes = FuturesUnordered::new();
     for idx in 0..config.hollow {
         if *stopping.borrow() {
@@ -51,7 +54,7 @@ pub async fn run(
         }
         let node = node(
             idx,
-            vec![access.endpoint().to_owned()],
+            replicas.clone(),
             tls.clone(),
             VERSION.to_owned(),
             host.clone(),

@@ -94,7 +94,7 @@ pub async fn run(project: &mut Project, anew: bool, which: &Which) -> Result<()>
         eprintln!("note: no image is built here, nodes have to get them: {error:#}");
         return Ok(());
     }
-    let client = Client::new(which.access()?)?;
+    let client = Client::new(which.serving_access().await?)?;
     let nodes = image::nodes(&client).await?;
     let mut built = Vec::new();
     for build in project.services.iter().filter_map(|it| it.build.as_ref()) {

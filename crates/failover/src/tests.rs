@@ -1,0 +1,161 @@
+//! A picker against replicas on loopback that only answer `WatchReplicas`.
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_proto::cluster::replica_service_server::{ReplicaService, ReplicaServiceServer};
+use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasRequest, WatchReplicasResponse};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_stream::wrappers::{TcpListenerStream, WatchStream};
+use tonic::transport::{Channel, Server};
+use tonic::{Request, Response, Status};
+
+use super::*;
+
+type Answer = Result<WatchReplicasResponse, Status>;
+
+struct Service(watch::Receiver<Answer>);
+
+#[tonic::async_trait]
+impl ReplicaService for Service {
+    type WatchReplicasStream = BoxStream<'static, Answer>;
+
+    async fn watch_replicas(
+        &self,
+        _: Request<WatchReplicasRequest>,
+    ) -> Result<Response<Self::WatchReplicasStream>, Status> {
+        self.0.borrow().clone()?;
+        Ok(Response::new(WatchStream::new(self.0.clone()).boxed()))
+    }
+}
+
+struct Replica {
+    endpoint: String,
+    answer: watch::Sender<Answer>,
+}
+
+impl Replica {
+    /// Starts one that does not serve yet.
+    async fn start() -> Self {
+        let (listener, endpoint) = listen().await;
+        let (answer, answers) = watch::channel(Err(Status::unavailable("no leader")));
+        let server = Server::builder().add_service(ReplicaServiceServer::new(Service(answers)));
+        let serving = server.serve_with_incoming(TcpListenerStream::new(listener));
+        spawn(TaskKind::Listener, serving);
+        Self { endpoint, answer }
+    }
+
+    fn serve(&self, generation: u64, members: &[&Replica]) {
+        let entry = |member: &&Replica| ReplicaEndpoint {
+            api_endpoint: member.endpoint.clone(),
+            serving: true,
+            ..ReplicaEndpoint::default()
+        };
+        let list = WatchReplicasResponse {
+            cluster_id: "cluster".into(),
+            generation,
+            replicas: members.iter().map(entry).collect(),
+            ..WatchReplicasResponse::default()
+        };
+        self.answer.send_modify(|answer| *answer = Ok(list));
+    }
+
+    fn refuse(&self, status: Status) {
+        self.answer.send_modify(|answer| *answer = Err(status));
+    }
+}
+
+async fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    (listener, endpoint)
+}
+
+async fn connect(picker: &ReplicaPicker) -> Result<Connection, NoReplica> {
+    let dial = |endpoint| async move {
+        let target = Channel::from_shared(format!("http://{endpoint}")).unwrap();
+        target.connect().await
+    };
+    picker.connect(dial).await
+}
+
+#[tokio::test]
+async fn replicas_that_are_down_paused_or_without_a_leader_are_skipped() {
+    let (_paused, paused) = listen().await;
+    let (_, down) = listen().await;
+    let (leaderless, serving) = (Replica::start().await, Replica::start().await);
+    serving.serve(0, &[&serving]);
+    let all = [&paused, &down, &leaderless.endpoint, &serving.endpoint];
+    for first in all {
+        let picker = ReplicaPicker::new(all.map(String::clone).into());
+        picker.prefer(first);
+        picker.report_failure(&serving.endpoint);
+        assert_eq!(connect(&picker).await.unwrap().endpoint, serving.endpoint);
+    }
+}
+
+#[tokio::test]
+async fn members_that_join_later_are_learnt_and_survive_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let (first, second) = (Replica::start().await, Replica::start().await);
+    let start = || {
+        let configured = vec![first.endpoint.clone()];
+        ReplicaPicker::new(configured).with_file(folder.path().join("replicas.json"))
+    };
+    first.serve(0, &[&first]);
+    let picker = start();
+    let mut connection = connect(&picker).await.unwrap();
+    let change = async {
+        first.serve(0, &[&first, &second]);
+        second.serve(0, &[&first, &second]);
+        while picker.candidates().len() < 2 {
+            tokio::task::yield_now().await;
+        }
+        first.refuse(Status::unavailable("no leader"));
+    };
+    let (failure, ()) = tokio::join!(picker.follow(&mut connection), change);
+    assert_eq!(failure, Failure::NotServing("no leader".into()));
+    assert_eq!(picker.candidates()[0], second.endpoint);
+    assert_eq!(connect(&start()).await.unwrap().endpoint, second.endpoint);
+}
+
+#[tokio::test]
+async fn replicas_from_before_a_recovery_are_never_used_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("replicas.json");
+    let (old, recovered) = (Replica::start().await, Replica::start().await);
+    let configured = vec![old.endpoint.clone(), recovered.endpoint.clone()];
+    let start = || ReplicaPicker::new(configured.clone()).with_file(file.clone());
+    recovered.serve(1, &[&recovered]);
+    connect(&start()).await.unwrap();
+
+    old.serve(0, &[&old, &recovered]);
+    recovered.refuse(Status::unavailable("restarting"));
+    let NoReplica(failures) = connect(&start()).await.unwrap_err();
+    let superseded = (old.endpoint, Failure::Superseded(Some(file)));
+    assert!(failures.contains(&superseded), "{failures:?}");
+}
+
+#[tokio::test]
+async fn a_replica_that_falls_silent_is_left() {
+    let replica = Replica::start().await;
+    replica.serve(0, &[&replica]);
+    let picker = ReplicaPicker::new(vec![replica.endpoint.clone()]);
+    let mut connection = connect(&picker).await.unwrap();
+    let failure = picker.follow(&mut connection).await;
+    assert!(matches!(failure, Failure::Unreachable(_)), "{failure}");
+}
+
+#[tokio::test]
+async fn a_replica_of_an_older_release_and_a_damaged_file_are_no_obstacle() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("replicas.json");
+    std::fs::write(&file, "{\"endpoints\": [").unwrap();
+    let older = Replica::start().await;
+    older.refuse(Status::unimplemented(""));
+    let picker = ReplicaPicker::new(vec![older.endpoint.clone()]).with_file(file);
+    let connection = connect(&picker).await.unwrap();
+    assert_eq!(connection.endpoint, older.endpoint);
+    assert_eq!(connection.replicas(), None);
+}
