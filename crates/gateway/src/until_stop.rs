@@ -9,7 +9,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Frame, SizeHint};
 use tokio::sync::watch;
 
@@ -35,6 +35,7 @@ impl Draining {
 
 /// gRPC's UNAVAILABLE: to be tried elsewhere.
 const UNAVAILABLE: HeaderValue = HeaderValue::from_static("14");
+const REASON: HeaderValue = HeaderValue::from_static("this replica is stopping or has no leader");
 
 /// Ends a response when the server stops, if it is marked as endless.
 pub(crate) fn bounded(response: Response, mut stopping: watch::Receiver<bool>) -> Response {
@@ -80,8 +81,9 @@ impl http_body::Body for UntilStop {
         }
         this.stop = None;
         Poll::Ready(this.is_grpc.then(|| {
-            let trailers =
-                HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), UNAVAILABLE)]);
+            let trailers = [("grpc-status", UNAVAILABLE), ("grpc-message", REASON)];
+            let trailers = trailers.map(|(name, value)| (HeaderName::from_static(name), value));
+            let trailers = HeaderMap::from_iter(trailers);
             Ok(Frame::trailers(trailers))
         }))
     }

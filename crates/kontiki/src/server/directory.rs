@@ -8,6 +8,7 @@
 //! ```
 //! It is a setting in the replicated state, and only written when something changes. Releases that do not know it ignore it.
 
+mod clients;
 mod coordinator;
 mod reporter;
 mod virtual_ip;
@@ -23,13 +24,14 @@ use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasResponse};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Interest, Subscription};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::identity::generation;
 use crate::config::ServerConfig;
 use reporter::Reporter;
+use virtual_ip::Holder;
 
 /// The name of the setting.
 const NAME: &str = "replicas";
@@ -167,7 +169,7 @@ pub struct Tasks {
     reporter: Arc<Reporter>,
     /// The list for clients.
     pub list: watch::Receiver<WatchReplicasResponse>,
-    virtual_ip: JoinHandle<()>,
+    virtual_ip: (oneshot::Sender<()>, JoinHandle<()>),
     others: [JoinHandle<()>; 3],
 }
 
@@ -179,13 +181,14 @@ impl Tasks {
         contact: watch::Receiver<Contact>,
         connections: OpenConnections,
     ) -> Self {
-        let reporter = Reporter::register(config, consensus, contact, connections);
+        let reporter = Reporter::register(config, consensus, contact);
         let (sender, list) = watch::channel(client_list(consensus));
         let kind = TaskKind::Housekeeping;
-        let holding = virtual_ip::run(consensus.clone(), reporter.clone(), config.listen);
+        let holder = Holder::new(consensus, reporter.clone(), config.listen, connections);
+        let (stop, stopped) = oneshot::channel();
         Self {
             list,
-            virtual_ip: spawn(kind, holding),
+            virtual_ip: (stop, spawn(kind, holder.run(stopped))),
             others: [
                 spawn(kind, coordinator::run(consensus.clone())),
                 spawn(kind, reporter.clone().resolve_address(config.clone())),
@@ -203,9 +206,9 @@ impl Tasks {
     /// Ends the tasks, and gives up the virtual IP.
     pub async fn stop(self) {
         self.others.iter().for_each(JoinHandle::abort);
-        self.virtual_ip.abort();
-        let _ = self.virtual_ip.await;
-        virtual_ip::release(&self.reporter).await;
+        let (stop, holding) = self.virtual_ip;
+        drop(stop);
+        let _ = holding.await;
     }
 }
 

@@ -11,7 +11,7 @@ use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Key, Op, Precondition, Proposal, Term};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::reporter::{METHOD, Report, Request, for_pods};
+use super::reporter::{METHOD, Report, for_pods};
 use super::{Directory, Entry, NAME, PERIOD, SharedAddress};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -46,26 +46,17 @@ pub async fn run(consensus: Consensus) {
 
 async fn lead(consensus: &Consensus, term: Term) {
     let mut n_misses = BTreeMap::new();
-    let mut request = Request::default();
     loop {
         let started = Instant::now();
         let members = consensus.members();
-        let payload = Bytes::from(serde_json::to_vec(&request).unwrap_or_default());
-        let asking = members.iter().map(|it| ask(consensus, it, payload.clone()));
-        let reports = join_all(asking).await;
+        let reports = join_all(members.iter().map(|it| ask(consensus, it))).await;
         let current = Directory::of(consensus);
-        request = Request::default();
         let mut findings = Vec::new();
         for (member, report) in members.into_iter().zip(reports) {
             let n_misses: &mut u32 = n_misses.entry(member.id).or_default();
             *n_misses = report.as_ref().map_or(n_misses.saturating_add(1), |_| 0);
             let finding = match report {
-                Some(mut report) => {
-                    if current.virtual_ip_holder == Some(member.id) {
-                        request.virtual_ip_clients = report.virtual_ip_clients.take();
-                    }
-                    Finding::Reported(report)
-                }
+                Some(report) => Finding::Reported(report),
                 None if *n_misses <= TOLERATED_MISSES => Finding::Missed,
                 None => Finding::Away,
             };
@@ -80,9 +71,9 @@ async fn lead(consensus: &Consensus, term: Term) {
     }
 }
 
-async fn ask(consensus: &Consensus, member: &Member, payload: Bytes) -> Option<Report> {
+async fn ask(consensus: &Consensus, member: &Member) -> Option<Report> {
     let asking = async {
-        match consensus.call(member.id, METHOD, payload).await {
+        match consensus.call(member.id, METHOD, Bytes::new()).await {
             Ok(mut answers) => serde_json::from_slice(&answers.next().await?.ok()?).ok(),
             // An older release, of which we only know that it runs.
             Err(CallError::UnknownMethod(_)) => Some(Report {

@@ -8,8 +8,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use kontiki_consensus::{CallError, CallHandler, CallStream, Consensus, Contact, ReplicaId};
-use kontiki_gateway::OpenConnections;
-use kontiki_network::linux::virtual_ip::VirtualIp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -18,18 +16,8 @@ use crate::config::{ServerConfig, primary_address};
 
 /// The name of the call.
 pub const METHOD: &str = "serving";
-/// The most connections to the virtual IP that its next holder resets. Further ones end by their clients' keep-alives.
-const MAX_CLIENTS: usize = 4096;
 /// How often an advertised name is resolved again.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(30);
-
-/// The leader's request.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Request {
-    /// The latest `Report::virtual_ip_clients`. Every replica keeps them, because the holder and the leader may fail together.
-    pub virtual_ip_clients: Option<Vec<SocketAddr>>,
-}
 
 /// A replica's answer.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -42,8 +30,6 @@ pub struct Report {
     pub shared: SharedAddress,
     /// The virtual IP that it is able to hold.
     pub can_hold: Option<SocketAddrV4>,
-    /// The clients that are connected to the virtual IP, if it holds that.
-    pub virtual_ip_clients: Option<Vec<SocketAddr>>,
 }
 
 /// The source of this replica's reports.
@@ -51,7 +37,6 @@ pub struct Reporter {
     /// What this replica's config says.
     pub shared: SharedAddress,
     contact: watch::Receiver<Contact>,
-    connections: OpenConnections,
     state: Mutex<State>,
 }
 
@@ -61,10 +46,6 @@ pub struct State {
     pub is_listening: bool,
     address: Option<SocketAddrV4>,
     pub can_hold: Option<SocketAddrV4>,
-    /// The virtual IP while this replica holds it.
-    pub held: Option<(SocketAddrV4, VirtualIp)>,
-    /// The clients of the holder, as the leader has passed them on.
-    pub holders_clients: Vec<SocketAddr>,
 }
 
 impl Reporter {
@@ -73,12 +54,10 @@ impl Reporter {
         config: &ServerConfig,
         consensus: &Consensus,
         contact: watch::Receiver<Contact>,
-        connections: OpenConnections,
     ) -> Arc<Self> {
         let reporter = Arc::new(Self {
             shared: SharedAddress::configured(config),
             contact,
-            connections,
             state: Mutex::default(),
         });
         reporter.state().address = config.advertise.parse().ok().and_then(for_pods);
@@ -106,19 +85,13 @@ impl Reporter {
         }
     }
 
-    fn report(&self, request: Request) -> Report {
-        let mut state = self.state();
-        if let Some(clients) = request.virtual_ip_clients {
-            state.holders_clients = clients;
-        }
-        let clients =
-            |address: SocketAddrV4| self.connections.clients_of(address.into(), MAX_CLIENTS);
+    fn report(&self) -> Report {
+        let state = self.state();
         Report {
             serving: state.is_listening && *self.contact.borrow() == Contact::Confirmed,
             address: state.address,
             shared: self.shared.clone(),
             can_hold: state.can_hold,
-            virtual_ip_clients: state.held.map(|(address, _)| clients(address)),
         }
     }
 }
@@ -144,13 +117,8 @@ pub fn for_pods(address: SocketAddr) -> Option<SocketAddrV4> {
 }
 
 impl CallHandler for Reporter {
-    fn call(
-        &self,
-        _: ReplicaId,
-        payload: Bytes,
-    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let answer = serde_json::from_slice(&payload)
-            .and_then(|request| serde_json::to_vec(&self.report(request)))
+    fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
+        let answer = serde_json::to_vec(&self.report())
             .map(|report| futures::stream::iter([Ok(Bytes::from(report))]).boxed())
             .map_err(|error| CallError::Refused(error.to_string()));
         std::future::ready(answer).boxed()

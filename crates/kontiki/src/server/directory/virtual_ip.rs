@@ -8,11 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
+use kontiki_gateway::OpenConnections;
 use kontiki_network::linux::reset;
 use kontiki_network::linux::virtual_ip::VirtualIp;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::clients::{HoldersClients, announce};
 use super::reporter::{Reporter, for_pods};
 use super::{Directory, SharedAddress, Ticker};
 
@@ -24,36 +29,26 @@ const REST_AFTER_FAILURE: Duration = Duration::from_secs(30);
 /// How often a new holder provokes the reset of its predecessor's connections, in case a packet is lost.
 const RESET_ROUNDS: u32 = 3;
 
-struct Holder {
+/// This replica's side of the virtual IP.
+pub struct Holder {
     consensus: Consensus,
     reporter: Arc<Reporter>,
     listen: SocketAddr,
-    /// The predecessor's clients, and how often they are still to be reset.
-    stale: (Vec<SocketAddr>, u32),
+    connections: OpenConnections,
+    predecessors_clients: Arc<HoldersClients>,
+    held: Option<Held>,
     /// What was logged last, so that a lasting problem is logged once.
     problem: Option<String>,
 }
 
-/// Runs until aborted.
-pub async fn run(consensus: Consensus, reporter: Arc<Reporter>, listen: SocketAddr) {
-    let ticker = Ticker::new(&consensus);
-    let mut holder = Holder {
-        consensus,
-        reporter,
-        listen,
-        stale: (Vec::new(), 0),
-        problem: None,
-    };
-    let mut shared = SharedAddress::default();
-    loop {
-        let directory = Directory::of(&holder.consensus);
-        if directory.shared != shared {
-            shared = directory.shared.clone();
-            warn_of_conflict(&directory, &holder.reporter.shared);
-        }
-        holder.step(&directory).await;
-        ticker.tick().await;
-    }
+/// The address while this replica holds it.
+struct Held {
+    address: SocketAddrV4,
+    virtual_ip: VirtualIp,
+    /// The predecessor's clients, and how often they are still to be reset.
+    stale_clients: Vec<SocketAddr>,
+    n_resets_left: u32,
+    announcing: JoinHandle<()>,
 }
 
 fn warn_of_conflict(directory: &Directory, own: &SharedAddress) {
@@ -66,18 +61,47 @@ fn warn_of_conflict(directory: &Directory, own: &SharedAddress) {
     }
 }
 
-/// Gives up the address, if this replica holds it.
-pub async fn release(reporter: &Reporter) {
-    let Some((address, held)) = reporter.state().held.take() else {
-        return;
-    };
-    match held.release().await {
-        Ok(()) => tracing::info!(ip = %address.ip(), "released the virtual IP"),
-        Err(error) => tracing::warn!(%error, "failed to release the virtual IP; it will expire"),
-    }
-}
-
 impl Holder {
+    pub fn new(
+        consensus: &Consensus,
+        reporter: Arc<Reporter>,
+        listen: SocketAddr,
+        connections: OpenConnections,
+    ) -> Self {
+        Self {
+            consensus: consensus.clone(),
+            reporter,
+            listen,
+            connections,
+            predecessors_clients: HoldersClients::register(consensus),
+            held: None,
+            problem: None,
+        }
+    }
+
+    /// Follows the directory until `stop` is sent or dropped, and then gives up the address.
+    pub async fn run(mut self, stop: oneshot::Receiver<()>) {
+        tokio::select! {
+            () = self.follow() => {}
+            _ = stop => {}
+        }
+        self.release().await;
+    }
+
+    async fn follow(&mut self) {
+        let ticker = Ticker::new(&self.consensus);
+        let mut shared = SharedAddress::default();
+        loop {
+            let directory = Directory::of(&self.consensus);
+            if directory.shared != shared {
+                shared = directory.shared.clone();
+                warn_of_conflict(&directory, &self.reporter.shared);
+            }
+            self.step(&directory).await;
+            ticker.tick().await;
+        }
+    }
+
     async fn step(&mut self, directory: &Directory) {
         let located = directory.shared.virtual_ip.and_then(|address| {
             let located = self.locate(address);
@@ -89,7 +113,7 @@ impl Holder {
             Some((address, located.ok()?))
         });
         self.reporter.state().can_hold = located.map(|(address, _)| address);
-        let held = self.reporter.state().held.map(|(address, _)| address);
+        let held = self.held.as_ref().map(|held| held.address);
         match located {
             Some((address, virtual_ip))
                 if held.is_none_or(|held| held == address)
@@ -97,7 +121,7 @@ impl Holder {
             {
                 self.hold(address, virtual_ip).await;
             }
-            _ => release(&self.reporter).await,
+            _ => self.release().await,
         }
     }
 
@@ -119,22 +143,41 @@ impl Holder {
     }
 
     async fn hold(&mut self, address: SocketAddrV4, virtual_ip: VirtualIp) {
-        let was_held = self.reporter.state().held.replace((address, virtual_ip));
         if let Err(error) = virtual_ip.hold(LIFETIME).await {
             tracing::error!(%error, "failed to hold the virtual IP, which needs CAP_NET_ADMIN and CAP_NET_RAW");
             self.reporter.state().can_hold = None;
-            release(&self.reporter).await;
+            self.release().await;
             return sleep(REST_AFTER_FAILURE).await;
         }
-        if was_held.is_none() {
+        let held = self.held.get_or_insert_with(|| {
             tracing::info!(ip = %address.ip(), "holding the virtual IP");
-            self.stale = (self.reporter.state().holders_clients.clone(), RESET_ROUNDS);
-        }
-        if let (clients, n_rounds @ 1..) = &mut self.stale {
-            *n_rounds -= 1;
-            let clients = clients.iter().copied().filter_map(for_pods);
+            let announcing = announce(self.consensus.clone(), self.connections.clone(), address);
+            Held {
+                address,
+                virtual_ip,
+                stale_clients: self.predecessors_clients.take(),
+                n_resets_left: RESET_ROUNDS,
+                announcing: spawn(TaskKind::Housekeeping, announcing),
+            }
+        });
+        if held.n_resets_left > 0 {
+            held.n_resets_left -= 1;
+            let clients = held.stale_clients.iter().copied().filter_map(for_pods);
             if let Err(error) = reset::provoke(clients.map(|client| (address, client))) {
                 tracing::warn!(%error, "failed to reset the previous holder's connections");
+            }
+        }
+    }
+
+    async fn release(&mut self) {
+        let Some(held) = self.held.take() else {
+            return;
+        };
+        held.announcing.abort();
+        match held.virtual_ip.release().await {
+            Ok(()) => tracing::info!(ip = %held.address.ip(), "released the virtual IP"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to release the virtual IP; it will expire")
             }
         }
     }
