@@ -1,6 +1,7 @@
-//! Chaos: replicas, nodes and their engines on machines of their own, which reach the replicas through proxies; each fault in turn
-//! while clients read, write and watch, and pods come and go. What clients were told is then checked (`check.rs`), after each fault
-//! what runs (`world.rs`).
+//! Chaos: replicas, a gateway, and a node with its engine on machines of their own, which join as an operator would join them. Each
+//! fault happens in turn while clients read, write and watch, and pods come and go. What clients were told is then checked
+//! (`check.rs`), after each fault what runs (`world.rs`), and while one machine is bad, that the cluster stays available
+//! (`faults/outages.rs`).
 //!
 //! A run whose faults did not happen, or whose clients got little done, is invalid, not green. `scripts/chaos` runs each fault
 //! once, and goes on for as long as one likes, with three or five replicas.
@@ -9,13 +10,16 @@ mod check;
 mod clients;
 mod clock;
 mod faults;
+mod gateway;
 mod hollow;
 mod logs;
 mod machine;
 mod node;
 mod pods;
+mod probes;
 mod proxy;
 mod replicas;
+mod switch;
 mod world;
 
 use std::collections::BTreeMap;
@@ -28,7 +32,7 @@ use tokio::time::Instant;
 
 use check::{Found, Past};
 use clients::Load;
-use faults::{FAULTS, Fault, UPGRADE};
+use faults::{FAULTS, Fault, UPGRADE, outages};
 use world::World;
 
 /// Fewer answered operations than this a second, faults included, and a run says nothing.
@@ -78,6 +82,10 @@ async fn every_fault_in_turn_loses_nothing_and_shows_nothing_stale() {
     for round in 0.. {
         past = run.round(round, &mut world, past).await;
         println!("{run}");
+        println!(
+            "longest times without a write, and without an event or end of a watch: {:#.1?}",
+            world.gaps
+        );
         if run.is_over() {
             break;
         }
@@ -86,6 +94,15 @@ async fn every_fault_in_turn_loses_nothing_and_shows_nothing_stale() {
     let left_out = run.faults.iter().filter(is_left_out);
     let left_out: Vec<_> = left_out.map(|fault| fault.name).collect();
     println!("{n_replicas} replicas, not possible there: {left_out:?}");
+}
+
+/// The two outages that no closed connection gives away. `scripts/chaos` has the others.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_stays_available_while_a_replica_is_paused_or_cut_off() {
+    let mut world = World::start(3, kontiki_binary()).await;
+    outages::pause(&mut world).await.unwrap();
+    outages::cut_off_from_peers(&mut world).await.unwrap();
+    world.at_rest().await;
 }
 
 impl Run {
@@ -124,6 +141,8 @@ impl Run {
         let n_watched = self.found.watched - before.watched;
         assert!(n_watched > 0, "invalid run: no watch saw anything");
         world.replicas.logs.forget();
+        // The log has to tell where the node has its session.
+        world.node.replace_agent(&world.replicas.program);
         past
     }
 

@@ -2,8 +2,8 @@
 
 mod clocks;
 mod disks;
-mod members;
 mod nodes;
+pub mod outages;
 mod partitions;
 mod processes;
 mod versions;
@@ -70,12 +70,17 @@ faults! {
     "lost connections" always => weather::lose,
     "clocks jump" always => clocks::jump,
     "sync error" always => disks::fail_a_sync,
-    "full disk" always => disks::fill_up,
     "hollow agents killed" always => nodes::kill_hollow_agents,
     "agent killed" always => nodes::kill_the_agent,
     "node cut off" always => nodes::cut_off,
     "engine killed" always => nodes::kill_the_engine,
     "node without power" always => nodes::pull_the_plug,
     "rolling restart" always => versions::restart,
-    "member replaced" always => members::replace,
+    "machine: replica killed" always => outages::kill,
+    "machine: replica paused" always => outages::pause,
+    "machine: cut off from its peers" always => outages::cut_off_from_peers,
+    "machine: cut off from all" always => outages::unplug,
+    "machine: out of disk" always => outages::fill_the_disk,
+    "machine: replaced" always => outages::replace,
+    "machine: renumbered" always => outages::renumber,
 }

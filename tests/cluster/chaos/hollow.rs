@@ -1,6 +1,6 @@
 //! Agents of hollow nodes: sessions and pod workers are real, containers are gone with the process, as with a machine.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Stdio};
 
 use super::logs::Logs;
@@ -12,18 +12,16 @@ const NODES: u32 = 3;
 /// One process.
 pub struct Hollow {
     name: String,
-    kubeconfig: PathBuf,
     logs: Logs,
     process: Child,
 }
 
 impl Hollow {
     /// Starts one of a build.
-    pub fn start(name: String, program: &Path, kubeconfig: PathBuf, logs: Logs) -> Self {
-        let process = run(&name, program, &kubeconfig, &logs);
+    pub fn start(name: String, program: &Path, kubeconfig: &Path, logs: Logs) -> Self {
+        let process = run(&name, program, kubeconfig, &logs);
         Self {
             name,
-            kubeconfig,
             logs,
             process,
         }
@@ -35,9 +33,9 @@ impl Hollow {
     }
 
     /// Kills it and starts another one, of a build that may be another.
-    pub fn replace(&mut self, program: &Path) {
+    pub fn replace(&mut self, program: &Path, kubeconfig: &Path) {
         self.kill();
-        self.process = run(&self.name, program, &self.kubeconfig, &self.logs);
+        self.process = run(&self.name, program, kubeconfig, &self.logs);
     }
 
     fn kill(&mut self) {
@@ -58,6 +56,7 @@ fn run(name: &str, program: &Path, kubeconfig: &Path, logs: &Logs) -> Child {
         .args(["agent", "--node-name", name])
         .args(["--hollow", &NODES.to_string(), "--kubeconfig"])
         .arg(kubeconfig)
+        .env("XDG_CACHE_HOME", kubeconfig.with_file_name("cache"))
         .stdout(Stdio::null())
         .stderr(logs.open(name));
     command.spawn().unwrap()

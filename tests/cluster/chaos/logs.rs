@@ -28,9 +28,11 @@ impl Logs {
         file.unwrap().into()
     }
 
-    /// How often a process has said something.
-    pub fn count(&self, name: &str, what: &str) -> usize {
-        std::fs::read_to_string(self.0.join(name)).map_or(0, |log| log.matches(what).count())
+    /// The lines of a process that contain a text.
+    pub fn lines(&self, name: &str, text: &str) -> Vec<String> {
+        let log = std::fs::read_to_string(self.0.join(name)).unwrap_or_default();
+        let lines = log.lines().filter(|line| line.contains(text));
+        lines.map(str::to_owned).collect()
     }
 
     fn all(&self) -> impl Iterator<Item = PathBuf> {

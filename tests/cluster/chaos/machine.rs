@@ -5,9 +5,12 @@ use std::ffi::OsStr;
 use std::io::Read as _;
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+
+use super::switch::Switch;
 
 /// What of a machine is its own.
 pub struct Own {
@@ -39,15 +42,32 @@ pub const ALL: Own = Own {
     first: "echo; while :; do sleep 1000; done",
 };
 
+impl Own {
+    /// Starts the process that holds the namespaces, and waits until they exist.
+    pub fn start(&self) -> Child {
+        let mut holder = with_test("unshare")
+            .args(self.unshare)
+            .args(["sh", "-c", self.first])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let mut word = [0];
+        let stdout = holder.stdout.as_mut().unwrap();
+        stdout.read_exact(&mut word).unwrap();
+        holder
+    }
+}
+
 /// A machine that is on.
 pub struct Machine {
     holder: Child,
     /// The first of its processes.
-    first: Pid,
+    pub first: Pid,
     enter: &'static [&'static str],
-    /// The end of its cable that is not its own.
-    link: String,
-    pub place: u8,
+    switch: Arc<Switch>,
+    /// Its port of the switch, which is the slot of its first address.
+    pub port: u8,
     pub ip: Ipv4Addr,
 }
 
@@ -78,51 +98,49 @@ fn child_of(process: &Child) -> Option<Pid> {
 }
 
 impl Machine {
-    /// Switches one on, at a place in the network of a hub: places have four addresses each.
-    pub fn boot(own: &Own, hub: Ipv4Addr, place: u8) -> Self {
-        let mut holder = with_test("unshare")
-            .args(own.unshare)
-            .args(["sh", "-c", own.first])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let mut word = [0];
-        let stdout = holder.stdout.as_mut().unwrap();
-        stdout.read_exact(&mut word).unwrap();
+    /// Switches one on, with the address of a slot.
+    pub fn boot(own: &Own, switch: &Arc<Switch>, slot: u8) -> Self {
+        let holder = own.start();
         let first = match own.unshare.contains(&"--fork") {
             true => child_of(&holder).expect("who spoke is its child"),
             false => Pid::from_raw(holder.id().cast_signed()),
         };
-        let [a, b, c, _] = hub.octets();
-        let address = |n| Ipv4Addr::new(a, b, c, place * 4 + n);
-        let machine = Self {
+        switch.plug(slot, "eth0", first.as_raw().cast_unsigned());
+        let mut machine = Self {
             holder,
             first,
             enter: own.enter,
-            link: format!("kc{}-{place}", std::process::id() % 100_000),
-            place,
-            ip: address(2),
+            switch: switch.clone(),
+            port: slot,
+            ip: Ipv4Addr::UNSPECIFIED,
         };
-        machine.connect(address(1));
+        machine.renumber(slot);
         machine
     }
 
-    fn connect(&self, gate: Ipv4Addr) {
-        let (link, own, first) = (&self.link, self.ip, self.first);
-        ip(&format!(
-            "link add {link} type veth peer name eth0 netns {first}"
-        ));
-        ip(&format!("address add {gate}/30 dev {link}"));
-        ip(&format!("link set {link} up"));
+    /// Replaces its address with that of a slot.
+    pub fn renumber(&mut self, slot: u8) {
+        self.ip = self.switch.address(slot);
         for args in [
             "link set lo up".to_owned(),
-            format!("address add {own}/30 dev eth0"),
             "link set eth0 up".to_owned(),
-            format!("route add default via {gate}"),
+            "-4 address flush dev eth0".to_owned(),
+            format!("address add {}/24 dev eth0", self.ip),
+            format!("route add default via {}", self.switch.hub()),
         ] {
             must(self.command("ip").args(args.split(' ')));
         }
+    }
+
+    /// Leads its connections to a port of the replicas through the proxies.
+    pub fn divert(&self, port: u16) {
+        must(self.command("nft").arg(self.switch.diversion(port)));
+    }
+
+    /// Sets its port of the switch `up` or `down`.
+    pub fn set_link(&self, state: &str) {
+        self.switch
+            .ip(&format!("link set port{} {state}", self.port));
     }
 
     /// A program on the machine.
@@ -152,8 +170,6 @@ impl Drop for Machine {
         // The holder of a machine with processes of its own ends once all of these have.
         let _ = kill(self.first, Signal::SIGKILL);
         let _ = self.holder.wait();
-        let _ = Command::new("ip")
-            .args(["link", "delete", &self.link])
-            .status();
+        self.switch.unplug(self.port);
     }
 }

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki::local::docker;
@@ -11,7 +12,8 @@ use kontiki_tests::{eventually_within, kontiki_binary};
 
 use super::logs::Logs;
 use super::machine::{ALL, Machine, must};
-use super::replicas::{PLACES, Replicas};
+use super::replicas::Replicas;
+use super::switch::{API, NODE_SLOT, Switch};
 
 /// Its name.
 pub const NAME: &str = "real";
@@ -20,11 +22,13 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The node.
 pub struct Node {
-    hub: Ipv4Addr,
+    switch: Arc<Switch>,
     folder: PathBuf,
     logs: Logs,
-    /// How the agent joins.
-    join: [String; 4],
+    /// The command that `kontiki token create` has printed.
+    pub join: Vec<String>,
+    /// The sessions in the log when the agent was started.
+    n_earlier_sessions: usize,
     /// None without power.
     machine: Option<Machine>,
     engine: Option<Child>,
@@ -36,17 +40,12 @@ impl Node {
     pub async fn start(replicas: &Replicas, program: &Path) -> Self {
         let folder = replicas.folder().join(NAME);
         std::fs::create_dir(&folder).unwrap();
-        let token = replicas.token("node").await;
         let mut node = Self {
-            hub: replicas.hub,
+            switch: replicas.switch.clone(),
+            join: replicas.join_command("node", &folder).await,
+            n_earlier_sessions: 0,
             folder,
             logs: replicas.logs.clone(),
-            join: [
-                "--join".into(),
-                replicas.endpoint(),
-                "--token".into(),
-                token,
-            ],
             machine: None,
             engine: None,
             agent: None,
@@ -66,12 +65,13 @@ impl Node {
         if let Some(agent) = &mut self.agent {
             Machine::kill(agent);
         }
+        self.n_earlier_sessions = self.sessions().len();
         let mut command = self.command(program);
         command
-            .args(["agent", "--node-name", NAME, "--docker-host", &self.host()])
+            .args(&self.join)
+            .args(["--node-name", NAME, "--docker-host", &self.host()])
             .arg("--data-dir")
-            .arg(self.folder.join("agent"))
-            .args(&self.join);
+            .arg(self.folder.join("agent"));
         self.agent = Some(self.run(command, "agent"));
     }
 
@@ -90,6 +90,41 @@ impl Node {
         self.replace_agent(program);
     }
 
+    /// The lines in which agents have logged a new session.
+    fn sessions(&self) -> Vec<String> {
+        self.logs.lines(&format!("{NAME}-agent"), "session open")
+    }
+
+    /// Waits until the agent that runs now has opened a session.
+    pub async fn opens_a_session(&self) {
+        eventually_within(PATIENCE, "the agent opens a session", || async {
+            (self.sessions().len() > self.n_earlier_sessions).then_some(())
+        })
+        .await;
+    }
+
+    /// Whether the agent's latest session is with the replica at an address.
+    pub fn has_session_with(&self, replica: Ipv4Addr) -> bool {
+        let latest = self.sessions().pop();
+        latest.is_some_and(|line| line.contains(&format!("{replica}:{API}")))
+    }
+
+    /// The folder in /proc of a running container's first process.
+    pub fn process_of(&self, container: &str) -> Option<PathBuf> {
+        let mut inspect = Command::new("docker");
+        inspect.args([
+            "--host",
+            &self.host(),
+            "inspect",
+            "--format={{.State.Pid}}",
+            container,
+        ]);
+        let pid = String::from_utf8(inspect.output().unwrap().stdout).ok()?;
+        let pid = pid.trim().parse::<u32>().ok().filter(|pid| *pid > 0)?;
+        let machine = self.machine.as_ref()?.first;
+        Some(format!("/proc/{machine}/root/proc/{pid}").into())
+    }
+
     /// Where its agent speaks from.
     pub fn ip(&self) -> IpAddr {
         self.machine.as_ref().expect("it has power").ip.into()
@@ -106,7 +141,9 @@ impl Node {
     }
 
     async fn power_on(&mut self) {
-        self.machine = Some(Machine::boot(&ALL, self.hub, PLACES));
+        let machine = Machine::boot(&ALL, &self.switch, NODE_SLOT);
+        machine.divert(API);
+        self.machine = Some(machine);
         self.engine_answers().await;
     }
 

@@ -77,7 +77,8 @@ pub async fn create(known: &Known) {
     }
 }
 
-async fn send(known: &Known, method: &str, path: &str, body: Bytes) -> Option<u16> {
+/// Sends one request to any replica, and returns the status code.
+pub async fn send(known: &Known, method: &str, path: &str, body: Bytes) -> Option<u16> {
     let send = async {
         let mut connection = any(known).connect().await.ok()?;
         let answer = connection.send(method, path, body).await.ok()?;
@@ -133,7 +134,8 @@ async fn look(known: &Known, nodes: &[String]) -> Option<Pods> {
     for node in nodes {
         let path = format!("/api/v1/nodes/{node}/proxy/stats/summary");
         let summary = get(&mut api, &path).await?;
-        for running in summary["pods"].as_array()? {
+        let all = summary["pods"].as_array()?.iter();
+        for running in all.filter(|pod| pod["podRef"]["namespace"] == "default") {
             // One that is not among them was deleted, and is still ending.
             let pod = pods.get(running["podRef"]["uid"].as_str()?)?;
             let n_containers = running["containers"].as_array()?.len();

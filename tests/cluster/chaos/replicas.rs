@@ -1,44 +1,45 @@
 //! Real replicas, each on a machine (`machine.rs`), a small disk and by a clock of its own.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use kontiki::config::{self, MemberConfig, ServerConfig};
+use futures::future::join_all;
 use kontiki::https::Client;
-use kontiki::join::SERVER_FILES;
 use kontiki::kubeconfig;
-use kontiki::pki::{self, API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME};
 use kontiki::server::STORE;
-use kontiki_base::task::{TaskKind, spawn};
 use kontiki_tests::{eventually, kontiki_binary};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde_json::Value;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::clock::{self, Clock};
 use super::faults::Happened;
 use super::logs::Logs;
-use super::machine::{self, Machine, NETWORK};
-use super::proxy::{self, Shared};
+use super::machine::{Machine, NETWORK};
+use super::proxy::Shared;
+use super::switch::{API, PEER, REPLICA_SLOTS, Switch, VIRTUAL_IP_SLOT};
 
 /// Folders of this test, with the id of its process behind.
 const PREFIX: &str = "kontiki-chaos-";
 /// Room on a replica's disk, above the reserve under which a leader refuses writes.
 const DISK: &str = "size=640m";
-/// Places in the hub's network that replicas take in turn; there is one more, for a node.
-pub const PLACES: u8 = 62;
-const API: u16 = 6443;
-const PEER: u16 = 6444;
+/// How long a replica may take to answer a question of the test.
+const ANSWER: Duration = Duration::from_secs(3);
 
 /// One replica; its process when it runs.
 pub struct Replica {
     pub id: u64,
+    name: String,
+    arguments: Vec<String>,
+    /// Only the founder is given it; the others learn it from the cluster.
+    virtual_ip: Option<IpAddr>,
     pub machine: Machine,
     pub dir: PathBuf,
     pub clock: Clock,
@@ -46,15 +47,12 @@ pub struct Replica {
     /// What it runs from its next start on.
     pub program: PathBuf,
     process: Option<Child>,
-    /// What carries connections to it.
-    ways: Vec<JoinHandle<()>>,
 }
 
 /// All replicas, taken away with the test.
 pub struct Replicas {
     pub all: Vec<Replica>,
-    /// The address of this machine that all others reach, where the proxies listen.
-    pub hub: Ipv4Addr,
+    pub switch: Arc<Switch>,
     pub weather: Shared,
     /// Ways to all of them, for those who write and watch: replicas come and go.
     pub known: Known,
@@ -62,6 +60,7 @@ pub struct Replicas {
     pub program: PathBuf,
     pub logs: Logs,
     library: PathBuf,
+    n_slots_used: u64,
     folder: TempDir,
 }
 
@@ -74,22 +73,21 @@ impl Replica {
         assert!(self.process.is_none(), "replica {} runs", self.id);
         let mut command = self.machine.command(&self.program);
         self.clock.give(&mut command);
+        command.args(&self.arguments);
+        // An earlier release may not know the flag.
+        if let Some(ip) = self.virtual_ip.filter(|_| self.program == kontiki_binary()) {
+            command.args(["--virtual-ip", &ip.to_string()]);
+        }
         let process = command
-            .args(["server", "--config"])
-            .arg(self.dir.join("server.toml"))
             .stdout(Stdio::null())
-            .stderr(self.logs.open(&self.log()))
+            .stderr(self.logs.open(&self.name))
             .spawn();
         self.process = Some(process.unwrap());
     }
 
-    fn log(&self) -> String {
-        format!("replica-{}", self.id)
-    }
-
-    /// How often it has said something.
-    pub fn n_said(&self, what: &str) -> usize {
-        self.logs.count(&self.log(), what)
+    /// `host:port` of its API.
+    pub fn endpoint(&self) -> String {
+        format!("{}:{API}", self.machine.ip)
     }
 
     /// Its process.
@@ -130,57 +128,64 @@ impl Replica {
 }
 
 impl Replicas {
-    /// Starts so many of a build, and waits until they agree.
-    pub async fn start(n_replicas: usize, program: PathBuf) -> Self {
+    /// Starts the first replica of a build, which founds the cluster.
+    pub async fn found(program: PathBuf) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
         sweep();
         let folder = tempfile::Builder::new()
             .prefix(&format!("{PREFIX}{}-", std::process::id()))
             .tempdir()
             .unwrap();
-        // A network that is nobody's, of this process.
-        let third = (std::process::id() % 250) as u8;
-        let hub = Ipv4Addr::new(198, 18, third, 254);
-        machine::ip(&format!("address replace {hub}/32 dev lo"));
+        let weather = Shared::default();
         let mut replicas = Self {
             all: Vec::new(),
-            hub,
-            weather: Shared::default(),
+            switch: Arc::new(Switch::start(&weather).await),
+            weather,
             known: Known::default(),
             program,
             logs: Logs::new(folder.path()),
             library: clock::compile(folder.path()),
+            n_slots_used: 0,
             folder,
         };
-        let keys = replicas.folder.path().join("keys");
-        for (name, common_name) in [
-            ("api-ca", API_CA_NAME),
-            ("peer-ca", PEER_CA_NAME),
-            ("front-proxy-ca", FRONT_PROXY_CA_NAME),
-        ] {
-            Authority::load_or_generate(&keys, name, common_name).unwrap();
-        }
-        pki::token_key(&keys).unwrap();
-        let ids = 1..=n_replicas as u64;
-        let members: Vec<MemberConfig> = ids.clone().map(|id| replicas.member(id)).collect();
-        for id in ids {
-            replicas.make_room(id).await;
-            let dir = &replicas.all.last().unwrap().dir;
-            for name in SERVER_FILES {
-                let content = std::fs::read(keys.join(name)).unwrap();
-                kontiki::files::create_private_dir(&dir.join("pki")).unwrap();
-                kontiki::files::write_private(&dir.join("pki").join(name), &content).unwrap();
-            }
-            let config = ServerConfig {
-                cluster_id: "chaos".into(),
-                initial_members: members.clone(),
-                ..replicas.config(id)
-            };
-            save(&dir.join("server.toml"), &config);
-            replicas.all.last_mut().unwrap().run();
-        }
-        replicas.ready().await;
+        let mut first = replicas.install();
+        first.arguments.insert(0, "server".to_owned());
+        first.virtual_ip = Some(replicas.virtual_ip());
+        first.run();
+        replicas.all.push(first);
+        replicas.all_vote().await;
         replicas
+    }
+
+    /// Adds a replica with the command that `kontiki token create` prints, and waits until it votes.
+    pub async fn join(&mut self) {
+        let mut replica = self.install();
+        let command = self.join_command("server", &replica.dir).await;
+        replica.arguments.splice(..0, command);
+        replica.run();
+        self.all.push(replica);
+        self.all_vote().await;
+    }
+
+    /// Waits until the members are exactly the replicas, at their present addresses, and all of them vote. Notes their ids.
+    pub async fn all_vote(&mut self) {
+        let ids = eventually("all replicas vote", || async {
+            let members = self.kontiki(&["member", "list", "--json"]).await?;
+            let members: Vec<Value> = serde_json::from_str(&members).ok()?;
+            let id = |replica: &Replica| {
+                let member = members
+                    .iter()
+                    .find(|it| it["apiEndpoint"] == replica.endpoint())?;
+                member["id"].as_u64().filter(|_| member["voter"] == true)
+            };
+            let ids: Option<Vec<u64>> = self.all.iter().map(id).collect();
+            ids.filter(|ids| ids.len() == members.len())
+        });
+        let ids = ids.await;
+        for (replica, id) in self.all.iter_mut().zip(ids) {
+            replica.id = id;
+        }
+        self.ready().await;
     }
 
     /// Waits until every replica is ready.
@@ -195,73 +200,50 @@ impl Replicas {
         *self.known.lock().unwrap() = self.clients();
     }
 
-    /// A machine, a disk, a clock and the ways to a new replica.
-    pub async fn make_room(&mut self, id: u64) {
-        let is_free = |place: &u8| {
-            let mut taken = self.all.iter().map(|replica| replica.machine.place);
-            taken.all(|taken| taken != *place)
-        };
-        // The place of one that is gone rests for a while.
-        let mut places = (id..).map(|n| (n % u64::from(PLACES)) as u8);
-        let place = places.find(is_free).expect("places go round for ever");
-        let machine = Machine::boot(&NETWORK, self.hub, place);
-        let dir = self.folder.path().join(id.to_string());
+    /// A slot that no replica has. That of one which is gone rests for as long as possible.
+    pub fn free_slot(&mut self) -> u8 {
+        loop {
+            let slot = (self.n_slots_used % u64::from(REPLICA_SLOTS - 1)) as u8 + 1;
+            self.n_slots_used += 1;
+            let address = self.switch.address(slot);
+            let is_taken = |it: &Replica| it.machine.port == slot || it.machine.ip == address;
+            if !self.all.iter().any(is_taken) {
+                return slot;
+            }
+        }
+    }
+
+    /// A machine, a disk and a clock for a new replica.
+    fn install(&mut self) -> Replica {
+        let slot = self.free_slot();
+        let machine = Machine::boot(&NETWORK, &self.switch, slot);
+        machine.divert(PEER);
+        let name = format!("server-{}", self.n_slots_used);
+        let dir = self.folder.path().join(&name);
         std::fs::create_dir(&dir).unwrap();
         let tmpfs = Some("tmpfs");
         mount(tmpfs, &dir, tmpfs, MsFlags::empty(), Some(DISK)).unwrap();
-        let mut ways = Vec::new();
-        for port in [API, PEER] {
-            let at = (self.hub, port_of(id, port));
-            let listener = TcpListener::bind(at).await.unwrap();
-            let to = SocketAddr::from((machine.ip, port));
-            let way = proxy::serve(listener, to, self.weather.clone());
-            ways.push(spawn(TaskKind::Listener, way));
-        }
-        let clock = self.folder.path().join(format!("clock-{id}"));
-        self.all.push(Replica {
-            id,
+        let arguments = ["--name", &name, "--data-dir", dir.to_str().unwrap()];
+        Replica {
+            id: 0,
+            arguments: arguments.map(str::to_owned).into(),
+            virtual_ip: None,
             machine,
+            clock: Clock::new(&self.library, dir.with_extension("clock")),
+            name,
             dir,
-            clock: Clock::new(&self.library, clock),
             logs: self.logs.clone(),
             program: self.program.clone(),
             process: None,
-            ways,
-        });
-    }
-
-    fn member(&self, id: u64) -> MemberConfig {
-        let at = |port| SocketAddr::from((self.hub, port_of(id, port))).to_string();
-        MemberConfig {
-            id,
-            name: format!("server-{id}"),
-            peer_endpoint: at(PEER),
-            api_endpoint: at(API),
         }
     }
 
-    /// The config of the last replica that room was made for.
-    pub fn config(&self, id: u64) -> ServerConfig {
-        let replica = self.all.last().unwrap();
-        let member = self.member(id);
-        ServerConfig {
-            name: member.name,
-            replica_id: id,
-            data_dir: replica.dir.clone(),
-            listen: (replica.machine.ip, API).into(),
-            peer_listen: (replica.machine.ip, PEER).into(),
-            advertise: member.api_endpoint,
-            advertise_peer: member.peer_endpoint,
-            ..ServerConfig::default()
-        }
+    /// The address that one of the replicas holds.
+    pub fn virtual_ip(&self) -> IpAddr {
+        self.switch.address(VIRTUAL_IP_SLOT).into()
     }
 
-    /// Where everybody reaches the first replica, which no fault takes away for good.
-    pub fn endpoint(&self) -> String {
-        self.member(self.all[0].id).api_endpoint
-    }
-
-    /// The administrator's kubeconfig of the first replica.
+    /// The administrator's kubeconfig of the oldest replica.
     pub fn kubeconfig(&self) -> PathBuf {
         self.all[0].dir.join("kubeconfig")
     }
@@ -279,7 +261,8 @@ impl Replicas {
 
     /// A client of a replica, once that has a kubeconfig.
     pub fn client(&self, replica: &Replica) -> Option<Client> {
-        Client::new(kubeconfig::read(&replica.dir.join("kubeconfig")).ok()?).ok()
+        let access = kubeconfig::read(&replica.dir.join("kubeconfig")).ok()?;
+        Client::new(access.at(&replica.endpoint())).ok()
     }
 
     /// Clients of all replicas.
@@ -290,47 +273,75 @@ impl Replicas {
             .collect()
     }
 
-    /// Runs a `kontiki` command at the first replica.
+    /// Runs a `kontiki` command, which has to find a serving replica by itself.
     pub async fn kontiki(&self, args: &[&str]) -> Option<String> {
-        self.kontiki_at(0, args).await
-    }
-
-    /// Runs a `kontiki` command with the administrator's kubeconfig of a replica.
-    async fn kontiki_at(&self, idx: usize, args: &[&str]) -> Option<String> {
         let mut command = tokio::process::Command::new(kontiki_binary());
-        let kubeconfig = self.all[idx].dir.join("kubeconfig");
-        let output = command.args(args).env("KUBECONFIG", kubeconfig).output();
-        let output = output.await.unwrap();
+        command
+            .args(args)
+            .env("KUBECONFIG", self.kubeconfig())
+            .env("XDG_CACHE_HOME", self.folder());
+        let output = command.output().await.unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         output.status.success().then_some(text)
     }
 
-    /// A token with which a machine joins.
-    pub async fn token(&self, role: &str) -> String {
-        let args = ["token", "create", "--role", role, "--json"];
-        let token = eventually("a token", || self.kontiki(&args)).await;
-        let token: serde_json::Value = serde_json::from_str(&token).unwrap();
-        token["token"].as_str().unwrap().to_owned()
+    /// The arguments that `kontiki token create` prints for a role, with the token saved in a folder.
+    pub async fn join_command(&self, role: &str, folder: &Path) -> Vec<String> {
+        let args = ["token", "create", "--role", role];
+        let printed = eventually("a token", || self.kontiki(&args)).await;
+        let file = folder.join("join-token");
+        std::fs::write(&file, printed.lines().next().unwrap()).unwrap();
+        let command = printed
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("kontiki "));
+        let command = command
+            .unwrap()
+            .replace("join-token", file.to_str().unwrap());
+        command.split(' ').map(str::to_owned).collect()
     }
 
-    /// Where the leader stands in `all`, as a replica says.
-    async fn leader_at(&self, idx: usize) -> Option<usize> {
-        let status = self.kontiki_at(idx, &["status", "--json"]).await?;
-        let status: serde_json::Value = serde_json::from_str(&status).ok()?;
-        let id = status["leaderId"].as_u64()?;
+    /// Where the leader stands in `all`, as `kontiki status` says.
+    pub async fn leader(&self) -> usize {
+        eventually("a leader", || self.leader_now()).await
+    }
+
+    async fn leader_now(&self) -> Option<usize> {
+        let id = self.status().await?["leaderId"].as_u64()?;
         self.all.iter().position(|replica| replica.id == id)
     }
 
-    /// Where the leader stands in `all`.
-    pub async fn leader(&self) -> usize {
-        eventually("a leader", || self.leader_at(0)).await
+    async fn status(&self) -> Option<Value> {
+        serde_json::from_str(&self.kontiki(&["status", "--json"]).await?).ok()
     }
 
-    /// Waits until others follow another leader. The one before it in the row is asked: no fault takes that along.
+    /// Moves the leadership.
+    pub async fn make_leader(&self, idx: usize) {
+        let id = self.all[idx].id.to_string();
+        let transfer = ["member", "transfer", &id];
+        eventually("the leadership moves", || self.kontiki(&transfer)).await;
+    }
+
+    /// Where the holder of the virtual IP stands in `all`.
+    pub async fn virtual_ip_holder(&self) -> usize {
+        eventually("a replica holds the virtual IP", || async {
+            let holder = self.status().await?["virtualIP"]["holder"].take();
+            self.all.iter().position(|replica| holder == replica.name)
+        })
+        .await
+    }
+
+    /// Waits until another replica leads.
     pub async fn succeeded(&self, leader: usize) {
-        let other = (leader + self.all.len() - 1) % self.all.len();
+        let others = self.all.iter().filter(|it| it.id != self.all[leader].id);
+        let leads = async |replica: &Replica| {
+            let metrics = timeout(ANSWER, self.client(replica)?.get("/metrics")).await;
+            let metrics = metrics.ok()?.ok()?.body;
+            let mut lines = str::from_utf8(&metrics).ok()?.lines();
+            lines.find(|line| *line == "kontiki_leader 1").map(drop)
+        };
         eventually("a successor", || async {
-            (self.leader_at(other).await? != leader).then_some(())
+            let answers = join_all(others.clone().map(&leads)).await;
+            answers.into_iter().flatten().next()
         })
         .await;
     }
@@ -360,31 +371,6 @@ impl Replicas {
             false => Err("nobody had anything to say there"),
         }
     }
-
-    /// Takes a replica's process, machine and disk away.
-    pub fn remove(&mut self, idx: usize) {
-        drop(self.all.remove(idx));
-    }
-}
-
-fn port_of(id: u64, port: u16) -> u16 {
-    port + id as u16 * 10
-}
-
-/// Writes a config without what is as it is by default: an earlier build refuses keys that it does not know.
-pub fn save(path: &Path, config: &ServerConfig) {
-    let written = |config: &ServerConfig| {
-        config::save(path, config).unwrap();
-        std::fs::read_to_string(path).unwrap()
-    };
-    let default = written(&ServerConfig::default());
-    let text = written(config);
-    let own = text.lines().filter(|line| {
-        let is_default = default.lines().any(|other| other == *line);
-        !is_default || line.is_empty()
-    });
-    let own: Vec<&str> = own.collect();
-    kontiki::files::write_private(path, own.join("\n").as_bytes()).unwrap();
 }
 
 /// Takes away the disks of tests that were killed: they are memory.
@@ -404,7 +390,6 @@ fn sweep() {
 impl Drop for Replica {
     fn drop(&mut self) {
         self.kill();
-        self.ways.iter().for_each(JoinHandle::abort);
         let _ = umount2(&self.dir, MntFlags::MNT_DETACH);
     }
 }
@@ -414,9 +399,5 @@ impl Drop for Replicas {
         if std::thread::panicking() {
             self.logs.show();
         }
-        let hub = format!("{}/32", self.hub);
-        let _ = std::process::Command::new("ip")
-            .args(["address", "del", &hub, "dev", "lo"])
-            .status();
     }
 }

@@ -22,7 +22,7 @@ pub async fn kill_hollow_agents(world: &mut World) -> Happened {
     let idx = SystemRandom.below(world.hollow.len() as u64) as usize;
     let nodes: Vec<String> = world.hollow[idx].nodes().collect();
     some_moment().await;
-    world.hollow[idx].replace(&world.replicas.program);
+    world.hollow[idx].replace(&world.replicas.program, &world.replicas.kubeconfig());
     let mut pods = world.pods.values();
     match pods.any(|pod| nodes.contains(&pod.node)) {
         true => Ok(()),
@@ -42,6 +42,7 @@ pub async fn cut_off(world: &mut World) -> Happened {
     let node = world.node.ip();
     let replicas = &world.replicas;
     let ips = replicas.all.iter().map(|replica| replica.machine.ip.into());
+    let ips = ips.chain([replicas.virtual_ip()]);
     let ways = ips.flat_map(|ip| [(node, ip), (ip, node)]).collect();
     replicas
         .cut(ways, async || tokio::time::sleep(CUT_OFF).await)
