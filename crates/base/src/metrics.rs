@@ -129,6 +129,7 @@ catalog! {
     operations_total "counter" "Operations applied.",
     log_syncs_total "counter" "Syncs of the log.",
     log_bytes_total "counter" "Bytes appended to the log.",
+    disk_free_bytes "gauge" "Free space on the file system of this replica's data directory.",
     snapshots_total "counter" "Snapshots built.",
     snapshots_installed_total "counter" "Snapshots installed.",
     leader "gauge" "1 on the leader.",
