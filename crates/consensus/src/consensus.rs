@@ -18,13 +18,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::grpc::{self, Keys};
-use crate::membership::{self, Change};
+use crate::membership::address::Addresses;
+use crate::membership::redirects::Redirects;
+use crate::membership::{self, Change, checks, probe, upkeep};
 use crate::replica::Replica;
-use crate::transport::{Inbound, Transport};
+use crate::transport::{Inbound, Peer, Transport};
 use crate::types::{LogId, PeerNode};
 use crate::{
-    CallError, CallHandler, CallStream, Config, Encryption, Member, MembershipError, PeerTls,
-    ProposeError, ReadError, ReplicaId, StartError, reads, replica_ids, sealing, start,
+    CallError, CallHandler, CallStream, Config, Encryption, Member, MembershipError, MoveError,
+    PeerTls, ProposeError, ReadError, ReplicaId, StartError, reads, replica_ids, sealing, start,
 };
 
 /// Writing the first membership needs no other replica, so it should be quick.
@@ -86,6 +88,7 @@ pub struct Consensus {
     readers: mpsc::Sender<reads::Reader>,
     keys: Option<Arc<Keys>>,
     peer_address: Option<SocketAddr>,
+    addresses: Addresses,
 }
 
 impl Consensus {
@@ -131,12 +134,17 @@ impl Consensus {
         config: Config,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
-        let (replica, readers) = start::replica(config, transport).await?;
+        let redirects = Arc::new(Redirects::new(transport));
+        let (replica, readers) = start::replica(config, redirects.clone()).await?;
+        let addresses = Addresses::serve(&replica, redirects);
+        let upkeep = upkeep::run(Arc::clone(&replica));
+        start::until_stopped(&replica, TaskKind::Housekeeping, upkeep);
         Ok(Self {
             replica,
             readers,
             keys: None,
             peer_address: None,
+            addresses,
         })
     }
 
@@ -239,33 +247,57 @@ impl Consensus {
         replica_ids::next_id(&self.replica).await
     }
 
-    /// Adds a replica as a learner, which has no vote, and waits until it has caught up.
+    /// Adds a replica as a learner, which has no vote, and waits until it has caught up, if it answers.
     pub async fn add_learner(&self, member: Member) -> Result<(), MembershipError> {
         membership::change(&self.replica, Change::AddLearner(member))
             .await
             .map(|_| ())
     }
 
-    /// Gives a learner its vote.
+    /// Gives a learner its vote. Refused unless it has caught up, and it and the running voters reach each other.
     pub async fn promote(&self, id: ReplicaId) -> Result<(), MembershipError> {
         membership::change(&self.replica, Change::Promote(id))
             .await
             .map(|_| ())
     }
 
-    /// Takes a replica out.
+    /// Takes a replica out. Refused if the remaining voters that run would not be a quorum.
     pub async fn remove(&self, id: ReplicaId) -> Result<(), MembershipError> {
         membership::change(&self.replica, Change::Remove(id))
             .await
             .map(|_| ())
     }
 
-    /// Makes another replica lead: the named one, or the most advanced voter. Returns the new leader.
+    /// Makes another replica lead: the named one, or a voter that is up to date and has free space. Returns the new leader.
     pub async fn transfer_leader(
         &self,
         to: Option<ReplicaId>,
     ) -> Result<ReplicaId, MembershipError> {
         membership::change(&self.replica, Change::Transfer(to)).await
+    }
+
+    /// Checks that `candidate` and each of `others` can connect to each other. None of them has to be a member.
+    pub async fn check_connections(
+        &self,
+        candidate: &Peer,
+        others: &[Peer],
+    ) -> Result<(), MembershipError> {
+        checks::connections(&self.replica, candidate, others).await
+    }
+
+    /// Free space on the disk of a member; `None` if it does not answer, or is of a version that does not tell.
+    pub async fn free_bytes(&self, id: ReplicaId) -> Option<u64> {
+        probe::member(&self.replica, id).await.ok()??.free_bytes
+    }
+
+    /// Whether this replica or another member reaches this very process at a peer endpoint.
+    pub async fn answers_at(&self, endpoint: &str) -> bool {
+        self.addresses.answers_at(&self.replica, endpoint).await
+    }
+
+    /// Tells the cluster where this replica is, and returns once the membership has these endpoints.
+    pub async fn announce_addresses(&self, peer: &str, api: &str) -> Result<(), MoveError> {
+        self.addresses.announce(&self.replica, peer, api).await
     }
 
     /// This replica's id.

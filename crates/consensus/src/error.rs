@@ -84,6 +84,17 @@ pub enum MembershipError {
     Timeout(String),
 }
 
+/// A replica could not announce its addresses to the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
+pub enum MoveError {
+    /// The replica runs on a copy of a data directory. It takes no further part in the cluster, and must not retry.
+    #[error("{0}")]
+    Copy(String),
+    /// A later attempt may succeed.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// A call to another replica failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {

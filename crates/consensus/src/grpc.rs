@@ -6,12 +6,14 @@
 mod client;
 mod exchange;
 mod server;
+mod strangers;
 mod tls;
 
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub(crate) use client::Client;
 pub(crate) use server::{Server, bind};
+pub use strangers::await_peer_call;
 pub(crate) use tls::Keys;
 
 /// Metadata that names the caller's cluster.

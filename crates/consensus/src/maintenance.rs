@@ -25,8 +25,9 @@ const SNAPSHOT_BYTES: u64 = 256 << 20;
 /// Log entries are deleted once this many newer snapshots exist, however few entries remain. They must not be deleted sooner,
 /// because a follower that is receiving a snapshot needs the entries after it.
 const SNAPSHOTS_OF_LOG: usize = 4;
-/// Writes are refused while less space than this is free, and accepted again once twice as much is.
-const DISK_RESERVE_BYTES: u64 = 128 << 20;
+/// A disk is nearly full from when less space than this is free until twice as much is. Its replica then does not lead if
+/// another one can, and otherwise refuses writes.
+pub(crate) const DISK_RESERVE_BYTES: u64 = 128 << 20;
 
 /// Publishes who leads, until the replica stops.
 pub(crate) async fn follow_leadership(replica: Arc<Replica>) {
@@ -124,13 +125,14 @@ fn look_at_disk(replica: &Replica) {
     let Ok(free) = kontiki_storage::free_bytes(&replica.config.data_dir) else {
         return;
     };
+    METRICS.disk_free_bytes.set(free);
     let full = replica.disk_full.load(Ordering::Relaxed);
     if !full && free < DISK_RESERVE_BYTES {
         let path = replica.config.data_dir.display();
-        tracing::error!(%path, free, "the disk is nearly full; writes are refused until there is room");
+        tracing::error!(%path, free, "the disk is nearly full; this replica cannot accept writes as the leader until space is freed");
         replica.disk_full.store(true, Ordering::Relaxed);
     } else if full && free > 2 * DISK_RESERVE_BYTES {
-        tracing::warn!(free, "the disk has room again; writes are accepted");
+        tracing::warn!(free, "the disk has room again");
         replica.disk_full.store(false, Ordering::Relaxed);
     }
 }

@@ -1,12 +1,22 @@
 //! Changes of membership and leadership, one at a time, on the leader or forwarded to it.
 
-use std::collections::BTreeSet;
+pub(crate) mod address;
+pub(crate) mod checks;
+pub(crate) mod endpoint;
+pub(crate) mod probe;
+pub(crate) mod redirects;
+pub(crate) mod upkeep;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::select_ok;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};
 use serde::{Deserialize, Serialize};
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::replica::Replica;
@@ -18,6 +28,8 @@ use crate::{Member, MembershipError, ReplicaId};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time-out for all other changes.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+/// While a learner catches up, the leader checks this often that it still answers.
+const LEARNER_PROBE_PERIOD: Duration = Duration::from_secs(2);
 
 /// What is to change.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -62,6 +74,12 @@ async fn forward(replica: &Replica, leader: ReplicaId, change: &Change) -> Answe
     let Some(peer) = replica.peer(leader) else {
         return Err(MembershipError::NoLeader);
     };
+    // A leader that does not know the probe is of a version that makes every change unchecked.
+    if matches!(change, Change::Promote(_) | Change::Remove(_))
+        && matches!(probe::member(replica, leader).await, Ok(None))
+    {
+        checks::check(replica, change).await?;
+    }
     let payload = types::encode(change).into();
     let request = Request {
         kind: RequestKind::ChangeMembership,
@@ -78,19 +96,17 @@ async fn forward(replica: &Replica, leader: ReplicaId, change: &Change) -> Answe
 
 /// Makes a change on this replica, which must lead.
 pub(crate) async fn change_here(replica: &Replica, change: &Change) -> Answer {
-    let _alone = replica
-        .membership_change
-        .try_lock()
-        .map_err(|_| MembershipError::InProgress)?;
     let limit = change.timeout();
     let work = async {
-        settled(replica).await?;
-        // A leader that was removed leads on for a moment. openraft panics if it is to change members then; its successor can.
-        if !replica.nodes().contains_key(&replica.config.replica_id) {
-            return Err(MembershipError::NoLeader);
-        }
+        let lock = begin_change(replica).await?;
+        checks::check(replica, change).await?;
         match change {
-            Change::AddLearner(member) => add_learner(replica, member).await,
+            Change::AddLearner(member) => {
+                add_learner(replica, member).await?;
+                // Catching up can take minutes, and must not hold up other changes.
+                drop(lock);
+                await_learner(replica, member.id).await
+            }
             Change::Promote(id) => promote(replica, *id).await,
             Change::Remove(id) => remove(replica, *id).await,
             Change::Transfer(to) => return transfer(replica, *to).await,
@@ -99,6 +115,20 @@ pub(crate) async fn change_here(replica: &Replica, change: &Change) -> Answer {
     };
     let late = || MembershipError::Timeout(format!("{change:?} takes longer than {limit:?}"));
     timeout(limit, work).await.map_err(|_| late())?
+}
+
+/// Takes the lock that allows one change at a time, and waits until the previous change is committed.
+async fn begin_change(replica: &Replica) -> Result<MutexGuard<'_, ()>, MembershipError> {
+    let lock = replica
+        .membership_change
+        .try_lock()
+        .map_err(|_| MembershipError::InProgress)?;
+    settled(replica).await?;
+    // A leader that was removed leads on for a moment. openraft panics if it is to change members then; its successor can.
+    if !replica.nodes().contains_key(&replica.config.replica_id) {
+        return Err(MembershipError::NoLeader);
+    }
+    Ok(lock)
 }
 
 /// Waits until the current membership is committed. A new leader may still have to finish its predecessor's last change, and
@@ -119,22 +149,94 @@ async fn settled(replica: &Replica) -> Result<(), MembershipError> {
 async fn add_learner(replica: &Replica, member: &Member) -> Result<(), MembershipError> {
     let nodes = replica.nodes();
     let node = PeerNode::from(member);
-    match nodes.get(&member.id) {
-        Some(known) if *known != node => {
-            let why = format!("replica {} is a member at {}", member.id, known.peer);
-            return Err(MembershipError::Refused(why));
-        }
-        _ => {}
-    }
     if let Some((id, _)) = nodes
         .iter()
         .find(|(id, n)| **id != member.id && n.peer == node.peer)
     {
-        let why = format!("{} is the address of replica {id}", node.peer);
+        return Err(MembershipError::Refused(format!(
+            "{} is the address of replica {id}; if that replica is gone, run `kontiki member remove {id}`",
+            node.peer
+        )));
+    }
+    let Some(known) = nodes.get(&member.id) else {
+        let added = replica.raft.add_learner(member.id, node, false).await;
+        return added.map(|_| ()).map_err(refusal);
+    };
+    if *known == node {
+        return Ok(());
+    }
+    // A learner that was added under a wrong address may be added again under the right one.
+    if is_voter(replica, member.id) || probe::member(replica, member.id).await.is_ok() {
+        let why = format!("replica {} is a member at {}", member.id, known.peer);
         return Err(MembershipError::Refused(why));
     }
-    let added = replica.raft.add_learner(member.id, node, true).await;
-    added.map(|_| ()).map_err(refusal)
+    set_node(replica, member.id, node).await
+}
+
+/// Waits until a learner has caught up. A learner that does not answer is not waited for: it may be started later, and it
+/// cannot be promoted until then.
+async fn await_learner(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
+    let gone = async {
+        while probe::member(replica, id).await.is_ok() {
+            sleep(LEARNER_PROBE_PERIOD).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        result = caught_up(replica, id) => result,
+        () = gone => Ok(()),
+    }
+}
+
+/// Records new addresses of a member. This replica must lead.
+async fn record_addresses(
+    replica: &Replica,
+    id: ReplicaId,
+    node: PeerNode,
+) -> Result<(), MembershipError> {
+    if replica.nodes().get(&id) == Some(&node) {
+        return Ok(());
+    }
+    let _lock = begin_change(replica).await?;
+    // Setting the node of a replica that was removed meanwhile would add it again.
+    if !replica.nodes().contains_key(&id) {
+        return Err(not_a_member(id));
+    }
+    set_node(replica, id, node).await
+}
+
+async fn set_node(replica: &Replica, id: ReplicaId, node: PeerNode) -> Result<(), MembershipError> {
+    let change = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
+    let changed = replica.raft.change_membership(change, true).await;
+    changed.map(|_| ()).map_err(refusal)
+}
+
+/// Takes the second step of a change of voters, from the joint configuration to the new one.
+async fn leave_joint_configuration(replica: &Replica) -> Result<(), MembershipError> {
+    let _lock = begin_change(replica).await?;
+    let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
+    let changed = replica.raft.change_membership(nothing, false).await;
+    changed.map(|_| ()).map_err(refusal)
+}
+
+/// The sets of voters of which each needs a majority: one, or two during a change of voters.
+fn voter_sets(replica: &Replica) -> Vec<BTreeSet<ReplicaId>> {
+    let metrics = replica.raft.server_metrics();
+    let metrics = metrics.borrow_watched();
+    let membership = metrics.membership_config.membership();
+    membership.get_joint_config().clone()
+}
+
+fn is_voter(replica: &Replica, id: ReplicaId) -> bool {
+    replica.raft.voter_ids().any(|voter| voter == id)
+}
+
+fn leads(replica: &Replica) -> bool {
+    replica.leadership.borrow().leader == Some(replica.config.replica_id)
+}
+
+fn not_a_member(id: ReplicaId) -> MembershipError {
+    MembershipError::Refused(format!("replica {id} is not a member of the cluster"))
 }
 
 async fn promote(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
@@ -179,17 +281,16 @@ async fn remove(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError>
 /// Moves leadership and waits until this replica follows the new leader.
 pub(crate) async fn transfer(replica: &Replica, to: Option<ReplicaId>) -> Answer {
     let me = replica.config.replica_id;
-    let to = match to.or_else(|| best_successor(replica)) {
+    let to = match to {
         Some(to) if to == me => return Ok(me),
-        Some(to) if replica.raft.voter_ids().any(|id| id == to) => to,
+        Some(to) if is_voter(replica, to) => ready_to_lead(replica, to).await?,
         Some(to) => {
             return Err(MembershipError::Refused(format!(
                 "replica {to} has no vote"
             )));
         }
-        None => return Err(MembershipError::Refused("there is no other voter".into())),
+        None => successor(replica).await?,
     };
-    caught_up(replica, to).await?;
     let started = replica.raft.trigger().transfer_leader(to).await;
     started.map_err(|error| MembershipError::Refused(error.to_string()))?;
     let mut leadership = replica.leadership.subscribe();
@@ -205,10 +306,14 @@ pub(crate) async fn transfer(replica: &Replica, to: Option<ReplicaId>) -> Answer
     }
 }
 
-/// Waits until the next leader has all current log entries; otherwise it would lose the election.
+/// Waits until a replica has all entries that the leader, this replica, has now.
 async fn caught_up(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
+    if id == replica.config.replica_id {
+        return Ok(());
+    }
     let mut metrics = replica.raft.data_metrics();
-    let target = metrics.borrow_watched().last_log;
+    // The metrics may lag behind the log.
+    let target = replica.log.last().map(types::log_id);
     loop {
         let matched = {
             let metrics = metrics.borrow_watched();
@@ -226,15 +331,25 @@ async fn caught_up(replica: &Replica, id: ReplicaId) -> Result<(), MembershipErr
     }
 }
 
-/// The voter whose log reaches farthest.
-fn best_successor(replica: &Replica) -> Option<ReplicaId> {
-    let metrics = replica.raft.data_metrics();
-    let replication = metrics.borrow_watched().replication.clone()?;
-    let voters: BTreeSet<ReplicaId> = replica.raft.voter_ids().collect();
-    let others = replication
-        .into_iter()
-        .filter(|(id, _)| *id != replica.config.replica_id && voters.contains(id));
-    others.max_by_key(|(_, matched)| *matched).map(|(id, _)| id)
+/// The first other voter that is ready to lead.
+async fn successor(replica: &Replica) -> Answer {
+    let candidates: Vec<_> = replica
+        .raft
+        .voter_ids()
+        .filter(|id| *id != replica.config.replica_id)
+        .map(|id| ready_to_lead(replica, id).boxed())
+        .collect();
+    if candidates.is_empty() {
+        return Err(MembershipError::Refused("there is no other voter".into()));
+    }
+    select_ok(candidates).await.map(|(id, _)| id)
+}
+
+/// Returns `id` once that voter could win an election and accept writes.
+async fn ready_to_lead(replica: &Replica, id: ReplicaId) -> Answer {
+    checks::answers_with_free_space(replica, id).await?;
+    caught_up(replica, id).await?;
+    Ok(id)
 }
 
 /// All members as this replica knows them.

@@ -1,5 +1,7 @@
 //! Operations on a data directory while no replica uses it: restoring an archive, and recovering from the loss of a quorum.
 
+mod salvage;
+
 use std::path::Path;
 
 use bytes::Bytes;
@@ -9,6 +11,7 @@ use kontiki_storage::{DataDir, Identity, LogStore, Meta, Sealer, Sealing, StateS
 
 pub use kontiki_storage::archive::{Keys, Summary, status};
 pub use kontiki_storage::{Error, LogId};
+pub use salvage::is_damage;
 
 use crate::types::{self, Membership, Payload, PeerNode};
 use crate::{Member, ReplicaId};
@@ -63,6 +66,17 @@ pub struct Account {
     pub n_objects: usize,
     /// The last membership in its log.
     pub members: Vec<Member>,
+    /// Why the log could not be read whole, if it was salvaged. Acknowledged writes after `last` are lost then.
+    pub log_damage: Option<String>,
+}
+
+/// What to do about a damaged log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnDamage {
+    /// Return the error.
+    Fail,
+    /// Use the stored state, and the log as far as it can be read.
+    Salvage,
 }
 
 /// A stopped replica after applying its whole log, including entries that may not have been committed.
@@ -74,7 +88,16 @@ struct Survivor {
 
 /// Reads a stopped replica's directory and tells what is in it. Changes nothing.
 pub fn account(data_dir: &Path, sealing: &Sealing) -> Result<Account, Error> {
-    survivor(data_dir, sealing).map(|survivor| survivor.account)
+    account_with(data_dir, sealing, OnDamage::Fail)
+}
+
+/// Like `account`, for a replica whose log may be damaged.
+pub fn account_with(
+    data_dir: &Path,
+    sealing: &Sealing,
+    on_damage: OnDamage,
+) -> Result<Account, Error> {
+    survivor(data_dir, sealing, on_damage).map(|survivor| survivor.account)
 }
 
 /// After a quorum is lost for good: makes `to`, which must be empty, the directory of a cluster with one voter, from what
@@ -87,11 +110,22 @@ pub fn recover(
     to: &Path,
     cluster_id: &str,
 ) -> Result<Account, Error> {
+    recover_with(data_dir, sealing, to, cluster_id, OnDamage::Fail)
+}
+
+/// Like `recover`, for a replica whose log may be damaged.
+pub fn recover_with(
+    data_dir: &Path,
+    sealing: &Sealing,
+    to: &Path,
+    cluster_id: &str,
+    on_damage: OnDamage,
+) -> Result<Account, Error> {
     let Survivor {
         sealer,
         account,
         state,
-    } = survivor(data_dir, sealing)?;
+    } = survivor(data_dir, sealing, on_damage)?;
     let id = account.replica_id;
     let me = account.members.iter().find(|member| member.id == id);
     let node = me.map(PeerNode::from).unwrap_or_default();
@@ -122,7 +156,7 @@ pub fn recover(
     Ok(account)
 }
 
-fn survivor(data_dir: &Path, sealing: &Sealing) -> Result<Survivor, Error> {
+fn survivor(data_dir: &Path, sealing: &Sealing, on_damage: OnDamage) -> Result<Survivor, Error> {
     let (dir, identity) = DataDir::existing(data_dir)?;
     let sealer = Sealer::open(sealing)?;
     let dir = dir.sealed_by(sealer.clone());
@@ -130,12 +164,23 @@ fn survivor(data_dir: &Path, sealing: &Sealing) -> Result<Survivor, Error> {
         path: data_dir.to_owned(),
         reason: reason.to_string(),
     };
-    let log = LogStore::open(&dir)?;
+    // First the state: its lock shows a replica that still runs, which must not be mistaken for a damaged log.
     let stored = StateStore::open(&dir)?;
     let (meta, objects) = (stored.meta(), stored.objects()?);
     stored.close();
-    let last = log.last();
-    let last = last.ok_or_else(|| damaged(&"nothing was ever written"))?;
+    let (log, salvaged) = match LogStore::open(&dir) {
+        Ok(log) => (log, None),
+        Err(error) if on_damage == OnDamage::Salvage && salvage::is_damage(&error) => {
+            let (log, salvaged) = salvage::open(&dir, &identity, &error)?;
+            (log, Some(salvaged))
+        }
+        Err(error) => return Err(error),
+    };
+    // A salvaged log may end before the state does.
+    let last = log.last().max(meta.applied).ok_or_else(|| match salvaged {
+        Some(_) => damaged(&"neither the log nor the state has any data left"),
+        None => damaged(&"nothing was ever written"),
+    })?;
     let state = State::load(meta.origin, objects);
     let mut state = state.map_err(|error| damaged(&error))?;
     let membership = types::stored_membership(&meta.membership);
@@ -171,6 +216,7 @@ fn survivor(data_dir: &Path, sealing: &Sealing) -> Result<Survivor, Error> {
         revision: state.origin().revision,
         n_objects: state.snapshot().objects().count(),
         members: types::members(&membership),
+        log_damage: salvaged.as_ref().map(|salvaged| salvaged.damage.clone()),
     };
     log.close();
     Ok(Survivor {

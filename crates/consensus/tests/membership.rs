@@ -11,10 +11,13 @@ use bytes::Bytes;
 use common::{Cluster, PATIENCE, Pki, key};
 use futures::StreamExt;
 use kontiki_consensus::{
-    CallError, Config, Consensus, MembershipError, PeerTls, Retention, StartError, offline,
+    CallError, Config, Consensus, Member, MembershipError, MoveError, PeerTls, Retention,
+    StartError, offline,
 };
 use kontiki_state::Key;
 use kontiki_state::command::CONFIGURATION;
+
+const POLL: Duration = Duration::from_millis(10);
 
 /// Snapshots early and often, and a log that does not reach back.
 const SHORT: Retention = Retention {
@@ -183,7 +186,7 @@ async fn an_archive_restores_as_a_new_cluster_and_a_lost_quorum_is_recovered() {
         &path,
         &cluster.dir(3),
         "restored",
-        &kontiki_consensus::Member { id: 3, ..member },
+        &Member { id: 3, ..member },
     )
     .unwrap();
     let keyring = &cluster.sealing(3).keyring;
@@ -281,6 +284,215 @@ async fn only_a_peers_certificate_of_this_cluster_opens_the_peer_port() {
     let term = cluster.get(1).leadership().borrow().term;
     cluster.write(1, "undisturbed").await.unwrap();
     assert_eq!(cluster.get(1).leadership().borrow().term, term);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_gets_its_vote_only_at_an_address_that_answers() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.launch(2).await;
+    // Like a firewall that drops packets, it never answers.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap();
+    let unreachable = Member {
+        peer_endpoint: address.to_string(),
+        ..cluster.member(2)
+    };
+    cluster.get(1).add_learner(unreachable).await.unwrap();
+    let error = cluster.get(1).promote(2).await.unwrap_err().to_string();
+    let port = format!("port {}/tcp", address.port());
+    assert!(
+        error.contains(&address.to_string()) && error.contains(&port),
+        "{error}"
+    );
+    cluster.write(1, "still-available").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_that_cannot_call_back_gets_no_vote() {
+    let mut cluster = Cluster::empty(Default::default());
+    cluster.launch(1).await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let leader = Member {
+        peer_endpoint: silent.local_addr().unwrap().to_string(),
+        ..cluster.member(1)
+    };
+    cluster.get(1).bootstrap(vec![leader]).await.unwrap();
+    cluster.launch(2).await;
+    cluster.get(1).add_learner(cluster.member(2)).await.unwrap();
+    let error = cluster.get(1).promote(2).await.unwrap_err().to_string();
+    assert!(
+        error.contains("replica 2 cannot reach replica 1"),
+        "{error}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_would_cost_the_quorum_are_refused() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.stop(3).await;
+    cluster.read(1).await;
+    for healthy in [1, 2] {
+        let error = cluster
+            .get(2)
+            .remove(healthy)
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("quorum") && error.contains("replica 3 (r3"),
+            "{error}"
+        );
+    }
+    let error = cluster.get(1).transfer_leader(Some(3)).await.unwrap_err();
+    assert!(
+        error.to_string().contains("cannot reach replica 3"),
+        "{error}"
+    );
+    cluster.get(2).remove(3).await.unwrap();
+    cluster.write(1, "still-available").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_change_of_voters_is_completed() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.launch(3).await;
+    let leader = cluster.get(cluster.leader().await).clone();
+    leader.add_learner(cluster.member(3)).await.unwrap();
+    let before = leader.status().last_log_index;
+    // The promotion is dropped after its first step, as when its client goes away.
+    let mut promotion = Box::pin(leader.promote(3));
+    while leader.status().last_log_index == before {
+        if let std::task::Poll::Ready(done) = futures::poll!(&mut promotion) {
+            done.unwrap();
+            break;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    drop(promotion);
+    let completed = async {
+        while leader.status().applied_index < before + 2 {
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, completed).await.unwrap();
+    // The joint configuration would need both of the first two.
+    cluster.stop(3 - leader.id()).await;
+    cluster.write(3, "without-an-old-voter").await.unwrap();
+}
+
+/// Announces the addresses that a replica has now, until the cluster has recorded them.
+async fn announce(cluster: &Cluster, id: u64) {
+    let peer = cluster.member(id).peer_endpoint;
+    let announced = async {
+        while let Err(error) = cluster.get(id).announce_addresses(&peer, "moved").await {
+            assert!(matches!(error, MoveError::Failed(_)), "{error}");
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, announced).await.unwrap();
+}
+
+fn on_a_new_port(config: Config) -> Config {
+    Config {
+        peer_listen: "127.0.0.1:0".parse().unwrap(),
+        ..config
+    }
+}
+
+/// With two replicas, there is no quorum until the one that has moved is reached again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_or_follower_returns_at_a_new_address() {
+    for (n_replicas, leader_moves) in [(1, true), (2, false), (3, false), (3, true)] {
+        let mut cluster = Cluster::start(n_replicas).await;
+        let id = if leader_moves {
+            cluster.leader().await
+        } else {
+            cluster.follower().await
+        };
+        cluster.stop(id).await;
+        let moved = Consensus::start(on_a_new_port(cluster.config(id))).await;
+        cluster.join(id, moved.unwrap());
+        announce(&cluster, id).await;
+        cluster.write(id, "after-the-move").await.unwrap();
+        cluster.assert_equal().await;
+        for replica in cluster.running() {
+            let member = replica
+                .members()
+                .into_iter()
+                .find(|it| it.id == id)
+                .unwrap();
+            assert_eq!(member.peer_endpoint, cluster.member(id).peer_endpoint);
+            assert_eq!(
+                (member.api_endpoint.as_str(), member.voter),
+                ("moved", true)
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_replica_does_not_displace_the_original() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.stop(3).await;
+    let data_dir = cluster.root.path().join("copy");
+    let mut copying = std::process::Command::new("cp");
+    copying.arg("-a").args([&cluster.dir(3), &data_dir]);
+    assert!(copying.status().unwrap().success());
+    cluster.launch(3).await;
+    cluster.read(3).await;
+    let config = Config {
+        data_dir,
+        ..on_a_new_port(cluster.config(3))
+    };
+    let copy = Consensus::start(config).await.unwrap();
+    let peer = copy.peer_address().unwrap().to_string();
+    let original = cluster.member(3).peer_endpoint;
+    assert!(!copy.answers_at(&original).await && cluster.get(3).answers_at(&original).await);
+    let error = copy.announce_addresses(&peer, "copy").await.unwrap_err();
+    assert!(
+        matches!(&error, MoveError::Copy(why) if why.contains(&original)),
+        "{error}"
+    );
+    cluster.write(3, "original").await.unwrap();
+    assert_eq!(cluster.get(1).members()[2].peer_endpoint, original);
+    copy.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_state_is_salvaged_from_any_damage_to_the_log() {
+    let damages: [fn(&std::path::Path); 3] = [
+        |dir| std::fs::remove_dir_all(dir.join("log")).unwrap(),
+        |dir| std::fs::write(dir.join("log/CURRENT"), "garbage").unwrap(),
+        |dir| std::fs::remove_file(dir.join("watermark")).unwrap(),
+    ];
+    for damage in damages {
+        let mut cluster = Cluster::start(1).await;
+        cluster.write(1, "kept").await.unwrap();
+        cluster.stop(1).await;
+        let (dir, sealing) = (cluster.dir(1), cluster.sealing(1));
+        damage(&dir);
+        let error = offline::account(&dir, &sealing).unwrap_err();
+        assert!(offline::is_damage(&error), "{error}");
+        let data_dir = cluster.root.path().join("salvaged");
+        let salvage = offline::OnDamage::Salvage;
+        let account = offline::recover_with(&dir, &sealing, &data_dir, "test+2", salvage);
+        assert!(account.unwrap().log_damage.is_some());
+        let config = Config {
+            cluster_id: "test+2".into(),
+            data_dir,
+            ..cluster.config(1)
+        };
+        cluster.join(1, Consensus::start(config).await.unwrap());
+        cluster.write(1, "after").await.unwrap();
+        assert!(
+            cluster
+                .get(1)
+                .store()
+                .snapshot()
+                .get(&key("kept"))
+                .is_some()
+        );
+    }
 }
 
 struct Open;

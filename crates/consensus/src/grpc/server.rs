@@ -28,6 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::CLUSTER;
 use super::exchange::UNANSWERED;
+use super::strangers::StrangerLog;
 use super::tls::{self, Keys};
 use crate::transport::{self, Chunk, Inbound, RequestKind, TransportError};
 use crate::{CallError, ReplicaId, StartError};
@@ -45,7 +46,15 @@ const FRAME_BYTES: u32 = 256 << 10;
 /// Takes the peer port.
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     let bound = TcpListener::bind(address).await;
-    bound.map_err(|error| StartError::Network(format!("peer port {address}: {error}")))
+    bound.map_err(|error| {
+        let advice = match error.kind() {
+            std::io::ErrorKind::AddrNotAvailable => {
+                "; this machine does not have that address, so correct peer-listen"
+            }
+            _ => "",
+        };
+        StartError::Network(format!("peer port {address}: {error}{advice}"))
+    })
 }
 
 /// Serves peers.
@@ -250,6 +259,7 @@ async fn accept(
     stopping: watch::Receiver<bool>,
 ) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
+    let strangers = Arc::new(StrangerLog::default());
     loop {
         let (tcp, address) = match listener.accept().await {
             Ok(connection) => connection,
@@ -264,6 +274,7 @@ async fn accept(
         };
         let (acceptor, accepted) = (TlsAcceptor::from(keys.server()), accepted.clone());
         let (inbound, mut stopping) = (Arc::clone(&inbound), stopping.clone());
+        let strangers = Arc::clone(&strangers);
         spawn(TaskKind::Connection, async move {
             match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake(tcp, acceptor)).await {
                 Ok(Ok((id, stream))) => {
@@ -281,7 +292,7 @@ async fn accept(
                         }))
                         .await;
                 }
-                Ok(Err(error)) => tracing::warn!(%address, error, "refused a peer connection"),
+                Ok(Err(error)) => strangers.refused(address, &error),
                 Err(_) => tracing::debug!(%address, "a TLS handshake took too long"),
             }
         });
@@ -291,13 +302,11 @@ async fn accept(
 async fn handshake(
     tcp: TcpStream,
     acceptor: TlsAcceptor,
-) -> Result<(ReplicaId, TlsStream<TcpStream>), String> {
-    tcp.set_nodelay(true).map_err(|error| error.to_string())?;
-    let stream = acceptor
-        .accept(tcp)
-        .await
-        .map_err(|error| error.to_string())?;
-    let id = tls::identity(stream.get_ref().1.peer_certificates())?;
+) -> std::io::Result<(ReplicaId, TlsStream<TcpStream>)> {
+    tcp.set_nodelay(true)?;
+    let stream = acceptor.accept(tcp).await?;
+    let id = tls::identity(stream.get_ref().1.peer_certificates());
+    let id = id.map_err(std::io::Error::other)?;
     Ok((id, stream))
 }
 

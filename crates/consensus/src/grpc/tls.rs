@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::{PeerTls, ReplicaId, StartError};
 
 const ORGANIZATION: &str = "kontiki:peer";
-const SERVER_NAME: &str = "kontiki-peer";
+pub(super) const SERVER_NAME: &str = "kontiki-peer";
 const ALPN: &[u8] = b"h2";
 
 /// The current keys. They can be replaced while the replica runs.

@@ -1,0 +1,273 @@
+//! Lets a replica whose address has changed return to its cluster.
+//!
+//! The replica can still call the others, so it announces its new endpoints to all of them. Each checks that the caller answers
+//! at the new peer endpoint and that no other process with its id answers at the old one, and redirects its own messages. The
+//! leader also records the endpoints in the membership. The voters stay the same throughout.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::probe::{self, Probed};
+use super::redirects::Redirects;
+use super::{checks, leads, members, not_a_member, record_addresses};
+use crate::replica::Replica;
+use crate::transport::Peer;
+use crate::types::PeerNode;
+use crate::{MembershipError, MoveError, ReplicaId};
+
+const ANNOUNCE: &str = "announce-addresses";
+/// Time-out of an announcement: probes, and the commit of the new membership.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sent between replicas, so only append fields.
+#[derive(Serialize, Deserialize)]
+struct Announcement {
+    id: ReplicaId,
+    node: PeerNode,
+    instance: u64,
+}
+
+/// Sent between replicas, so only append variants.
+#[derive(Serialize, Deserialize)]
+enum Accepted {
+    /// The leader has the endpoints in the membership.
+    Recorded,
+    /// A follower reaches the caller. It names the leader and its endpoint, if it knows one.
+    Verified(Option<(ReplicaId, String)>),
+}
+
+/// Announces this replica's addresses, and accepts the announcements of others.
+#[derive(Clone)]
+pub(crate) struct Addresses {
+    redirects: Arc<Redirects>,
+    /// Identifies this process (see `probe::Health`).
+    instance: u64,
+}
+
+impl Addresses {
+    /// Starts to answer probes and announcements.
+    pub(crate) fn serve(replica: &Arc<Replica>, redirects: Arc<Redirects>) -> Self {
+        // Proposal ids begin at a random number.
+        let instance = replica.next_id.load(Ordering::Relaxed);
+        probe::serve(replica, Arc::clone(&redirects.direct), instance);
+        let addresses = Self {
+            redirects,
+            instance,
+        };
+        let serving = addresses.clone();
+        probe::handle(replica, ANNOUNCE, move |replica, announcement| {
+            let addresses = serving.clone();
+            async move { addresses.accept(&replica, announcement).await }
+        });
+        addresses
+    }
+
+    /// Whether anybody reaches this process at `endpoint`. The others are asked too, because a machine behind NAT may be unable
+    /// to reach its own public address.
+    pub(crate) async fn answers_at(&self, replica: &Replica, endpoint: &str) -> bool {
+        let me = Peer {
+            id: replica.config.replica_id,
+            endpoint: endpoint.to_owned(),
+        };
+        let others = others(replica);
+        let relayed = others
+            .iter()
+            .map(|other| probe::relayed(&*self.redirects, other, &me));
+        let (own, relayed) = join(self.probe(&me), join_all(relayed)).await;
+        let relayed = relayed.into_iter().flatten().flatten();
+        relayed
+            .chain([own])
+            .any(|probed| is_instance(&probed, self.instance))
+    }
+
+    /// Announces this replica's endpoints. If it turns out to be a copy, it stops voting and campaigning: two replicas under one
+    /// id could vote twice in a term.
+    pub(crate) async fn announce(
+        &self,
+        replica: &Replica,
+        peer: &str,
+        api: &str,
+    ) -> Result<(), MoveError> {
+        let id = replica.config.replica_id;
+        let node = PeerNode {
+            peer: peer.to_owned(),
+            api: api.to_owned(),
+            ..recorded(replica, id)?
+        };
+        let announcement = Announcement {
+            id,
+            node,
+            instance: self.instance,
+        };
+        let result = self.tell_all(replica, announcement).await;
+        if matches!(result, Err(MoveError::Copy(_))) {
+            replica.admitted.store(false, Ordering::Release);
+            replica.raft.runtime_config().elect(false);
+        }
+        result
+    }
+
+    async fn tell_all(
+        &self,
+        replica: &Replica,
+        announcement: Announcement,
+    ) -> Result<(), MoveError> {
+        let others = others(replica);
+        let told = others.iter().map(|other| self.tell(other, &announcement));
+        let mut answers = join_all(told).await;
+        // The leader may have joined or moved while this replica was away.
+        let unknown_leader = answers.iter().find_map(|answer| match answer {
+            Some(Ok(Accepted::Verified(Some((id, endpoint))))) => {
+                let leader = Peer {
+                    id: *id,
+                    endpoint: endpoint.clone(),
+                };
+                (*id != announcement.id && !others.contains(&leader)).then_some(leader)
+            }
+            _ => None,
+        });
+        if let Some(leader) = unknown_leader {
+            answers.push(self.tell(&leader, &announcement).await);
+        }
+        let (mut is_verified, mut refusal) = (false, None);
+        for answer in answers.into_iter().flatten() {
+            match answer {
+                Ok(Accepted::Recorded) => return Ok(()),
+                Ok(Accepted::Verified(_)) => is_verified = true,
+                Err(_) if matches!(refusal, Some(MoveError::Copy(_))) => {}
+                Err(error) => refusal = Some(error),
+            }
+        }
+        match refusal {
+            Some(error @ MoveError::Copy(_)) => Err(error),
+            Some(error) if !is_verified || !leads(replica) => Err(error),
+            _ if leads(replica) => {
+                // Followers of an earlier version cannot verify the endpoint, and a sole replica depends on nobody reaching it.
+                if !is_verified {
+                    let must_answer = !others.is_empty();
+                    self.verify(replica, &announcement, must_answer).await?;
+                }
+                record(replica, announcement).await
+            }
+            _ => Err(MoveError::Failed(
+                "no leader has answered. A majority of the replicas must be running; if the leader is of an earlier version, \
+                 upgrade it or run `kontiki member transfer ID` with the id of an upgraded replica"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    /// Returns `None` if the other replica is away or of an earlier version.
+    async fn tell(
+        &self,
+        other: &Peer,
+        announcement: &Announcement,
+    ) -> Option<Result<Accepted, MoveError>> {
+        let transport = &*self.redirects;
+        let answer = probe::call(transport, other, ANNOUNCE, announcement, ANNOUNCE_TIMEOUT);
+        answer.await.ok()?
+    }
+
+    async fn accept(
+        &self,
+        replica: &Replica,
+        announcement: Announcement,
+    ) -> Result<Accepted, MoveError> {
+        if let Some(old) = self.verify(replica, &announcement, true).await? {
+            self.redirects.insert(old, announcement.node.peer.clone());
+        }
+        if leads(replica) {
+            record(replica, announcement).await?;
+            return Ok(Accepted::Recorded);
+        }
+        let leader = replica.leadership.borrow().leader;
+        let leader = leader.and_then(|id| replica.peer(id)).map(|recorded| {
+            let leader = self.redirects.resolve(&recorded).unwrap_or(recorded);
+            (leader.id, leader.endpoint)
+        });
+        Ok(Accepted::Verified(leader))
+    }
+
+    /// Checks a change of the peer endpoint, and returns the old one. Returns `None` if it has not changed.
+    async fn verify(
+        &self,
+        replica: &Replica,
+        announcement: &Announcement,
+        must_answer: bool,
+    ) -> Result<Option<Peer>, MoveError> {
+        let Announcement { id, instance, .. } = *announcement;
+        let at = |endpoint| Peer { id, endpoint };
+        let old = at(recorded(replica, id)?.peer);
+        let new = at(announcement.node.peer.clone());
+        if old == new {
+            return Ok(None);
+        }
+        let acknowledged = members(replica)
+            .into_iter()
+            .find(|member| member.id == id)
+            .and_then(|member| member.matched_index);
+        let (at_old, at_new) = join(self.probe(&old), self.probe(&new)).await;
+        if at_old.is_ok() && !is_instance(&at_old, instance) {
+            return Err(MoveError::Copy(format!(
+                "another process still answers as replica {id} at {}",
+                old.endpoint
+            )));
+        }
+        let why = match at_new {
+            Ok(Some(health)) if health.instance == instance => match acknowledged {
+                Some(index) if health.last_index < index => {
+                    return Err(MoveError::Copy(format!(
+                        "its log ends at entry {}, but replica {id} has acknowledged entry {index}",
+                        health.last_index
+                    )));
+                }
+                _ => return Ok(Some(old)),
+            },
+            Ok(_) => "another process answers there".to_owned(),
+            Err(_) if !must_answer => return Ok(Some(old)),
+            Err(why) => why,
+        };
+        let me = replica.config.replica_id;
+        Err(failed(checks::unreachable(me, &new, &why)))
+    }
+
+    async fn probe(&self, peer: &Peer) -> Probed {
+        probe::peer(&*self.redirects.direct, peer).await
+    }
+}
+
+async fn record(replica: &Replica, announcement: Announcement) -> Result<(), MoveError> {
+    let recording = record_addresses(replica, announcement.id, announcement.node);
+    let late = |_| MoveError::Failed("the leader cannot commit the change".to_owned());
+    let recorded = timeout(ANNOUNCE_TIMEOUT, recording).await;
+    recorded.map_err(late)?.map_err(failed)
+}
+
+fn recorded(replica: &Replica, id: ReplicaId) -> Result<PeerNode, MoveError> {
+    let node = replica.nodes().remove(&id);
+    node.ok_or_else(|| failed(not_a_member(id)))
+}
+
+fn others(replica: &Replica) -> Vec<Peer> {
+    members(replica)
+        .into_iter()
+        .filter(|member| member.id != replica.config.replica_id)
+        .map(|member| Peer {
+            id: member.id,
+            endpoint: member.peer_endpoint,
+        })
+        .collect()
+}
+
+fn is_instance(probed: &Probed, instance: u64) -> bool {
+    matches!(probed, Ok(Some(health)) if health.instance == instance)
+}
+
+fn failed(error: MembershipError) -> MoveError {
+    MoveError::Failed(error.to_string())
+}

@@ -1,0 +1,149 @@
+//! Refuses changes of the voters that would stop the cluster.
+//!
+//! Raft uses a new set of voters as soon as it is in the log. If that set has no running majority, nothing can be committed any
+//! more, not even the change back.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use tokio::time::timeout;
+
+use super::{Change, caught_up, is_voter, leads, probe, voter_sets};
+use crate::replica::Replica;
+use crate::transport::Peer;
+use crate::{MembershipError, ReplicaId};
+
+/// A replica that does not get the leader's current entries in this time is not counted on.
+const LAG_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Checks a change. Only on the leader does this include whether replicas are up to date.
+pub(super) async fn check(replica: &Replica, change: &Change) -> Result<(), MembershipError> {
+    let mut voters: BTreeSet<ReplicaId> = replica.raft.voter_ids().collect();
+    match *change {
+        Change::Promote(id) if !is_voter(replica, id) => {
+            let Some(learner) = replica.peer(id) else {
+                return Ok(());
+            };
+            answers_with_free_space(replica, id).await?;
+            let away = away(replica, &voters).await;
+            let running: Vec<Peer> = voters
+                .difference(&away)
+                .filter_map(|id| replica.peer(*id))
+                .collect();
+            connections(replica, &learner, &running).await?;
+            if !keeps_up(replica, id).await {
+                return Err(MembershipError::Refused(format!(
+                    "replica {id} has not caught up with the leader yet; try again later"
+                )));
+            }
+            voters.insert(id);
+            quorum(replica, voters, &away, &format!("promoting replica {id}"))
+        }
+        Change::Remove(id) if is_voter(replica, id) && voters.len() > 1 => {
+            let away = away(replica, &voters).await;
+            voters.remove(&id);
+            quorum(replica, voters, &away, &format!("removing replica {id}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The voters that do not answer or do not keep up.
+async fn away(replica: &Replica, voters: &BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
+    let checks = voters.iter().map(|id| async move {
+        let is_up = probe::member(replica, *id).await.is_ok() && keeps_up(replica, *id).await;
+        (!is_up).then_some(*id)
+    });
+    join_all(checks).await.into_iter().flatten().collect()
+}
+
+async fn keeps_up(replica: &Replica, id: ReplicaId) -> bool {
+    !leads(replica) || timeout(LAG_TIMEOUT, caught_up(replica, id)).await.is_ok()
+}
+
+/// A change needs a running majority of both the present and the next voters.
+fn quorum(
+    replica: &Replica,
+    next: BTreeSet<ReplicaId>,
+    away: &BTreeSet<ReplicaId>,
+    action: &str,
+) -> Result<(), MembershipError> {
+    for voters in voter_sets(replica).into_iter().chain([next]) {
+        let (n_running, n_needed) = (voters.difference(away).count(), voters.len() / 2 + 1);
+        if n_running >= n_needed {
+            continue;
+        }
+        let nodes = replica.nodes();
+        let names: Vec<String> = away
+            .iter()
+            .filter_map(|id| Some((id, nodes.get(id)?)))
+            .map(|(id, node)| format!("replica {id} ({}, {})", node.name, node.peer))
+            .collect();
+        return Err(MembershipError::Refused(format!(
+            "{action} would cost the quorum: {n_needed} of {} voters must be up, but only {n_running} would be. \
+             Start or remove the replicas that are away first: {}",
+            voters.len(),
+            names.join(", ")
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that a member answers, and that its disk is not nearly full.
+pub(super) async fn answers_with_free_space(
+    replica: &Replica,
+    id: ReplicaId,
+) -> Result<(), MembershipError> {
+    let member = replica.peer(id).ok_or_else(|| super::not_a_member(id))?;
+    match probe::member(replica, id).await {
+        Err(why) => Err(unreachable(replica.config.replica_id, &member, &why)),
+        Ok(Some(health)) if health.is_disk_full => Err(MembershipError::Refused(format!(
+            "the disk of replica {id} is nearly full; free space there first"
+        ))),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Checks that `candidate` and each of `others` can connect to each other.
+pub(crate) async fn connections(
+    replica: &Replica,
+    candidate: &Peer,
+    others: &[Peer],
+) -> Result<(), MembershipError> {
+    let others = others.iter().filter(|other| other.id != candidate.id);
+    let both_ways = others.map(|other| {
+        join(
+            connection(replica, other, candidate),
+            connection(replica, candidate, other),
+        )
+    });
+    join_all(both_ways)
+        .await
+        .into_iter()
+        .try_for_each(|(inbound, outbound)| inbound.and(outbound))
+}
+
+async fn connection(replica: &Replica, from: &Peer, to: &Peer) -> Result<(), MembershipError> {
+    let me = replica.config.replica_id;
+    let probed = if from.id == me {
+        probe::peer(&*replica.transport, to).await
+    } else {
+        probe::relayed(&*replica.transport, from, to)
+            .await
+            .map_err(|error| unreachable(me, from, &error.to_string()))?
+            .unwrap_or(Ok(None))
+    };
+    probed
+        .map(|_| ())
+        .map_err(|why| unreachable(from.id, to, &why))
+}
+
+pub(super) fn unreachable(from: ReplicaId, to: &Peer, why: &str) -> MembershipError {
+    let Peer { id, endpoint } = to;
+    let port = endpoint.rsplit(':').next().unwrap_or_default();
+    MembershipError::Refused(format!(
+        "replica {from} cannot reach replica {id} at {endpoint} ({why}); check that replica {id} is running, that its \
+         advertise-peer is right, and that firewalls allow port {port}/tcp between the replicas"
+    ))
+}
