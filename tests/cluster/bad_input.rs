@@ -11,6 +11,8 @@ use kontiki_proto::cluster::GetStatusRequest;
 use kontiki_tests::{LocalCluster, eventually};
 use nix::sys::signal::Signal;
 
+use crate::membership::machine::Machine;
+
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Method, path, body, then the code and reason that upstream answers with, and words of the message.
@@ -264,6 +266,55 @@ async fn a_config_with_an_unknown_key_is_refused_by_name() {
         complaint.contains("peer-lisen") && complaint.trim().lines().count() == 1,
         "{complaint}"
     );
+}
+
+#[test]
+fn unusable_addresses_and_log_filters_are_refused_by_key() {
+    for (command, key, value) in [
+        ("server", "advertise-peer", "'127.0.0.1'"),
+        ("server", "cluster-cidr", "'10.96.0.0/16'"),
+        ("server", "log", "'verbose'"),
+        ("agent", "servers", "['https://127.0.0.1:1']"),
+        ("agent", "log", "'warning'"),
+        ("gateway", "hosts", "['127.0.0.1:1']"),
+        ("gateway", "log", "'kontiki=loud'"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, data) = (folder.path().join("config"), folder.path().join("data"));
+        let mut text = format!("\u{feff}data-dir = {data:?}\r\n{key} = {value}\r\n");
+        if command == "server" {
+            text.push_str("listen = '127.0.0.1:0'\r\npeer-listen = '127.0.0.1:0'\r\n");
+        }
+        std::fs::write(&path, text).unwrap();
+        let output = std::process::Command::new(kontiki_tests::kontiki_binary())
+            .args([command, "--config", path.to_str().unwrap()])
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            error.starts_with(&format!("kontiki: invalid {key} ")),
+            "{command}: {error}"
+        );
+        assert!(
+            !output.status.success() && !data.exists(),
+            "{command} {key}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_of_an_earlier_version_starts_with_a_questionable_value() {
+    let mut machine = Machine::first().await;
+    machine.config.cluster_cidr = "10.244.1.0/16".into();
+    machine.config.log = "verbose".into();
+    let error = machine.refuses_to_start().await;
+    assert!(error.contains("invalid cluster-cidr"), "{error}");
+    // Earlier versions did not write this marker.
+    std::fs::remove_file(machine.config.data_dir.join("config-checked")).unwrap();
+    machine.start();
+    machine.logs("invalid cluster-cidr").await;
+    machine.logs("invalid log").await;
+    machine.write("tolerated").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
+use crate::membership::machine::Machine;
+
 const PATH: &str = "/api/v1/namespaces/default/configmaps";
 /// Room on the disk, above the reserve under which a leader refuses writes.
 const DISK: &str = "size=640m";
@@ -106,4 +108,58 @@ async fn a_full_disk_refuses_writes_and_loses_nothing() {
         let read = client.get(&format!("{PATH}/{name}")).await.unwrap();
         assert_eq!(read.code, 200, "{name}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
+    let disk = SmallDisk::new();
+    let mut first = Machine::new_in(disk.path());
+    first.start();
+    first.write("before").await;
+    let [second, _third] = first.grow().await;
+    assert!(
+        second
+            .kontiki(&["member", "transfer", "1"])
+            .status
+            .success()
+    );
+
+    disk.fill();
+    eventually("another replica leads", || async {
+        let members = second.members()?;
+        let free = members[0]["freeBytes"].as_u64()?;
+        let has_moved = members[1..].iter().any(|member| member["leader"] == true);
+        (has_moved && free < 2 * LEFT_BYTES).then_some(())
+    })
+    .await;
+    first.write("nearly-full").await;
+    let output = second.kontiki(&["member", "transfer", "1"]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        error.contains("disk of replica 1 is nearly full"),
+        "{error}"
+    );
+    let metrics = first.client().unwrap().get("/metrics").await.unwrap().body;
+    let metrics = String::from_utf8_lossy(&metrics);
+    let mut lines = metrics.lines();
+    let free = lines.find_map(|line| line.strip_prefix("kontiki_disk_free_bytes "));
+    assert!((1..2 * LEFT_BYTES).contains(&free.unwrap().parse().unwrap()));
+
+    // The log's file has space reserved, so it takes some writes until one fails and ends the replica.
+    let mut rest = std::fs::File::create(disk.path().join("rest")).unwrap();
+    std::io::copy(&mut std::io::repeat(0), &mut rest).unwrap_err();
+    let mut n_written = 0;
+    while first.is_running() {
+        n_written += 1;
+        assert!(n_written < 200, "the full disk was never noticed");
+        second
+            .write_sized(&format!("full-{n_written}"), 500_000)
+            .await;
+    }
+    second.write("without-the-first").await;
+
+    disk.make_room();
+    first.start();
+    second.sees_voters(3).await;
+    first.write("back").await;
 }

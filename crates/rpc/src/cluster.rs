@@ -2,6 +2,7 @@
 
 mod certificates;
 mod encryption;
+pub mod free_space;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -10,12 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use futures::{Stream, StreamExt as _};
 use kontiki_apiserver::{Context, User};
 use kontiki_base::status::{Reason, Status};
+use kontiki_consensus::transport::Peer;
 use kontiki_consensus::{
     CallError, CallHandler, CallStream, Consensus, Member, MembershipError, ReplicaId,
+    check_endpoint,
 };
 use kontiki_proto::cluster as proto;
 use kontiki_proto::cluster::cluster_service_server::ClusterService;
@@ -92,6 +95,35 @@ impl Service {
             serde_json::from_slice(&body).ok()
         };
         tokio::time::timeout(ANSWER_WAIT, asked).await.ok()?
+    }
+
+    /// Adds a learner and, unless it is to stay one, promotes it.
+    async fn add(&self, member: Member, promote: bool) -> Result<(), Status> {
+        for (field, endpoint) in [
+            ("peer_endpoint", &member.peer_endpoint),
+            ("api_endpoint", &member.api_endpoint),
+        ] {
+            check_endpoint(endpoint).map_err(|why| {
+                Status::bad_request(format!("invalid {field} {endpoint:?}: {why}"))
+            })?;
+        }
+        let id = member.id;
+        if promote {
+            // The promotion checks this too, but by then a mistyped address would be in the membership.
+            let candidate = Peer {
+                id,
+                endpoint: member.peer_endpoint.clone(),
+            };
+            let voters = running_voters(&self.members().await);
+            let connected = self.consensus.check_connections(&candidate, &voters).await;
+            connected.map_err(membership_error)?;
+        }
+        let added = self.consensus.add_learner(member).await;
+        added.map_err(membership_error)?;
+        if promote {
+            self.consensus.promote(id).await.map_err(membership_error)?;
+        }
+        Ok(())
     }
 
     async fn operator<T>(
@@ -186,6 +218,18 @@ pub fn member(member: Member) -> proto::Member {
     }
 }
 
+/// The peer endpoints of the voters that are not away.
+pub fn running_voters(members: &[proto::Member]) -> Vec<Peer> {
+    members
+        .iter()
+        .filter(|member| member.voter && !member.away)
+        .map(|member| Peer {
+            id: member.id,
+            endpoint: member.peer_endpoint.clone(),
+        })
+        .collect()
+}
+
 fn membership_error(error: MembershipError) -> Status {
     let reason = match error {
         MembershipError::NoLeader => Reason::ServiceUnavailable,
@@ -221,11 +265,14 @@ impl ClusterService for Service {
     ) -> Answer<proto::GetStatusResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/GetStatus";
         let context = self.operator(method, &request).await?;
-        self.face
-            .unary(&context, &Asked::call(method), async {
-                Ok(self.status().await)
-            })
-            .await
+        let both = async { Ok(join(self.status(), free_space::gather(&self.consensus)).await) };
+        let response = self
+            .face
+            .unary(&context, &Asked::call(method), both)
+            .await?;
+        let (mut metadata, (status, free), extensions) = response.into_parts();
+        free_space::write(&free, &mut metadata);
+        Ok(Response::from_parts(metadata, status, extensions))
     }
 
     async fn add_member(
@@ -246,13 +293,7 @@ impl ClusterService for Service {
             matched_index: None,
         };
         let add = async {
-            self.consensus
-                .add_learner(member)
-                .await
-                .map_err(membership_error)?;
-            if promote {
-                self.consensus.promote(id).await.map_err(membership_error)?;
-            }
+            self.add(member, promote).await?;
             Ok(proto::AddMemberResponse {})
         };
         self.face.unary(&context, &Asked::call(method), add).await

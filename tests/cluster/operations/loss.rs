@@ -1,4 +1,4 @@
-//! Replicas that are gone for good: one of three, then two.
+//! Replicas that are gone for good: one of three, then two. And a sole replica whose log is damaged.
 
 use kontiki::config::{self, JoinConfig, ServerConfig};
 use kontiki::local::settings::loopback;
@@ -6,8 +6,9 @@ use kontiki_tests::{LocalCluster, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::load::{Load, create, names};
+use super::load::{Load, MAPS, create, names};
 use super::revision;
+use crate::membership::machine::Machine;
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/node-1";
 
@@ -93,4 +94,52 @@ async fn replace_the_third(cluster: &LocalCluster) {
         members.iter().find(new).map(|_| ())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sole_replica_with_a_damaged_log_is_salvaged() {
+    let mut machine = Machine::first().await;
+    machine.write("before-the-damage").await;
+    let log = machine.config.data_dir.join("store/log");
+    let files = std::fs::read_dir(log).unwrap().map(|it| it.unwrap().path());
+    let tail = files.filter(|it| it.extension().is_some_and(|ext| ext == "log"));
+    let tail = tail.max().unwrap();
+    let intact_bytes = std::fs::metadata(&tail).unwrap().len();
+    // The watermark that reveals the damage lags behind the log, and is rewritten in two slots.
+    let watermark = machine.config.data_dir.join("store/watermark");
+    let mut n_written = 0;
+    for _ in 0..2 {
+        let seen = std::fs::read(&watermark).unwrap();
+        while std::fs::read(&watermark).unwrap() == seen {
+            n_written += 1;
+            machine.write(&format!("lost-{n_written}")).await;
+        }
+    }
+    let seen = revision(&machine.client().unwrap()).await;
+    machine.kill();
+    let tail = std::fs::File::options().write(true).open(tail).unwrap();
+    tail.set_len(intact_bytes).unwrap();
+
+    let path = machine.config_file();
+    let path = path.to_str().unwrap();
+    let error = machine.refuses_to_start().await;
+    let advice = format!("kontiki member recover --salvage --config {path}");
+    assert!(error.contains(&advice), "{error}");
+    let output = machine.kontiki(&["member", "recover", "--config", path]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("add --salvage"));
+    let output = machine.kontiki(&["member", "recover", "--salvage", "--config", path]);
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && report.contains("the log is damaged"),
+        "{output:?}"
+    );
+
+    machine.start();
+    machine.write("after-the-damage").await;
+    let client = machine.client().unwrap();
+    for (name, code) in [("before-the-damage", 200), ("lost-1", 404)] {
+        let answer = client.get(&format!("{MAPS}/{name}")).await.unwrap();
+        assert_eq!(answer.code, code, "{name}");
+    }
+    assert!(revision(&client).await > seen);
 }

@@ -8,6 +8,7 @@ use kontiki_proto::cluster::{
     AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest, RemoveMemberRequest,
     TransferLeadershipRequest,
 };
+use kontiki_rpc::free_space::{self, FreeBytes};
 use serde_json::{Value, json};
 
 use crate::kubeconfig::Which;
@@ -47,12 +48,12 @@ enum Action {
         #[arg(long)]
         learner: bool,
     },
-    /// Make a learner a voter
+    /// Make a learner a voter, if it is up to date and connected to the others
     Promote {
         /// Raft id
         id: u64,
     },
-    /// Remove a replica
+    /// Remove a replica, unless that would cost the quorum
     Remove {
         /// Raft id
         id: u64,
@@ -63,7 +64,7 @@ enum Action {
         #[arg(default_value_t = 0)]
         id: u64,
     },
-    /// After losing a quorum, make a new cluster from one of the remaining replicas, which must be stopped
+    /// After losing a quorum or damage to the only log, make a new cluster from one of the remaining replicas, which must be stopped
     Recover(recover::Args),
 }
 
@@ -80,11 +81,12 @@ pub async fn run(args: Args) -> Result<()> {
                 .get_status(GetStatusRequest {})
                 .await
                 .map_err(client::refused)?;
+            let free = free_space::read(status.metadata());
             let members = status.into_inner().members;
             if json {
-                output::json(&members_json(&members));
+                output::json(&members_json(&members, &free));
             } else {
-                print_members(&members);
+                print_members(&members, &free);
             }
         }
         Action::Add {
@@ -136,7 +138,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 /// Members as JSON.
-pub fn members_json(members: &[Member]) -> Value {
+pub fn members_json(members: &[Member], free: &FreeBytes) -> Value {
     let member = |member: &Member| {
         json!({
             "id": member.id,
@@ -147,13 +149,14 @@ pub fn members_json(members: &[Member]) -> Value {
             "leader": member.leader,
             "matchedIndex": member.matched_index,
             "away": member.away,
+            "freeBytes": free.get(&member.id),
         })
     };
     members.iter().map(member).collect()
 }
 
 /// Members as a table.
-pub fn print_members(members: &[Member]) {
+pub fn print_members(members: &[Member], free: &FreeBytes) {
     let row = |member: &Member| {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",
@@ -170,11 +173,22 @@ pub fn print_members(members: &[Member]) {
                 .matched_index
                 .map_or_else(|| "-".into(), |index| index.to_string()),
             if member.away { "away" } else { "up" }.to_owned(),
+            free.get(&member.id).map_or_else(|| "-".into(), size),
         ]
     };
     let rows: Vec<_> = members.iter().map(row).collect();
-    let headers = ["ID", "NAME", "ROLE", "PEER", "API", "MATCHED", "STATE"];
+    let headers = [
+        "ID", "NAME", "ROLE", "PEER", "API", "MATCHED", "STATE", "FREE",
+    ];
     output::table(&headers, &rows);
+}
+
+/// A size as a Kubernetes quantity, rounded down.
+fn size(bytes: &u64) -> String {
+    match bytes >> 20 {
+        mebibytes @ ..10_240 => format!("{mebibytes}Mi"),
+        mebibytes => format!("{}Gi", mebibytes >> 10),
+    }
 }
 
 /// The number of voters, and how many more of them may fail.

@@ -1,13 +1,14 @@
 //! `kontiki server`: one replica of the control plane.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
+use kontiki_consensus::StartError;
 
-use crate::config::{self, ServerConfig};
+use crate::config::{self, ServerConfig, checks};
+use crate::server;
 use crate::serving::{self, JoinArgs};
-use crate::{server, telemetry};
 
 /// Run one replica of the control plane.
 #[derive(Debug, clap::Args)]
@@ -55,9 +56,44 @@ pub struct Args {
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
     serving::begin()?;
-    let config = merge(args)?.complete()?;
-    telemetry::start("kontiki-server", &config.log)?;
-    server::run(config).await
+    let config_file = args.config.clone();
+    let config = merge(args)?;
+    checks::server(&config).start("kontiki-server")?;
+    let config = config.complete()?;
+    let data_dir = config.data_dir.clone();
+    server::run(config)
+        .await
+        .map_err(|error| with_salvage_advice(error, &data_dir, config_file.as_deref()))
+}
+
+/// Storage advises to replace a replica whose log is damaged. A cluster's only replica would lose everything that way.
+fn with_salvage_advice(
+    error: anyhow::Error,
+    data_dir: &Path,
+    config_file: Option<&Path>,
+) -> anyhow::Error {
+    let Some(StartError::Storage(why)) = error.downcast_ref() else {
+        return error;
+    };
+    // Errors of storage begin with the path that they are about.
+    let is_about = |name| {
+        let path = data_dir.join(server::STORE).join(name);
+        why.starts_with(&*path.to_string_lossy())
+    };
+    if !is_about("log") && !is_about("watermark") {
+        return error;
+    }
+    let has_data_dir = |file: &&Path| {
+        config::load::<ServerConfig>(file).is_ok_and(|config| config.data_dir == data_dir)
+    };
+    let flag = match config_file.filter(has_data_dir) {
+        Some(file) => format!("--config {}", file.display()),
+        None => format!("--data-dir {}", data_dir.display()),
+    };
+    anyhow!(
+        "{error:#}. If the log is damaged and this is the cluster's only replica, keep the data directory instead and run \
+         `kontiki member recover --salvage {flag}`"
+    )
 }
 
 fn merge(args: Args) -> Result<ServerConfig> {

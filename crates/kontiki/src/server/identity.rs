@@ -2,13 +2,14 @@
 //! joins.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_consensus::{Consensus, lineage};
+use kontiki_consensus::{Consensus, await_peer_call, lineage};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{self, ServerConfig};
-use crate::server::STORE;
+use crate::server::{STORE, announce};
 use crate::{files, join};
 
 /// First id of a cluster that grows by joins.
@@ -18,6 +19,12 @@ const FIRST_ID: u64 = 1;
 pub const IDENTITY: &str = "identity.toml";
 /// A marker that is created when the store is first opened. It is a separate file, which earlier releases ignore.
 const HAD_STORE: &str = "had-store";
+/// A marker that holds the address of a replica that expected this machine to be a member of its cluster. Without it, a service
+/// manager's next restart would found a cluster as soon as the calls stop, for example after `member remove`.
+const OTHER_CLUSTER: &str = "other-cluster";
+/// How long a founder listens for calls first. A leader calls each member several times a second, and replicas without a leader
+/// do so once per election time-out.
+const FOUNDING_DELAY: Duration = Duration::from_secs(1);
 
 /// Identity of a replica, kept in its data directory from the first start on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,9 +48,13 @@ impl Identity {
             identity.check_store(&config.data_dir)?;
             return Ok(identity);
         }
+        if config.join.is_none() {
+            check_no_cluster_calls(config).await?;
+        }
         let identity = match &config.join {
             Some(join) => {
                 let answer = join::server(config, join).await?;
+                announce::save_endpoints(&config.data_dir, &answer.members)?;
                 Self {
                     cluster_id: answer.cluster_id,
                     replica_id: answer.id,
@@ -119,6 +130,38 @@ impl Identity {
     }
 }
 
+/// Refuses to found a cluster on a machine that a running cluster still takes for one of its replicas.
+async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
+    let is_exempt = match config.initial_members.len() {
+        // Nobody can know a port that the system chooses.
+        0 => config.peer_listen.port() == 0,
+        // This is how `kontiki up` starts a single replica, on ports that it has just chosen.
+        1 => config.peer_listen.ip().is_loopback(),
+        // Several founders ask one another whether they are new.
+        _ => true,
+    };
+    if is_exempt {
+        return Ok(());
+    }
+    let marker = config.data_dir.join(OTHER_CLUSTER);
+    if !marker.exists() {
+        let Some(caller) = await_peer_call(config.peer_listen, FOUNDING_DELAY).await? else {
+            return Ok(());
+        };
+        files::write_private(&marker, caller.to_string().as_bytes())?;
+    }
+    bail!(
+        "refusing to found a new cluster: {data_dir} has no data, but a replica at {caller} has called this machine as a member \
+         of an existing cluster. To rejoin, run `kontiki member remove {id}` and `kontiki token create --role server` on another \
+         replica's machine, and start this one with [join] in place of replica-id. To found a new cluster anyway, stop the old \
+         one and delete {marker}",
+        data_dir = config.data_dir.display(),
+        caller = files::read(&marker)?.trim(),
+        id = config.replica_id.max(FIRST_ID),
+        marker = marker.display(),
+    )
+}
+
 /// The id of a cluster made of another's data: its nodes know it as theirs, its replicas do not.
 pub fn next_cluster_id(cluster_id: &str) -> String {
     format!("{}+{}", lineage(cluster_id), join::random_hex(4))
@@ -137,6 +180,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = ServerConfig {
             data_dir: dir.path().to_owned(),
+            peer_listen: ([127, 0, 0, 1], 0).into(),
             ..ServerConfig::default()
         };
         let identity = Identity::find(&config).await.unwrap();

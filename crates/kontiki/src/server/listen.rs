@@ -4,6 +4,7 @@
 //! replica needs seconds to load a large state. Meanwhile, its clients should be refused and go elsewhere, and it should get no
 //! share of the common port.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
@@ -45,7 +46,15 @@ impl Port {
             socket.bind(address)?;
             Ok(socket)
         };
-        let socket = open().with_context(|| taken(address))?;
+        let socket = open().map_err(|error| {
+            let advice = match error.kind() {
+                ErrorKind::AddrNotAvailable => format!(
+                    "cannot listen on {address}, which is not an address of this machine; correct `listen` in the config"
+                ),
+                _ => taken(address),
+            };
+            anyhow::Error::new(error).context(advice)
+        })?;
         Ok(Self { socket, address })
     }
 

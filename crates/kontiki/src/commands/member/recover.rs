@@ -1,4 +1,5 @@
-//! `kontiki member recover`: creates a new cluster with one voter from a remaining replica after the quorum was lost.
+//! `kontiki member recover`: creates a new cluster with one voter from a remaining replica after the quorum was lost, or from
+//! a cluster's only replica after its log was damaged.
 //!
 //! Reads the replica's directory, creates a new store beside the old one, and replaces that in one step. The old one is kept
 //! until somebody deletes it. There is no cluster that could be asked, so the command first reports everything that is known
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_consensus::offline::{self, Account};
+use kontiki_consensus::offline::{self, Account, OnDamage};
 use kontiki_consensus::{Member, Sealing};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tokio::net::TcpStream;
@@ -53,6 +54,9 @@ pub struct Args {
     /// With --dry-run: print JSON
     #[arg(long, requires = "dry_run")]
     json: bool,
+    /// If the log is damaged, use what can still be read and give up the writes after it
+    #[arg(long)]
+    salvage: bool,
 }
 
 /// Tells, checks, recovers.
@@ -66,13 +70,13 @@ pub async fn run(args: Args) -> Result<()> {
     let sealing = sealing(&config)?;
     // Before it is opened, which touches files.
     let last_write = last_write(&dir.join(STORE));
-    let unusable = || {
-        let dir = dir.display();
-        format!(
-            "{dir} cannot be read; is it a replica's data directory, and has its process ended?"
-        )
+    let on_damage = if args.salvage {
+        OnDamage::Salvage
+    } else {
+        OnDamage::Fail
     };
-    let account = offline::account(&dir.join(STORE), &sealing).with_context(unusable)?;
+    let account = offline::account_with(&dir.join(STORE), &sealing, on_damage)
+        .map_err(|error| unreadable(dir, error, on_damage))?;
     if args.json {
         output::json(&to_json(&account));
     } else {
@@ -82,7 +86,7 @@ pub async fn run(args: Args) -> Result<()> {
         return Ok(());
     }
     refuse_while_others_answer(dir, &account).await?;
-    let cluster_id = replace(dir, &sealing, &account)?;
+    let cluster_id = replace(dir, &sealing, &account, on_damage)?;
     println!(
         "\nreplica {} is cluster {cluster_id} now.",
         account.replica_id
@@ -96,7 +100,27 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-fn replace(dir: &Path, sealing: &Sealing, account: &Account) -> Result<String> {
+fn unreadable(dir: &Path, error: offline::Error, on_damage: OnDamage) -> anyhow::Error {
+    let is_damaged = dir.join(STORE).exists() && offline::is_damage(&error);
+    let dir = dir.display();
+    let advice = match on_damage {
+        OnDamage::Fail if is_damaged => {
+            format!("{dir} is damaged; if no other replica is left, add --salvage")
+        }
+        OnDamage::Salvage if is_damaged => format!("{dir} cannot be salvaged; restore a snapshot"),
+        _ => format!(
+            "{dir} cannot be read; is it a replica's data directory, and has its process ended?"
+        ),
+    };
+    anyhow::Error::new(error).context(advice)
+}
+
+fn replace(
+    dir: &Path,
+    sealing: &Sealing,
+    account: &Account,
+    on_damage: OnDamage,
+) -> Result<String> {
     if is_replaced(dir, &account.cluster_id)? {
         // All but the identity was done before.
         return claim(dir, &account.cluster_id, account.replica_id);
@@ -110,11 +134,11 @@ fn replace(dir: &Path, sealing: &Sealing, account: &Account) -> Result<String> {
     }
     remove_unfinished(dir)?;
     let cluster_id = next_cluster_id(&account.cluster_id);
-    offline::recover(&dir.join(STORE), sealing, &dir.join(NEW), &cluster_id)
+    let (store, new) = (dir.join(STORE), dir.join(NEW));
+    offline::recover_with(&store, sealing, &new, &cluster_id, on_damage)
         .context("the new store cannot be made")?;
     for step in EXCHANGE {
         step(dir).with_context(|| {
-            let store = dir.join(STORE);
             format!(
                 "cannot put the new store in the place of {}",
                 store.display()
@@ -243,15 +267,19 @@ fn print(account: &Account, last_write: Option<String>) {
 fn doubts(account: &Account) -> Vec<String> {
     let Account { last, .. } = account;
     let voters = account.members.iter().filter(|member| member.voter).count();
+    let salvaged = account.log_damage.as_ref().map(|damage| {
+        let index = last.index;
+        format!("all writes after entry {index}, because the log is damaged: {damage}")
+    });
     if voters <= 1 {
-        return vec![
-            "nothing: it was the only voter, and all that was acknowledged is here".into(),
-        ];
+        let nothing = "nothing: it was the only voter, and all that was acknowledged is here";
+        return vec![salvaged.unwrap_or_else(|| nothing.into())];
     }
     let mut doubts = vec![format!(
         "writes after entry {} that the other voters acknowledged without this one: how many, only their disks know",
         last.index
     )];
+    doubts.extend(salvaged);
     let open = last.index.saturating_sub(account.committed_index);
     if open > 0 {
         doubts.push(format!(
