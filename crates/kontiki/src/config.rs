@@ -1,6 +1,7 @@
 //! Configuration files: TOML with kebab-case keys. Unknown keys are errors, and command-line flags of the same name take
 //! precedence.
 
+pub mod checks;
 mod gateway;
 mod scheduling;
 

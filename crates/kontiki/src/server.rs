@@ -1,6 +1,7 @@
 //! Runs a replica: connects storage, consensus, API, dispatcher, controllers and the REST and gRPC servers, and shuts them down
 //! in order.
 
+mod address;
 mod admission;
 mod announce;
 mod audit;
@@ -132,12 +133,14 @@ impl Replica {
         let leadership = consensus.leadership();
         let leads = move || leadership.borrow().is_leader;
         let extensions = api.clone().watch_extensions(leads);
-        let announcing = announce::run(config.clone(), identity);
+        let announcing = announce::run(config.clone(), identity, consensus.clone());
+        let tracking = address::run(config.clone(), consensus.clone());
         let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
         let renewal = renew::run(config, authorities, cert, consensus.clone(), api, tokens);
         let housekeeping = vec![
             spawn(TaskKind::Housekeeping, extensions),
             spawn(TaskKind::Housekeeping, announcing),
+            spawn(TaskKind::Housekeeping, tracking),
             spawn(TaskKind::Housekeeping, applying),
             spawn(TaskKind::Housekeeping, renewal),
         ];

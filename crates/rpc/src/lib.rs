@@ -34,6 +34,7 @@ use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
 use tonic::service::Routes;
 
+pub use cluster::{free_space, running_voters};
 pub use codes::refined;
 pub use error::to_tonic;
 pub use gateway::service as gateway_service;

@@ -19,11 +19,11 @@ use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
 use tokio::sync::watch;
 
 use crate::config::{self, AgentConfig};
+use crate::join;
 use crate::kubeconfig::Which;
 use crate::local::docker;
 use crate::renewal::{self, Kept};
 use crate::serving::{self, JoinArgs};
-use crate::{join, telemetry};
 
 /// Largest packet on pods' links.
 const MTU: u32 = 1500;
@@ -82,7 +82,7 @@ pub async fn run(args: Args) -> Result<()> {
     let (cleanup, purge) = (args.cleanup, args.purge);
     let which = args.which.clone();
     let mut config = merge(args)?;
-    telemetry::start("kontiki-agent", &config.log)?;
+    config::checks::agent(&config, cleanup).start("kontiki-agent")?;
     if config.hollow > 0 {
         return hollow::run(&config, &which, stopping()?).await;
     }

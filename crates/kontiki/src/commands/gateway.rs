@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use crate::config::{self, GatewayConfig};
+use crate::gateway;
 use crate::serving::{self, JoinArgs};
-use crate::{gateway, telemetry};
 
 /// Run a stateless REST gateway in front of the replicas.
 #[derive(Debug, clap::Args)]
@@ -40,9 +40,9 @@ pub struct Args {
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
     serving::begin()?;
-    let config = merge(args)?.complete()?;
-    telemetry::start("kontiki-gateway", &config.log)?;
-    gateway::run(config).await
+    let config = merge(args)?;
+    config::checks::gateway(&config).start("kontiki-gateway")?;
+    gateway::run(config.complete()?).await
 }
 
 fn merge(args: Args) -> Result<GatewayConfig> {

@@ -188,6 +188,7 @@ fn restore(
         advertise_peer: advertise_peer.clone().unwrap_or_default(),
         ..ServerConfig::default()
     };
+    crate::config::checks::server(&config).refuse()?;
     let config = config.complete()?;
     let member = Member {
         id: 1,

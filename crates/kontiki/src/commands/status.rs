@@ -24,8 +24,9 @@ pub async fn run(args: Args) -> Result<()> {
     let status = cluster
         .get_status(GetStatusRequest {})
         .await
-        .map_err(client::refused)?
-        .into_inner();
+        .map_err(client::refused)?;
+    let free = kontiki_rpc::free_space::read(status.metadata());
+    let status = status.into_inner();
     if args.json {
         output::json(&json!({
             "clusterId": status.cluster_id,
@@ -35,7 +36,7 @@ pub async fn run(args: Args) -> Result<()> {
             "appliedIndex": status.applied_index,
             "lastLogIndex": status.last_log_index,
             "revision": status.revision,
-            "members": super::member::members_json(&status.members),
+            "members": super::member::members_json(&status.members, &free),
             "nodes": status.n_nodes,
             "nodesReady": status.n_nodes_ready,
             "pods": status.n_pods,
@@ -51,6 +52,6 @@ pub async fn run(args: Args) -> Result<()> {
         "pods {} of {} running\n",
         status.n_pods_running, status.n_pods
     );
-    super::member::print_members(&status.members);
+    super::member::print_members(&status.members, &free);
     Ok(())
 }
