@@ -31,6 +31,21 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is {{ $value | printf "%.0f" }} entries behind'
           action: "Look for a slow disk on it; it would not be of use as a leader"
+      - alert: KontikiDiskLow
+        # Gateways report 0 and have no term.
+        expr: kontiki_disk_free_bytes < 2 * 1024 ^ 3 and kontiki_term > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left"
+          action: "Free space on the file system of its data directory; kontiki status shows all replicas"
+      - alert: KontikiDiskNearlyFull
+        # A replica stops leading below 128 MiB, and may lead again above 256 MiB.
+        expr: kontiki_disk_free_bytes < 256 * 1024 ^ 2 and kontiki_term > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left, and stops when it is used up"
+          action: "Free space now: docs/operations.md, A disk fills up"
       - alert: KontikiErrors
         expr: rate(kontiki_api_errors_total[5m]) > 0.01 * rate(kontiki_api_requests_total[5m])
         for: 5m

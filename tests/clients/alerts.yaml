@@ -23,6 +23,8 @@ tests:
       - { series: 'kontiki_pods_unschedulable{instance="r1"}', values: 0x60 }
       - { series: 'kontiki_reconciles_total{instance="r1"}', values: 0+3000x60 }
       - { series: 'kontiki_reconcile_errors_total{instance="r1"}', values: 0+30x60 }
+      - { series: 'kontiki_disk_free_bytes{instance="r1"}', values: 10737418240x60 }
+      - { series: 'kontiki_disk_free_bytes{instance="g1"}', values: 0x60 }
       # 30 days after the end of the test.
       - { series: 'kontiki_certificate_expires_seconds{instance="r1"}', values: 2593800x60 }
       - { series: 'kontiki_certificate_expires_seconds{instance="g1"}', values: 0x60 }
@@ -31,6 +33,8 @@ tests:
       - { eval_time: 30m, alertname: KontikiNoLeader }
       - { eval_time: 30m, alertname: KontikiLeadershipMoves }
       - { eval_time: 30m, alertname: KontikiReplicaLags }
+      - { eval_time: 30m, alertname: KontikiDiskLow }
+      - { eval_time: 30m, alertname: KontikiDiskNearlyFull }
       - { eval_time: 30m, alertname: KontikiErrors }
       - { eval_time: 30m, alertname: KontikiOverloaded }
       - { eval_time: 30m, alertname: KontikiAuditIncomplete }
@@ -139,6 +143,28 @@ tests:
             exp_annotations:
               summary: More than one in ten reconciles fails on r1
               action: Its log names the objects and the errors
+
+  - name: a disk fills up
+    interval: 30s
+    input_series:
+      - { series: 'kontiki_term{instance="r1"}', values: 7x30 }
+      - { series: 'kontiki_disk_free_bytes{instance="r1"}', values: 1073741824x15 104857600x15 }
+    alert_rule_test:
+      - { eval_time: 6m, alertname: KontikiDiskNearlyFull }
+      - eval_time: 6m
+        alertname: KontikiDiskLow
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: r1 }
+            exp_annotations:
+              summary: r1 has 1GiB of disk space left
+              action: Free space on the file system of its data directory; kontiki status shows all replicas
+      - eval_time: 10m
+        alertname: KontikiDiskNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: r1 }
+            exp_annotations:
+              summary: r1 has 100MiB of disk space left, and stops when it is used up
+              action: "Free space now: docs/operations.md, A disk fills up"
 
   - name: certificates that were not renewed
     interval: 30s
