@@ -92,8 +92,10 @@ impl Client {
         if let Some(way) = ways.get(&key) {
             return way.clone();
         }
-        // A peer that moved leaves its old connections behind.
-        ways.retain(|(peer, _), _| peer.id != to.id || peer.endpoint == to.endpoint);
+        // A peer that moved leaves its old connections behind. Calls do not show that it has: they also probe other endpoints.
+        if traffic == Traffic::Raft {
+            ways.retain(|(peer, _), _| peer.id != to.id || peer.endpoint == to.endpoint);
+        }
         let _inside = self.runtime.enter();
         let client = PeerServiceClient::new(channel(to, Arc::clone(&self.keys)))
             .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
