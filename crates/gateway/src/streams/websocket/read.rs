@@ -106,12 +106,22 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if self.frame.is_some() {
             return Ok(self.piece());
         }
-        let Some(header) = header(&self.buffer)? else {
-            return Ok(None);
+        let header = loop {
+            let Some(header) = header(&self.buffer)? else {
+                return Ok(None);
+            };
+            let opcode = header.opcode;
+            if opcode < CLOSE {
+                break header;
+            }
+            match (opcode, self.control_payload(header)?) {
+                (_, None) => return Ok(None),
+                (PING, Some(payload)) => return Ok(Some(Event::Ping(payload))),
+                (CLOSE, Some(_)) => return Ok(Some(Event::Close)),
+                // A client may send any number of pongs without a ping.
+                (_, Some(_)) => {}
+            }
         };
-        if header.opcode >= CLOSE {
-            return self.control(header);
-        }
         let continues = header.opcode == CONTINUATION;
         if continues != self.in_message {
             return Err(Error::Protocol("frames of two messages are mixed"));
@@ -144,11 +154,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Some(Event::Piece(piece))
     }
 
-    fn control(&mut self, header: Header) -> Result<Option<Event>, Error> {
+    /// Takes a control frame out of the buffer. `None` if it is incomplete.
+    fn control_payload(&mut self, header: Header) -> Result<Option<Bytes>, Error> {
         let Header {
-            opcode,
-            mut frame,
-            n_bytes,
+            mut frame, n_bytes, ..
         } = header;
         if !frame.is_final || frame.n_left > CONTROL_BYTES {
             return Err(Error::Protocol("a control frame is too long"));
@@ -160,12 +169,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         self.buffer.advance(n_bytes);
         let mut payload = self.buffer.split_to(n_payload);
         unmask(&mut payload, &mut frame.mask);
-        match opcode {
-            PING => Ok(Some(Event::Ping(payload.freeze()))),
-            CLOSE => Ok(Some(Event::Close)),
-            // Pongs are allowed without a ping.
-            _ => self.take(),
-        }
+        Ok(Some(payload.freeze()))
     }
 }
 
@@ -287,6 +291,14 @@ mod tests {
         }
         drop(writing.await);
         Ok(found)
+    }
+
+    #[tokio::test]
+    async fn unsolicited_pongs_do_not_use_up_the_stack() {
+        let frames = [frame(0x8A, b"").repeat(300_000), frame(0x89, b"!")].concat();
+        let mut reader = Reader::new(tokio::io::empty(), &frames);
+        let event = reader.next().await.unwrap();
+        assert_eq!(event, Some(Event::Ping(Bytes::from_static(b"!"))));
     }
 
     #[tokio::test]
