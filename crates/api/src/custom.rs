@@ -17,6 +17,7 @@ use crate::kind::{Kind, Subresource};
 use crate::managed_fields::fieldset::FieldSet;
 use crate::meta::{self, Meta};
 use crate::schema::Schema;
+use crate::size::{Budget, TooLarge};
 
 mod columns;
 mod default;
@@ -117,8 +118,14 @@ impl CustomKind {
         Ok(unknown)
     }
 
+    /// Fills in the defaults, or none of them if they are too large. Writes report that by `check_defaults`. Reads do not, so
+    /// that an object stays readable when its definition gains a large default.
     pub(crate) fn default(&self, object: &mut Value) {
-        default::default(&self.structural, object);
+        let _ = default::default(&self.structural, object, &mut Budget::for_defaults());
+    }
+
+    pub(crate) fn check_defaults(&self, object: &Value) -> Result<(), TooLarge> {
+        default::measure(&self.structural, object, &mut Budget::for_defaults())
     }
 
     /// Counts the generation: of all but the metadata, and the status where that is written apart.

@@ -19,6 +19,7 @@ use crate::schema::{self, Checked};
 mod built_in;
 mod conversion;
 mod facts;
+mod size_limits;
 
 pub use built_in::{Admit, BuiltIn, Hooks};
 pub use conversion::Conversion;
@@ -256,7 +257,7 @@ impl Kind {
         self.has(Subresource::Status)
     }
 
-    /// Fills in defaults. Call after `schema::check`.
+    /// Fills in defaults. Call after `schema::check`; use `try_default` for an object that a client sent.
     pub fn default(&self, object: &mut Value) {
         meta::drop_empty(object);
         match self {

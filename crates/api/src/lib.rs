@@ -40,6 +40,7 @@ pub mod scheduling;
 mod schema;
 pub mod selector;
 pub mod semver;
+pub mod size;
 pub mod stored;
 pub mod table;
 pub mod time;

@@ -40,6 +40,7 @@ mod selection;
 mod server;
 mod service_accounts;
 mod services;
+mod size_limits;
 mod subresources;
 pub mod testing;
 mod tunnel;

@@ -22,6 +22,10 @@ pub(crate) struct Structural {
     pub(crate) nullable: bool,
     pub(crate) default: Option<Value>,
     pub(crate) properties: BTreeMap<Box<str>, Structural>,
+    /// Names of the properties that have a default, so that defaulting does not visit the others.
+    pub(crate) defaulted: Vec<Box<str>>,
+    /// Whether this schema or one below it has a default.
+    pub(crate) has_defaults: bool,
     pub(crate) additional: Option<Additional>,
     pub(crate) items: Option<Box<Structural>>,
     pub(crate) preserves_unknown: bool,
@@ -81,7 +85,7 @@ impl Structural {
             _ => None,
         };
         let items = &schema["items"];
-        Self {
+        let mut structural = Self {
             kind: schema["type"].as_str().unwrap_or_default().into(),
             nullable: flag("nullable"),
             default: schema
@@ -91,6 +95,8 @@ impl Structural {
             properties: properties
                 .map(|(name, of)| (name.as_str().into(), Self::of(of)))
                 .collect(),
+            defaulted: Vec::new(),
+            has_defaults: false,
             additional,
             items: items.is_object().then(|| Box::new(Self::of(items))),
             preserves_unknown: flag("x-kubernetes-preserve-unknown-fields"),
@@ -103,7 +109,22 @@ impl Structural {
                 .get("x-kubernetes-validations")
                 .filter(|rules| rules.as_array().is_some_and(|rules| !rules.is_empty()))
                 .map(|rules| Box::new(rules.clone())),
-        }
+        };
+        structural.index_defaults();
+        structural
+    }
+
+    fn index_defaults(&mut self) {
+        self.defaulted = (self.properties.iter())
+            .filter(|(_, of)| of.default.is_some())
+            .map(|(name, _)| name.clone())
+            .collect();
+        let has_defaults = self.default.is_some()
+            || (self.properties.values())
+                .chain(self.additional_schema())
+                .chain(self.items.as_deref())
+                .any(|of| of.has_defaults);
+        self.has_defaults = has_defaults;
     }
 
     /// Only parses the type and the constraints of the value itself, for callers that don't need nested schemas.

@@ -134,7 +134,10 @@ impl Writer<'_> {
         };
         // As it was stored then: without zeros, with amounts in their canonical form.
         let is_read = last["apiVersion"] == self.kind.api_version();
-        if !is_read || self.kind.check(&mut last).is_err() {
+        if !is_read
+            || self.kind.check(&mut last).is_err()
+            || self.kind.check_defaults(&last).is_err()
+        {
             return false;
         }
         let changes = walk::compare(self.shape(), Some(&last), live, nothing());

@@ -1,10 +1,18 @@
-//! JSON patch (RFC 6902). The total size of what it copies is limited, because a small patch of copies can make a document grow
-//! exponentially.
+//! JSON patch (RFC 6902).
+//!
+//! Small operations can have large effects: copies make a document grow exponentially, moves nest it without end, and each
+//! insertion at the front of a list shifts all of its items. So every operation is checked before it is applied.
 
 use json_patch::{Patch, PatchOperation};
+use kontiki_api::size::{Budget, MAX_OBJECTS, Size, TooLarge};
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
+use serde::Deserialize as _;
 use serde_json::Value;
+
+/// List items that the operations of one patch may shift. This allows the most operations, each at the front of a list of as
+/// many items.
+const MAX_SHIFTED_ITEMS: usize = 2 * limits::PATCH_OPS * limits::PATCH_OPS;
 
 /// Applies `patch` to `document`; all or nothing is the caller's, who drops the document on an error.
 pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
@@ -16,21 +24,11 @@ pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
         );
         return Err(Status::new(Reason::RequestEntityTooLarge, message));
     }
-    let Patch(ops) = serde_json::from_value(patch.clone())
+    let Patch(ops) = Patch::deserialize(patch)
         .map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
-    let mut copied_bytes = 0;
+    let mut costs = Costs::new();
     for op in &ops {
-        if let PatchOperation::Copy(copy) = op {
-            copied_bytes += document.pointer(copy.from.as_str()).map_or(0, size_bytes);
-            if copied_bytes > limits::REQUEST_BYTES {
-                let message = format!(
-                    "Unable to complete the copy, the accumulated size increase of copy is \
-                     {copied_bytes}, exceeding the limit {}",
-                    limits::REQUEST_BYTES
-                );
-                return Err(Status::new(Reason::RequestEntityTooLarge, message));
-            }
-        }
+        costs.charge(document, op)?;
         if let PatchOperation::Test(test) = op
             && test.value.is_null()
             && is_absent(document, test.path.as_str())
@@ -55,19 +53,82 @@ fn is_absent(document: &Value, path: &str) -> bool {
     parent.is_some_and(Value::is_object) && document.pointer(path).is_none()
 }
 
-/// About the length of the value's JSON: only `copy` multiplies bytes, so only what it copies is measured.
-fn size_bytes(value: &Value) -> usize {
-    match value {
-        Value::Null | Value::Bool(_) | Value::Number(_) => 8,
-        Value::String(text) => text.len() + 2,
-        Value::Array(items) => 2 + items.iter().map(size_bytes).sum::<usize>(),
-        Value::Object(fields) => {
-            2 + fields
-                .iter()
-                .map(|(name, value)| name.len() + 4 + size_bytes(value))
-                .sum::<usize>()
+/// What the operations of a patch have cost so far.
+struct Costs {
+    copied: Budget,
+    /// Values that were moved to a deeper place, for which they had to be measured.
+    moved: Budget,
+    n_shifted_items: usize,
+}
+
+impl Costs {
+    const fn new() -> Self {
+        let bytes = limits::REQUEST_BYTES;
+        Self {
+            copied: Budget::new("the copies of the JSON patch", bytes, MAX_OBJECTS / 2),
+            moved: Budget::new("the moves of the JSON patch", 2 * bytes, 2 * MAX_OBJECTS),
+            n_shifted_items: 0,
         }
     }
+
+    /// Refuses an operation that would exceed a limit. Invalid paths pass, because applying the operation reports them.
+    fn charge(&mut self, document: &Value, op: &PatchOperation) -> Result<(), Status> {
+        let path = op.path().as_str();
+        let size_at = |from: &str| document.pointer(from).map(Size::of).unwrap_or_default();
+        match op {
+            PatchOperation::Add(add) => check_depth(path, Size::of(&add.value))?,
+            PatchOperation::Replace(replace) => return check_depth(path, Size::of(&replace.value)),
+            PatchOperation::Copy(copy) => {
+                let size = size_at(copy.from.as_str());
+                self.copied.charge(size)?;
+                check_depth(path, size)?;
+            }
+            PatchOperation::Move(moved) => {
+                let from = moved.from.as_str();
+                if depth_of(path) > depth_of(from) {
+                    let size = size_at(from);
+                    self.moved.charge(size)?;
+                    check_depth(path, size)?;
+                }
+                self.shift(document, from)?;
+            }
+            PatchOperation::Remove(_) => {}
+            PatchOperation::Test(_) => return Ok(()),
+        }
+        self.shift(document, path)
+    }
+
+    /// Counts the list items that an insertion or a removal at `path` shifts.
+    fn shift(&mut self, document: &Value, path: &str) -> Result<(), Status> {
+        let n_items = path.rsplit_once('/').and_then(|(parent, idx)| {
+            let idx: usize = idx.parse().ok()?;
+            document.pointer(parent)?.as_array()?.len().checked_sub(idx)
+        });
+        self.n_shifted_items += n_items.unwrap_or(0);
+        if self.n_shifted_items > MAX_SHIFTED_ITEMS {
+            let why = format!(
+                "the JSON patch would shift more than {MAX_SHIFTED_ITEMS} list items: replace long lists as a whole"
+            );
+            return Err(TooLarge(why).into());
+        }
+        Ok(())
+    }
+}
+
+/// The number of steps of a JSON pointer.
+fn depth_of(path: &str) -> usize {
+    path.matches('/').count()
+}
+
+/// Refuses to put a value where it would be nested deeper than a request may be.
+fn check_depth(path: &str, value: Size) -> Result<(), Status> {
+    if depth_of(path) + value.depth > limits::NESTING_DEPTH {
+        return Err(Status::bad_request(format!(
+            "the result of the JSON patch would be nested deeper than {}",
+            limits::NESTING_DEPTH
+        )));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -135,6 +196,55 @@ mod tests {
         for (patch, reason) in cases {
             let status = apply(&mut json!({"b": 1}), &patch).unwrap_err();
             assert_eq!(status.reason, reason, "{patch}");
+        }
+    }
+
+    fn nested(depth: usize) -> Value {
+        (0..depth).fold(json!(1), |value, _| json!({"a": value}))
+    }
+
+    #[test]
+    fn no_operation_nests_deeper_than_the_limit() {
+        let half = limits::NESTING_DEPTH / 2;
+        let path = format!("/x{}", "/a".repeat(half - 1));
+        for (depth, fits) in [(half, true), (half + 1, false)] {
+            for op in [
+                json!({"op": "add", "path": path, "value": nested(depth)}),
+                json!({"op": "replace", "path": path, "value": nested(depth)}),
+                json!({"op": "copy", "path": path, "from": "/y"}),
+                json!({"op": "move", "path": path, "from": "/y"}),
+            ] {
+                let mut document = json!({"x": nested(half), "y": nested(depth)});
+                let result = apply(&mut document, &json!([op]));
+                assert_eq!(result.is_ok(), fits, "{} at depth {depth}", op["op"]);
+                assert!(Size::of(&document).depth <= limits::NESTING_DEPTH);
+            }
+        }
+    }
+
+    #[test]
+    fn a_document_that_is_too_deep_already_can_be_patched() {
+        let mut document = json!({"x": nested(120), "finalizers": ["a"]});
+        let patch = json!([{"op": "remove", "path": "/finalizers/0"}]);
+        apply(&mut document, &patch).unwrap();
+        assert_eq!(document["finalizers"], json!([]));
+    }
+
+    #[test]
+    fn repeated_work_on_a_large_value_is_bounded() {
+        let there_and_back = |from: &str, path: &str| {
+            [(from, path), (path, from)]
+                .map(|(from, path)| json!({"op": "move", "from": from, "path": path}))
+        };
+        for (ops, cause) in [
+            (there_and_back("/list", "/deep/list"), "the moves"),
+            (there_and_back("/list/0", "/list/1"), "shift"),
+        ] {
+            let patch = ops.into_iter().cycle().take(limits::PATCH_OPS).collect();
+            let mut document = json!({"list": vec![0; 100_000], "deep": {}});
+            let status = apply(&mut document, &patch).unwrap_err();
+            assert_eq!(status.reason, Reason::RequestEntityTooLarge);
+            assert!(status.message.contains(cause), "{}", status.message);
         }
     }
 

@@ -63,6 +63,7 @@ impl ApiServer {
         if target.kind.definition().is_some_and(|it| it.is_deleting) {
             return Err(undefined(&OpResult::Deleting));
         }
+        self.check_item_count(target, &target.kind, &body.value)?;
         if let Some(Review::Binding) = target.kind.review() {
             return self.bind_by_name(context, target, body, options).await;
         }
@@ -72,7 +73,7 @@ impl ApiServer {
         let mut warnings = Vec::new();
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
-        target.kind.default(&mut object);
+        target.kind.try_default(&mut object)?;
         let (manager, now) = (field_manager(context, options), self.now_text());
         self.writer(target, &manager, &now)
             .update(None, &mut object);

@@ -108,13 +108,14 @@ impl ApiServer {
             })
         };
         check_type(&target.kind, &mut new)?;
+        self.check_item_count(target, &target.kind, &new)?;
         let unknown = strict_errors(&target.kind, &mut new).map_err(|why| invalid(&new, why))?;
         let strict = [repetitions, unknown.as_slice()].concat();
         report(strict, options.field_validation, warnings)
             .map_err(|why| invalid(&new, format!("strict decoding error: {why}")))?;
         match_namespace(target, &mut new)?;
         match_name(target, &mut new)?;
-        target.kind.default(&mut new);
+        self.apply_defaults(target, &target.kind, &mut new)?;
         Ok(new)
     }
 
@@ -159,7 +160,7 @@ impl ApiServer {
                     let applied = writer.apply(Some(&live), &config, force);
                     answers.check()?;
                     let mut new = applied?;
-                    target.kind.default(&mut new);
+                    self.apply_defaults(target, &target.kind, &mut new)?;
                     Ok(Change {
                         is_pinned: pins(PatchType::Apply { force }, &config),
                         ..Change::to(new)
@@ -197,7 +198,7 @@ impl ApiServer {
         let mut new = self
             .writer(target, manager, &now)
             .apply(None, config, true)?;
-        target.kind.default(&mut new);
+        self.apply_defaults(target, &target.kind, &mut new)?;
         target.kind.to_stored(&mut new);
         self.create_object(context, target, new, options, warnings)
             .await
@@ -217,6 +218,9 @@ impl ApiServer {
             return Err(Status::bad_request("error decoding patch: not an object"));
         }
         check_type(&target.kind, &mut config)?;
+        self.check_item_count(target, &target.kind, &config)?;
+        // The merge copies the default of a list's key for each item that lacks it.
+        target.kind.check_defaults(&config)?;
         if config
             .pointer("/metadata/managedFields")
             .is_some_and(|entries| !entries.is_null())

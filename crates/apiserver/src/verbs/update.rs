@@ -37,10 +37,11 @@ impl ApiServer {
             return self.update_scale(context, target, body, options).await;
         }
         let mut warnings = Vec::new();
+        self.check_item_count(target, &target.kind, &body.value)?;
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
         match_name(target, &mut object)?;
-        target.kind.default(&mut object);
+        self.apply_defaults(target, &target.kind, &mut object)?;
         let (manager, now) = (field_manager(context, options), self.now_text());
         self.catch_up(Meta::of(&object).resource_version()).await;
         if target.subresource.is_none()

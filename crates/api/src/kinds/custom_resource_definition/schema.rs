@@ -9,6 +9,7 @@ use super::text;
 use crate::custom::structural::Structural;
 use crate::custom::{default_by, prune, rules, validate_by};
 use crate::field_error::FieldError;
+use crate::size::Budget;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 /// Keywords that are not allowed in structural schemas, with their error messages.
@@ -332,7 +333,9 @@ fn default(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
         let detail = "must not have unknown fields";
         errors.push(FieldError::invalid(at.clone(), value, detail));
     }
-    default_by(&of, &mut pruned);
+    if let Err(error) = default_by(&of, &mut pruned, &mut Budget::for_defaults()) {
+        return errors.push(FieldError::forbidden(at, error.0));
+    }
     for mut error in validate_by(&of, &pruned, None) {
         error.field = match error.field.as_str() {
             "<nil>" => at.clone(),

@@ -1,6 +1,7 @@
 //! Applies the patch of a webhook in the version that was sent to it, and converts the result back.
 
 use kontiki_api::Kind;
+use kontiki_api::size::Size;
 use kontiki_base::status::Status;
 use serde_json::Value;
 
@@ -35,12 +36,16 @@ pub(super) fn apply(
     let shown = Versioned::new(request, kind, Some(stored)).new;
     let mut new = shown.map(std::borrow::Cow::into_owned).unwrap_or_default();
     json::apply(&mut new, patch).map_err(|why| internal(why.message))?;
+    let patched = Size::of(&new).check("the object that a webhook patched");
+    patched.map_err(internal)?;
     // A Binding or another body of an action has no kind of ours to be checked against.
     if stored["kind"] == kind.stored().kind() {
         check_type(kind, &mut new).map_err(|why| internal(why.message))?;
+        let (server, target) = (request.server, request.target);
+        server.check_item_count(target, kind, &new)?;
         strict_errors(kind, &mut new).map_err(internal)?;
-        match_namespace(request.target, &mut new).map_err(|why| internal(why.message))?;
-        kind.default(&mut new);
+        match_namespace(target, &mut new).map_err(|why| internal(why.message))?;
+        server.apply_defaults(target, kind, &mut new)?;
         kind.to_stored(&mut new);
     }
     let changed = *stored != new;
