@@ -17,6 +17,7 @@ use kontiki_state::Object;
 
 use crate::owned::{claim, to_daemon_sets};
 use crate::plan::Plan;
+use crate::pods::burst;
 use crate::selector;
 use crate::view::{Found, View};
 use crate::{Controller, Error, Watch, WorkKey, history, itself};
@@ -110,6 +111,7 @@ impl Controller for DaemonSetController {
             let fit = node_pods::fit(&wanted, &node);
             (node, fit)
         });
+        let room = burst(&set.object, BURST);
         let mut work = Work {
             view,
             generation: template::generation(&set),
@@ -120,7 +122,7 @@ impl Controller for DaemonSetController {
             nodes: nodes.collect(),
             pods,
             plan,
-            room: BURST,
+            room,
         };
         if !work.manage() && work.rolls() {
             work.roll();

@@ -3,11 +3,21 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kontiki_state::Object;
 
 use crate::view::{Found, ms_of};
 
 /// What a generated suffix leaves of a name.
 const PREFIX_CHARS: usize = 58;
+
+/// Bytes of the pods that one step creates.
+const BURST_BYTES: usize = 8 << 20;
+
+/// The number of pods that one step may create from the template in `owner`: `most`, or fewer if the template is large. Each
+/// pod is a copy of it, which stays in memory until the step is committed.
+pub fn burst(owner: &Object, most: usize) -> usize {
+    (BURST_BYTES / owner.size_bytes().max(1)).clamp(1, most)
+}
 
 /// `status.phase`.
 pub fn phase(pod: &Pod) -> &str {

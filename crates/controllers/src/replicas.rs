@@ -13,7 +13,7 @@ use crate::commit::REPLICA_FAILURE;
 use crate::owned::claim;
 use crate::plan::Plan;
 use crate::pods::{
-    available_in_ms, controller_ref, deletion_rank, from_template, is_active, is_finished,
+    available_in_ms, burst, controller_ref, deletion_rank, from_template, is_active, is_finished,
     is_ready, name_prefix,
 };
 use crate::selector::{self, selects};
@@ -67,7 +67,8 @@ pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, 
     let count = usize::try_from(wanted.replicas).unwrap_or(0);
     if set.metadata().deletion_timestamp.is_none() {
         if active.len() < count {
-            create_pods(&set, &wanted, (count - active.len()).min(BURST), &mut plan);
+            let missing = (count - active.len()).min(burst(&set.object, BURST));
+            create_pods(&set, &wanted, missing, &mut plan);
         } else if active.len() > count {
             let excess = (active.len() - count).min(BURST);
             active = delete_pods(view, &set, &active, excess, &mut plan)?;

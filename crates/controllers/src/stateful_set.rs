@@ -17,6 +17,7 @@ use kontiki_state::Object;
 
 use crate::owned::{claim_named, to_stateful_sets};
 use crate::plan::Plan;
+use crate::pods::burst;
 use crate::selector;
 use crate::view::{Found, View};
 use crate::{Controller, Error, Watch, WorkKey, history, itself};
@@ -111,6 +112,7 @@ impl Controller for StatefulSetController {
             claim_named::<_, Pod>(view, &set, &spec.selector, &member, &mut plan)?;
         let revisions = history::revisions(view, &set, &spec.selector, &mut plan)?;
         let chosen = revisions::choose(view, &set, &revisions, &mut plan)?;
+        let room = burst(&set.object, BURST);
         let mut work = Work {
             view,
             set,
@@ -120,7 +122,7 @@ impl Controller for StatefulSetController {
             update: chosen.update,
             collisions: chosen.collisions,
             plan,
-            room: BURST,
+            room,
         };
         let mut status = work.count(&pods);
         if work.set.metadata.deletion_timestamp.is_none() {

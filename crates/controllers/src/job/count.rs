@@ -55,7 +55,7 @@ impl Work<'_> {
         let mut completed = parse(self.status.completed_indexes.as_deref().unwrap_or_default());
         // The job may have been made smaller since.
         let n_indexes = self.spec.completions.unwrap_or(0);
-        completed.retain(|index| *index < n_indexes);
+        completed.truncate(n_indexes);
         let mut policy_failure = None;
         let (mut succeeded, mut failed) = (0, 0);
         for pod in self.pods.clone() {
@@ -89,7 +89,7 @@ impl Work<'_> {
         }
         add(&mut self.status.failed, failed);
         if self.indexed() {
-            let count = completed.len() as i32;
+            let count = completed.count() as i32;
             self.status.succeeded = (count > 0).then_some(count);
             self.status.completed_indexes = (count > 0).then(|| render(&completed));
         } else {

@@ -3,12 +3,10 @@
 //! The number of failures of an index is stored in an annotation of its latest pod. So a failed pod is only counted and
 //! released after its replacement exists or its index has finally failed. Otherwise, the number could be lost in between.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Work;
-use super::indexes::{index_of, parse, render};
+use super::indexes::{Indexes, index_of, parse, render};
 use super::status::is_ending;
 use crate::view::Found;
 
@@ -75,9 +73,9 @@ impl Work<'_> {
     }
 
     /// Indexes that have failed for good.
-    pub fn failed_indexes(&self) -> BTreeSet<i32> {
+    pub fn failed_indexes(&self) -> Indexes {
         let mut failed = parse(self.status.failed_indexes.as_deref().unwrap_or_default());
-        failed.retain(|index| *index < self.spec.completions.unwrap_or(0));
+        failed.truncate(self.spec.completions.unwrap_or(0));
         failed
     }
 
@@ -101,8 +99,8 @@ impl Work<'_> {
         let last = self.spec.completions.unwrap_or(0);
         let mut others = self.pods.iter();
         index >= last
-            || failed.contains(&index)
-            || completed.contains(&index)
+            || failed.contains(index)
+            || completed.contains(index)
             || others.any(|other| {
                 let same = index_of(other) == Some(index) && other.uid() != pod.uid();
                 same && Failures::before(other).total() >= after.total()

@@ -7,18 +7,18 @@ use kontiki_api::meta::{add_finalizer, remove_finalizer};
 
 use super::count::tracked;
 use super::failure_policy::Verdict;
-use super::indexes::{INDEX, index_of, parse};
+use super::indexes::{INDEX, Indexes, index_of, parse};
 use super::per_index::Failures;
 use super::{FINALIZER, Work};
 use crate::plan::Plan;
 use crate::pods::{
-    controller_ref, deletion_rank, ended_ms, from_template, is_active, is_finished, name_prefix,
-    name_prefix_with, phase,
+    burst, controller_ref, deletion_rank, ended_ms, from_template, is_active, is_finished,
+    name_prefix, name_prefix_with, phase,
 };
 use crate::view::Found;
 
 /// Pods created in one step.
-const BURST: i32 = 500;
+const BURST: usize = 500;
 /// First and longest pause after failures, in milliseconds (upstream's defaults).
 const BACKOFF_FIRST_MS: u64 = 10_000;
 const BACKOFF_CAP_MS: u64 = 600_000;
@@ -72,7 +72,7 @@ impl Work<'_> {
             None if succeeded > 0 => n_active.min(self.parallelism()),
             None => self.parallelism(),
             Some(completions) => {
-                let failed = i32::try_from(self.failed_indexes().len()).unwrap_or(i32::MAX);
+                let failed = i32::try_from(self.failed_indexes().count()).unwrap_or(i32::MAX);
                 let open = completions - succeeded - failed;
                 open.min(self.parallelism()).max(0)
             }
@@ -88,7 +88,8 @@ impl Work<'_> {
         } else {
             0
         };
-        let missing = (wanted - n_active - waiting).min(BURST);
+        let most = i32::try_from(burst(&self.job.object, BURST)).unwrap_or(i32::MAX);
+        let missing = (wanted - n_active - waiting).min(most);
         if missing <= 0 {
             return;
         }
@@ -126,24 +127,19 @@ impl Work<'_> {
     }
 
     fn create_indexed(&mut self, active: &[Found<Pod>], missing: usize) {
-        let mut taken: BTreeSet<i32> = active.iter().filter_map(|pod| index_of(pod)).collect();
-        taken.extend(parse(
+        let mut taken: Indexes = active.iter().filter_map(|pod| index_of(pod)).collect();
+        taken.add_all(parse(
             self.status.completed_indexes.as_deref().unwrap_or_default(),
         ));
-        taken.extend(self.failed_indexes());
+        taken.add_all(self.failed_indexes());
         if self.replaces_only_failed() {
             let unfinished = self.pods.iter().filter(|pod| !is_finished(pod));
             taken.extend(unfinished.filter_map(|pod| index_of(pod)));
         }
-        let mut missing = missing;
-        for index in 0..self.spec.completions.unwrap_or(0) {
-            if missing == 0 {
-                return;
-            }
-            if taken.contains(&index) {
-                continue;
-            }
-            missing -= 1;
+        for index in taken
+            .absent_below(self.spec.completions.unwrap_or(0))
+            .take(missing)
+        {
             let pause = match self.limit_per_index() {
                 Some(_) => self.remaining_backoff_ms(Some(index)),
                 None => 0,

@@ -90,7 +90,7 @@ impl Work<'_> {
             let message = "Job was active longer than specified deadline";
             return failure("DeadlineExceeded", message);
         }
-        let failed = i32::try_from(self.failed_indexes().len()).unwrap_or(i32::MAX);
+        let failed = i32::try_from(self.failed_indexes().count()).unwrap_or(i32::MAX);
         if self
             .spec
             .max_failed_indexes

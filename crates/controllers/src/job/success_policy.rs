@@ -1,18 +1,16 @@
 //! `successPolicy`: decides when enough indexes have succeeded. The first rule that is satisfied decides.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::api::batch::v1::SuccessPolicy;
 
-use super::indexes::parse;
+use super::indexes::{Indexes, parse};
 
 /// The rule that is met, in words.
-pub fn met(policy: &SuccessPolicy, completed: &BTreeSet<i32>) -> Option<String> {
+pub fn met(policy: &SuccessPolicy, completed: &Indexes) -> Option<String> {
     let rule = policy.rules.iter().position(|rule| {
         let named = rule.succeeded_indexes.as_deref().map(parse);
         let (done, all) = match &named {
-            Some(named) => (named.intersection(completed).count(), named.len()),
-            None => (completed.len(), usize::MAX),
+            Some(named) => (named.count_common(completed), named.count()),
+            None => (completed.count(), usize::MAX),
         };
         let wanted = rule
             .succeeded_count

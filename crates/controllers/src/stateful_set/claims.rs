@@ -4,6 +4,8 @@
 //! Deletion is the garbage collector's: a claim that should go with the set belongs to the set, one that should go
 //! when its pod is scaled away belongs to the pod from then on.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
@@ -73,7 +75,8 @@ impl Work<'_> {
             });
         }
         let others = spec.volumes.take().into_iter().flatten();
-        volumes.extend(others.filter(|it| names.iter().all(|(name, _)| *name != it.name)));
+        let replaced: BTreeSet<&String> = names.iter().map(|(template, _)| template).collect();
+        volumes.extend(others.filter(|it| !replaced.contains(&it.name)));
         spec.volumes = (!volumes.is_empty()).then_some(volumes);
     }
 
@@ -83,17 +86,13 @@ impl Work<'_> {
             return false;
         };
         let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
-        let mounts = |template: &str, claim: &str| {
-            let mut volumes = volumes.into_iter().flatten();
-            volumes.any(|volume| {
-                let source = volume.persistent_volume_claim.as_ref();
-                volume.name == template && source.is_some_and(|it| it.claim_name == claim)
-            })
-        };
+        let mounted: BTreeSet<(&String, &String)> = (volumes.into_iter().flatten())
+            .filter_map(|it| Some((&it.name, &it.persistent_volume_claim.as_ref()?.claim_name)))
+            .collect();
         let names = self.claim_names(ordinal);
         names
             .iter()
-            .all(|(template, claim)| mounts(template, claim))
+            .all(|(template, claim)| mounted.contains(&(template, claim)))
     }
 
     fn claim(&self, name: &str) -> Result<Option<Found<PersistentVolumeClaim>>, Error> {

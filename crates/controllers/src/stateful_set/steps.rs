@@ -3,12 +3,14 @@
 //! In an ordered set each pod waits for those before it to be available, and what waits ends the step. In a parallel
 //! one nothing waits, but for `maxUnavailable` of an update.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::Work;
 use super::identity::{self, ordinal, revision_of};
+use super::{BURST, Work};
 use crate::Error;
 use crate::pods::{is_finished, phase};
 use crate::scaled::scaled;
@@ -20,6 +22,10 @@ enum Flow {
     On,
     Wait,
 }
+
+/// The pods that should run, by their distance from the first ordinal. Of the missing ones it has only the first few hundred,
+/// which is as many as a step can create: `spec.replicas` may be two billion.
+type Slots<'a> = BTreeMap<usize, Option<&'a Found<Pod>>>;
 
 fn is_going(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
@@ -33,23 +39,27 @@ impl Work<'_> {
         status: &mut StatefulSetStatus,
     ) -> Result<(), Error> {
         let count = usize::try_from(self.replicas()).unwrap_or(0);
-        let mut replicas: Vec<Option<&Found<Pod>>> = vec![None; count];
+        let n_listed = count.min(pods.len() + BURST);
+        let mut replicas: Slots<'_> = (0..n_listed).map(|slot| (slot, None)).collect();
         let mut condemned: Vec<(i32, &Found<Pod>)> = Vec::new();
         for pod in pods {
             let Some(ordinal) = ordinal(pod) else {
                 continue;
             };
             let slot = usize::try_from(i64::from(ordinal) - i64::from(self.start())).ok();
-            match slot.and_then(|slot| replicas.get_mut(slot)) {
-                Some(replica) => *replica = Some(pod),
+            match slot.filter(|slot| *slot < count) {
+                Some(slot) => _ = replicas.insert(slot, Some(pod)),
                 None => condemned.push((ordinal, pod)),
             }
         }
         condemned.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
         let condemned: Vec<&Found<Pod>> = condemned.into_iter().map(|(_, pod)| pod).collect();
 
-        for (idx, replica) in replicas.iter().enumerate() {
-            let ordinal = self.start() + i32::try_from(idx).unwrap_or(i32::MAX);
+        for (&idx, replica) in &replicas {
+            let offset = i32::try_from(idx).unwrap_or(i32::MAX);
+            let Some(ordinal) = self.start().checked_add(offset) else {
+                break;
+            };
             let current = status.current_replicas.unwrap_or(0);
             if self.keep(ordinal, *replica, current)? == Flow::Wait && self.ordered() {
                 return Ok(());
@@ -113,10 +123,10 @@ impl Work<'_> {
     /// The pod that may be scaled away though it is not available: it holds nothing up but itself.
     fn first_unavailable(
         &mut self,
-        replicas: &[Option<&Found<Pod>>],
+        replicas: &Slots<'_>,
         condemned: &[&Found<Pod>],
     ) -> Option<String> {
-        for replica in replicas {
+        for replica in replicas.values() {
             match replica {
                 Some(pod) if !self.is_unavailable(pod) => {}
                 Some(pod) => return Some(pod.uid().to_owned()),
@@ -163,7 +173,7 @@ impl Work<'_> {
 
     /// Deletes pods of old revisions in descending order of their ordinals: all that are not available, and as many others as
     /// `maxUnavailable` allows.
-    fn roll(&mut self, replicas: &[Option<&Found<Pod>>], status: &mut StatefulSetStatus) {
+    fn roll(&mut self, replicas: &Slots<'_>, status: &mut StatefulSetStatus) {
         let strategy = self.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.clone());
         let rolling = rolling.unwrap_or_default();
@@ -173,8 +183,9 @@ impl Work<'_> {
         let update = self.update.name.clone();
         let mut broken: Vec<&Found<Pod>> = Vec::new();
         let mut serving: Vec<&Found<Pod>> = Vec::new();
-        let mut unavailable = 0;
-        for (idx, replica) in replicas.iter().enumerate() {
+        // Pods that are not listed are missing.
+        let mut unavailable = self.replicas() - i32::try_from(replicas.len()).unwrap_or(i32::MAX);
+        for (&idx, replica) in replicas {
             let lacks = replica.is_none_or(|pod| self.is_unavailable(pod));
             unavailable += i32::from(lacks);
             let is_due = |pod: &&Found<Pod>| revision_of(pod) != update && !is_going(pod);
