@@ -18,6 +18,10 @@ use crate::object;
 const MAX_OPERATIONS: usize = 1000;
 /// Writes of one batch that run at once.
 const CONCURRENCY: usize = 64;
+/// Bytes of objects and messages in the results of one batch. Defaults can make each result far larger than its operation.
+const RESULTS_BYTES: usize = 64 << 20;
+/// Bytes of a message in the results beyond `RESULTS_BYTES`.
+const SHORT_MESSAGE_BYTES: usize = 1024;
 
 /// The result of operations in an atomic batch that were not executed because another one has failed: the canonical code
 /// ABORTED, whose HTTP status is 409.
@@ -41,6 +45,7 @@ pub async fn run(
     let results = stream::iter(request.operations)
         .map(|operation| run_one(face, context, operation.operation))
         .buffered(CONCURRENCY)
+        .map(size_limiter())
         .collect()
         .await;
     Ok(proto::BatchResponse { results })
@@ -99,7 +104,12 @@ async fn transact(
         Outcome::Failed(status) => failure(&status),
         Outcome::Aborted => aborted(culprit),
     };
-    Ok(outcomes.into_iter().zip(targets).map(result).collect())
+    Ok(outcomes
+        .into_iter()
+        .zip(targets)
+        .map(result)
+        .map(size_limiter())
+        .collect())
 }
 
 fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write), Status> {
@@ -136,6 +146,22 @@ fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write),
             Ok((target, write))
         }
         None => Err(Status::bad_request("operation: Required value")),
+    }
+}
+
+/// Passes results on. Beyond `RESULTS_BYTES`, objects come without their JSON, and messages are cut.
+fn size_limiter() -> impl FnMut(proto::BatchResult) -> proto::BatchResult {
+    let mut n_bytes = 0;
+    move |mut result| {
+        n_bytes += result.message.len() + result.object.as_ref().map_or(0, |it| it.json.len());
+        if n_bytes > RESULTS_BYTES {
+            let end = result.message.floor_char_boundary(SHORT_MESSAGE_BYTES);
+            result.message = result.message[..end].to_owned();
+            if let Some(object) = &mut result.object {
+                drop(std::mem::take(&mut object.json));
+            }
+        }
+        result
     }
 }
 
