@@ -1,5 +1,7 @@
 //! Rules of `metav1.Condition` (upstream `ValidateConditions`).
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::Value;
 
@@ -16,13 +18,11 @@ const STATUSES: &[&str] = &["False", "True", "Unknown"];
 /// Checks the conditions at a JSON pointer, which messages call `at`.
 pub fn validate(errors: &mut Errors, at: &Path<'_>, object: &Value, pointer: &str) {
     let conditions = list(object, pointer);
+    let mut seen = BTreeSet::new();
     for (i, value) in conditions.iter().enumerate() {
         let at = at.index(i);
         let kind = text(value, "/type");
-        if conditions[..i]
-            .iter()
-            .any(|other| text(other, "/type") == kind)
-        {
+        if !seen.insert(kind) {
             errors.duplicate(at.child("type"), kind);
         }
         validate_one(errors, &at, value);

@@ -42,7 +42,7 @@ pub(crate) use family::{Family, kinds_of};
 pub use naming::{Conditions, conditions_of, set_terminating};
 pub(crate) use openapi::schema_name;
 pub(crate) use prune::prune;
-pub(crate) use validate::validate as validate_by;
+pub(crate) use validate::{MAX_STEPS, validate as validate_by};
 
 use columns::PrinterColumn;
 use rules::Rules;
@@ -144,14 +144,14 @@ impl CustomKind {
 
     /// The rules beyond metadata that an object breaks.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = validate::validate(&self.structural, new, old);
+        let mut errors = validate::validate(&self.structural, new, old, &mut { MAX_STEPS });
         if let Some(scale) = &self.scale {
             errors.extend(scale.validate(new));
         }
         errors.extend(embedded::validate(&self.structural, new));
-        let was_sound = |old: &Value| lists::validate(&self.structural, old, "").is_empty();
+        let was_sound = |old: &Value| lists::validate(&self.structural, old).is_empty();
         if old.is_none_or(was_sound) {
-            errors.extend(lists::validate(&self.structural, new, ""));
+            errors.extend(lists::validate(&self.structural, new));
         }
         if self.rules.is_empty() {
             return errors;

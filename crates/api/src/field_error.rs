@@ -3,11 +3,22 @@
 //! Not here: the rules. They live with the kinds and in `meta`.
 
 use std::collections::HashSet;
-use std::fmt;
+use std::{fmt, io};
 
 use kontiki_base::status::{Cause, Details, Reason, Status, qualified};
 use serde::Serialize;
 use serde_json::Value;
+
+/// Errors that are collected for one object. It is refused anyway, and a malicious one could have millions.
+pub const MAX_ERRORS: usize = 1_000;
+/// Longest path in an error; a longer one is cut.
+pub(crate) const MAX_PATH_BYTES: usize = 1024;
+/// Longest detail of an error, and largest value that it shows. Many errors can quote the same large value.
+const MAX_PART_BYTES: usize = 16 * 1024;
+/// What an error shows in place of a larger value.
+const OMITTED: &str = "(too large to show)";
+/// Once the errors in an answer have this many bytes, the others are left out.
+const MAX_REPORT_BYTES: usize = 256 * 1024;
 
 /// What sort of rule a field broke.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,9 +95,9 @@ impl FieldError {
     ) -> Self {
         Self {
             kind,
-            field: field.into(),
+            field: truncated(field.into(), MAX_PATH_BYTES),
             bad_value,
-            detail: detail.into(),
+            detail: truncated(detail.into(), MAX_PART_BYTES),
         }
     }
 
@@ -169,6 +180,13 @@ impl FieldError {
             .collect()
     }
 
+    /// Whether the offending value was too large to be shown.
+    pub(crate) fn omits_value(&self) -> bool {
+        self.bad_value
+            .as_ref()
+            .is_some_and(|value| value == OMITTED)
+    }
+
     /// The message without the path: upstream's `ErrorBody`.
     pub fn body(&self) -> String {
         let words = self.kind.words();
@@ -200,8 +218,37 @@ impl fmt::Display for FieldError {
     }
 }
 
+/// Cuts a text that is longer than `max_bytes`, and marks the cut.
+pub(crate) fn truncated(text: String, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
+        return text;
+    }
+    format!("{}...", &text[..text.floor_char_boundary(max_bytes)])
+}
+
+/// The value that an error shows. A large one is left out entirely, because a part of it could be a part of a Secret, which
+/// `secret::without_content` would not recognize.
 fn to_value(value: impl Serialize) -> Value {
+    let mut capped = CappedSink(MAX_PART_BYTES);
+    if serde_json::to_writer(&mut capped, &value).is_err_and(|error| error.is_io()) {
+        return OMITTED.into();
+    }
     serde_json::to_value(value).unwrap_or_default()
+}
+
+/// Discards this many bytes, and fails when it gets more.
+struct CappedSink(usize);
+
+impl io::Write for CappedSink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let left = self.0.checked_sub(bytes.len());
+        self.0 = left.ok_or(io::ErrorKind::WriteZero)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A string as Go's `%q` prints it.
@@ -231,7 +278,19 @@ pub fn go_quote(text: &str) -> String {
 
 /// The `Invalid` answer (422) of one object, as upstream's `errors.NewInvalid`.
 pub fn invalid_status(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Status {
-    let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    let mut n_bytes = 0;
+    let mut messages: Vec<String> = (errors.iter().take(MAX_ERRORS))
+        .map(ToString::to_string)
+        .take_while(|message| {
+            let fits = n_bytes < MAX_REPORT_BYTES;
+            n_bytes += message.len();
+            fits
+        })
+        .collect();
+    let (errors, omitted) = errors.split_at(messages.len());
+    if !omitted.is_empty() {
+        messages.push("and more errors".to_owned());
+    }
     let mut known = HashSet::new();
     let messages = messages.iter().map(String::as_str);
     let messages: Vec<&str> = messages.filter(|message| known.insert(*message)).collect();

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use crate::admission::{Admission, Denied};
 use crate::custom::{CustomKind, DEFINITIONS};
 use crate::field_error::{FieldError, invalid_status};
-use crate::kinds;
 use crate::meta::{self, Meta, StatusMetadata};
 use crate::schema::{self, Checked};
+use crate::{kinds, pattern};
 
 mod built_in;
 mod conversion;
@@ -389,7 +389,9 @@ impl Kind {
         };
         match self {
             Self::BuiltIn(kind) => {
-                let validate = kind.hooks.validate;
+                let validate = |new: &Value, old: Option<&Value>| {
+                    pattern::with_budget(|| (kind.hooks.validate)(new, old))
+                };
                 let own = validate(new, old);
                 // Amounts were stored more exactly once: what cannot change may only be written otherwise now.
                 let is_only_renewed = |old: &Value| {

@@ -11,14 +11,33 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde_json::Value;
 
-use crate::podspec::json::{Fields, each, ensure, into_object, typed};
+use crate::field_error::MAX_ERRORS;
+use crate::podspec::json::{Fields, each, ensure, into_object, list, typed};
 use crate::podspec::totals::{self, Amounts, amounts};
 use crate::quantity::Quantity;
+use crate::size::Size;
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 const CONTAINER: &str = "Container";
 const POD: &str = "Pod";
 const CLAIM: &str = "PersistentVolumeClaim";
+
+/// Violations that are reported for one object.
+const MAX_VIOLATIONS: usize = 100;
+/// Bytes of JSON around a name and its amount: four quotes, a colon and a comma.
+const ENTRY_BYTES: usize = 6;
+
+/// The most that `set_defaults` adds to a pod. Each container gets a copy of each default.
+pub fn size_of_defaults(pod: &Value, range: &LimitRange) -> Size {
+    let n_containers =
+        list(pod, "/spec/containers").len() + list(pod, "/spec/initContainers").len();
+    let bytes: usize = (items(range, CONTAINER).into_iter())
+        .flat_map(|item| item.default_request.iter().chain(&item.default))
+        .flatten()
+        .map(|(name, amount)| name.len() + amount.0.len() + ENTRY_BYTES)
+        .sum();
+    Size::flat(bytes.saturating_mul(n_containers))
+}
 
 /// Gives a pod's containers the defaults of one range, and notes that in an annotation.
 pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
@@ -34,11 +53,11 @@ pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
     let limits = defaults(|item| item.default.as_ref());
     let mut notes = Vec::new();
     let spec = ensure(into_object(pod), "spec");
-    for (list, noun) in [
+    for (field, noun) in [
         ("containers", "container"),
         ("initContainers", "init container"),
     ] {
-        for container in each(spec, list) {
+        for container in each(spec, field) {
             let name = container.get("name").and_then(Value::as_str);
             let name = name.unwrap_or_default().to_owned();
             if requests.is_empty() && limits.is_empty() {
@@ -147,25 +166,33 @@ fn asked_as_a_whole(spec: &PodSpec) -> (Amounts, Amounts) {
 
 /// What is out of bounds, in upstream's words.
 #[derive(Default)]
-struct Bounds(Vec<String>);
+struct Bounds {
+    violations: Vec<String>,
+    /// Violations including repeated ones.
+    n_found: usize,
+}
 
 impl Bounds {
     fn refuse(&mut self, why: String) {
-        self.0.push(why);
+        self.n_found += 1;
+        if self.violations.len() < MAX_VIOLATIONS && !self.violations.contains(&why) {
+            self.violations.push(why);
+        }
     }
 
     /// As Go prints an aggregate of errors: each once.
-    fn finish(mut self) -> Result<(), String> {
-        let mut seen = BTreeSet::new();
-        self.0.retain(|why| seen.insert(why.clone()));
-        match self.0.len() {
-            0 => Ok(()),
-            1 => Err(self.0.remove(0)),
-            _ => Err(format!("[{}]", self.0.join(", "))),
+    fn finish(self) -> Result<(), String> {
+        match self.violations.as_slice() {
+            [] => Ok(()),
+            [only] => Err(only.clone()),
+            all => Err(format!("[{}]", all.join(", "))),
         }
     }
 
     fn check(&mut self, item: &LimitRangeItem, requests: &Amounts, limits: &Amounts) {
+        if self.n_found >= MAX_ERRORS {
+            return;
+        }
         let kind = item.type_.as_str();
         for (name, min) in amounts(item.min.as_ref()) {
             self.min(kind, &name, min, requests.get(&name), limits.get(&name));

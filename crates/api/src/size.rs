@@ -114,6 +114,11 @@ impl Budget {
         Self::new("the defaults of the object", OBJECT_BYTES, MAX_OBJECTS / 2)
     }
 
+    /// Whether a charge has failed.
+    pub const fn is_exceeded(&self) -> bool {
+        self.spent.bytes > self.limit.bytes || self.spent.n_objects > self.limit.n_objects
+    }
+
     /// Accounts for something that is about to be added.
     pub fn charge(&mut self, size: Size) -> Result<(), TooLarge> {
         self.spent.bytes = self.spent.bytes.saturating_add(size.bytes);

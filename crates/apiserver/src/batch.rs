@@ -137,6 +137,7 @@ impl ApiServer {
     ) -> Result<Attempt, Status> {
         let mut staged = Vec::with_capacity(operations.len());
         let mut charges = Vec::new();
+        let mut staged_bytes = 0;
         for (idx, operation) in operations.iter().enumerate() {
             let charged = charges.clone();
             match self.stage(&contexts[idx], operation.clone(), charged).await {
@@ -145,9 +146,18 @@ impl ApiServer {
                     if !all.is_empty() {
                         charges = all;
                     }
+                    staged_bytes += one.size_bytes();
                     staged.push(one);
                 }
                 Err(status) => return Ok(Attempt::Failed(idx, status)),
+            }
+            // Defaults can make each object far larger than its part of the request, so this cannot wait for the last one.
+            if staged_bytes > limits::PROPOSAL_BYTES {
+                let message = format!(
+                    "operations: the objects of an atomic batch exceed the limit of {} bytes",
+                    limits::PROPOSAL_BYTES
+                );
+                return Err(Status::new(Reason::RequestEntityTooLarge, message));
             }
             // A thousand validations are no single turn of the executor.
             tokio::task::yield_now().await;

@@ -1,8 +1,9 @@
 //! A decoded request body: a JSON tree, and the fields that occurred twice.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt::{self, Write as _};
 
+use kontiki_api::size::MAX_OBJECTS;
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -41,11 +42,13 @@ impl Body {
             ));
         }
         let duplicates = RefCell::new(Vec::new());
+        let n_objects = Cell::new(0);
         let mut reader = serde_json::Deserializer::from_slice(bytes);
         let tree = Tree {
             place: None,
             depth: 0,
             duplicates: &duplicates,
+            n_objects: &n_objects,
         };
         let value = tree
             .deserialize(&mut reader)
@@ -145,9 +148,19 @@ struct Tree<'a> {
     place: Option<&'a Place<'a>>,
     depth: usize,
     duplicates: &'a RefCell<Vec<String>>,
+    /// Non-empty objects so far.
+    n_objects: &'a Cell<usize>,
 }
 
 impl Tree<'_> {
+    fn count_object<E: Error>(&self) -> Result<(), E> {
+        self.n_objects.set(self.n_objects.get() + 1);
+        if self.n_objects.get() > MAX_OBJECTS {
+            return Err(E::custom(format!("more than {MAX_OBJECTS} JSON objects")));
+        }
+        Ok(())
+    }
+
     fn depth_below<E: Error>(&self) -> Result<usize, E> {
         if self.depth >= limits::NESTING_DEPTH {
             return Err(E::custom(format!(
@@ -213,7 +226,7 @@ impl<'de> Visitor<'de> for Tree<'_> {
             let item = access.next_element_seed(Tree {
                 place: Some(&place),
                 depth,
-                duplicates: self.duplicates,
+                ..self
             })?;
             match item {
                 Some(item) => items.push(item),
@@ -226,6 +239,9 @@ impl<'de> Visitor<'de> for Tree<'_> {
         let mut fields = Map::new();
         while let Some(name) = access.next_key::<String>()? {
             let depth = self.depth_below()?;
+            if fields.is_empty() {
+                self.count_object()?;
+            }
             let place = Place {
                 parent: self.place,
                 step: Step::Field(&name),
@@ -233,7 +249,7 @@ impl<'de> Visitor<'de> for Tree<'_> {
             let value = access.next_value_seed(Tree {
                 place: Some(&place),
                 depth,
-                duplicates: self.duplicates,
+                ..self
             })?;
             match fields.entry(name) {
                 Entry::Vacant(entry) => {

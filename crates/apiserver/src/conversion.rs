@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use kontiki_api::Kind;
 use kontiki_api::meta::metadata_mut;
+use kontiki_api::size::Size;
+use kontiki_base::limits::NESTING_DEPTH;
 use kontiki_base::status::Status;
 use serde_json::{Value, json};
 
@@ -133,6 +135,14 @@ fn check(
                     "invalid converted object at index {idx}: must have the same {field}"
                 ));
             }
+        }
+        let size = Size::of(after);
+        size.check("the converted object")
+            .map_err(|error| error.0)?;
+        if size.depth > NESTING_DEPTH && size.depth > Size::of(before).depth {
+            return Err(format!(
+                "invalid converted object at index {idx}: nested deeper than {NESTING_DEPTH}"
+            ));
         }
         if after["kind"] != before["kind"] {
             return Err(format!(

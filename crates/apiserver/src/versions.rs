@@ -57,9 +57,10 @@ impl ApiServer {
         Ok(shown)
     }
 
-    /// The objects of a page in the version of `kind`; those of a built-in kind as they are stored, for `shown_item`.
+    /// The objects of a page in the version of `kind` if a webhook converts them. Others stay as they are stored, for
+    /// `shown_item`.
     pub(crate) async fn shown_page(&self, kind: &Kind, mut page: Page) -> Result<Page, Status> {
-        if kind.definition().is_none() {
+        if !has_webhook(kind) {
             return Ok(page);
         }
         page.items = self.shown_all(kind, page.items.to_vec()).await?.into();
@@ -123,10 +124,14 @@ impl ApiServer {
     }
 }
 
-/// An item of a page of a built-in kind in the version of `kind`, where that is not the stored one. It is made when it is
-/// written: a list of any length takes the room of one item.
+fn has_webhook(kind: &Kind) -> bool {
+    kind.definition().is_some_and(|it| it.webhook.is_some())
+}
+
+/// An item of a page in the version of `kind` and with today's defaults, if that differs from how it is stored. It is made when
+/// it is written: a list of any length takes the room of one item.
 pub fn shown_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
-    let is_shown = kind.definition().is_some() || kind.shows_as_stored(object.revision);
+    let is_shown = has_webhook(kind) || kind.shows_as_stored(object.revision);
     (!is_shown).then(|| {
         let mut value = object.value();
         kind.from_stored(&mut value);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kontiki_api::custom::DEFINITIONS;
 use kontiki_api::managed_fields::Writer;
 use kontiki_api::meta::metadata_mut;
+use kontiki_api::size::Size;
 use kontiki_api::{Kind, stored, time};
 use kontiki_base::limits;
 use kontiki_base::random::Random;
@@ -26,6 +27,10 @@ const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 /// Longest generated name before the suffix.
 const MAX_BASE_LENGTH: usize = 63 - SUFFIX_LENGTH;
+
+/// Deepest stored object. `serde_json` does not decode anything deeper than 127 levels, the innermost of which can be an empty
+/// object. A request is far below this, but managed fields add a few levels.
+const MAX_STORED_DEPTH: usize = 126;
 
 /// The queue that a write waits in.
 pub(crate) fn lane(context: &Context, kind: &Kind) -> Lane {
@@ -157,6 +162,10 @@ impl Draft {
             meta_text(&value, "namespace"),
             meta_text(&value, "name"),
         );
+        if Size::of(&value).depth > MAX_STORED_DEPTH {
+            let message = format!("the object would be nested deeper than {MAX_STORED_DEPTH}");
+            return Err(Status::bad_request(message));
+        }
         let header = header_of(kind, &value);
         let bytes = stored::canonical(value);
         if bytes.len() > limits::OBJECT_BYTES {

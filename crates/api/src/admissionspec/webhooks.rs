@@ -166,8 +166,9 @@ fn review_versions(errors: &mut Errors, at: &Path<'_>, webhook: &MutatingWebhook
     if versions.is_empty() {
         return errors.required(*at, format!("must specify one of {known}"));
     }
+    let mut seen = BTreeSet::new();
     for (i, version) in versions.iter().enumerate() {
-        if versions[..i].contains(version) {
+        if !seen.insert(version) {
             errors.invalid(at.index(i), version.as_str(), "duplicate version");
             continue;
         }

@@ -12,6 +12,17 @@ use super::types::Type;
 /// Deepest tree that is accepted; every walk over a tree is a recursion.
 pub(super) const MAX_DEPTH: u16 = 200;
 
+/// Stack that one level of a recursion may need, including the compilation of a regular expression.
+const LEVEL_STACK_BYTES: usize = 256 * 1024;
+/// Stack that is added when less than that is left.
+const ADDED_STACK_BYTES: usize = 2 * 1024 * 1024;
+
+/// Runs one level of a recursion over an expression, on a new stack if the thread's own is nearly used up. The limits of depth
+/// alone are not enough: without optimisation, a hundred levels of the parser take more than 2 MiB.
+pub(super) fn with_stack<T>(level: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(LEVEL_STACK_BYTES, ADDED_STACK_BYTES, level)
+}
+
 /// One node.
 #[derive(Debug)]
 pub(super) struct Node {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kontiki_base::limits::NESTING_DEPTH;
 
-use super::ast::{Call, Expr, Index, Literal, Loop, Macro, Node, Select};
+use super::ast::{Call, Expr, Index, Literal, Loop, Macro, Node, Select, with_stack};
 use super::functions::{self, Overload};
 use super::program::Environment;
 use super::types::{ObjectType, Type};
@@ -57,7 +57,7 @@ impl<'e> Checker<'e> {
 
     /// The type of a node.
     pub(super) fn check(&mut self, node: &mut Node) -> Type {
-        let mut of = self.type_of(node);
+        let mut of = with_stack(|| self.type_of(node));
         // Walks over types are recursions too. Whether a value is so deep, the evaluator sees.
         if of.depth() > NESTING_DEPTH {
             of = Type::Dyn;
@@ -211,7 +211,7 @@ impl<'e> Checker<'e> {
         }
     }
 
-    fn lazy(&self, of: &Node) -> Option<&'e ObjectType> {
+    fn lazy(&self, of: &Node) -> Option<&'e Arc<ObjectType>> {
         let (name, object) = self.environment.lazy.as_ref()?;
         let Expr::Name(found) = &of.expr else {
             return None;
@@ -222,7 +222,7 @@ impl<'e> Checker<'e> {
 
     fn select(&mut self, at: u32, select: &mut Select) -> Type {
         let of = match self.lazy(&select.of) {
-            Some(object) => Type::Object(Arc::new(object.clone())),
+            Some(object) => Type::Object(Arc::clone(object)),
             None => self.check(&mut select.of),
         };
         if let Some(escaped) = of.escapes(&select.field) {

@@ -10,7 +10,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use super::ast::{Expr, Literal, Loop, Macro, Node};
+use super::ast::{Expr, Literal, Loop, Macro, Node, with_stack};
 use super::program::Program;
 use super::types::Type;
 use extent::Place;
@@ -155,6 +155,10 @@ struct Coster<'e> {
 
 impl<'e> Coster<'e> {
     fn node(&mut self, node: &Node) -> Known<'e> {
+        with_stack(|| self.estimate(node))
+    }
+
+    fn estimate(&mut self, node: &Node) -> Known<'e> {
         let of = &node.of;
         match &node.expr {
             Expr::Literal(literal) => Known::made(0, of).sized(literal_size(literal)),

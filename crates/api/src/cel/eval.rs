@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_base::limits::NESTING_DEPTH;
 
-use super::ast::{Call, Expr, Index, Literal, Node, Select};
+use super::ast::{Call, Expr, Index, Literal, Node, Select, with_stack};
 use super::budget::Budget;
 use super::error::EvalError;
 use super::functions;
@@ -19,6 +19,12 @@ pub(super) type Evaluated<'a> = Result<Value<'a>, EvalError>;
 const LIST_UNITS: u64 = 10;
 /// The cost of creating a map, without its entries.
 const MAP_UNITS: u64 = 30;
+
+/// Elements of a list, or terms of `&&` and `||`, that cost one unit together. Literals are free, so a long row of them would be
+/// unlimited work inside of a loop.
+const TERMS_PER_UNIT: usize = 16;
+/// Bytes of a field with the format `byte` that cost one unit. The field is decoded each time that it is selected.
+const DECODED_BYTES_PER_UNIT: usize = 256;
 
 pub(super) struct Evaluator<'p, 'a> {
     variables: &'p Variables<'a>,
@@ -38,6 +44,10 @@ impl<'p, 'a> Evaluator<'p, 'a> {
 
     /// The value of a node.
     pub(super) fn evaluate(&mut self, node: &'p Node) -> Evaluated<'a> {
+        with_stack(|| self.value_of(node))
+    }
+
+    fn value_of(&mut self, node: &'p Node) -> Evaluated<'a> {
         let value = match &node.expr {
             Expr::Literal(literal) => Ok(literal_value(literal)),
             Expr::Name(name) => self.name(name),
@@ -55,7 +65,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 }
             }
             Expr::List(elements) => {
-                self.budget.charge(LIST_UNITS)?;
+                self.budget
+                    .charge(LIST_UNITS + (elements.len() / TERMS_PER_UNIT) as u64)?;
                 let mut made = Vec::with_capacity(elements.len());
                 for element in elements {
                     let value = self.evaluate(&element.value)?;
@@ -183,16 +194,21 @@ impl<'p, 'a> Evaluator<'p, 'a> {
     }
 
     fn lookup(&mut self, of: &Value<'a>, key: &Value<'a>) -> Result<Option<Value<'a>>, EvalError> {
-        match of {
-            Value::Optional(None) => Ok(None),
-            Value::Optional(Some(of)) => self.lookup(of, key),
-            Value::Map(map) => map.get(key, self.budget),
+        let found = match of {
+            Value::Optional(None) => None,
+            Value::Optional(Some(of)) => return self.lookup(of, key),
+            Value::Map(map) => map.get(key, self.budget)?,
             Value::List(list) => {
                 let i = position(key).ok_or_else(EvalError::no_such_overload)?;
-                Ok(usize::try_from(i).ok().and_then(|i| list.get(i)))
+                usize::try_from(i).ok().and_then(|i| list.get(i))
             }
-            _ => Err(EvalError::no_such_overload()),
+            _ => return Err(EvalError::no_such_overload()),
+        };
+        if let Some(Value::Bytes(bytes)) = &found {
+            self.budget
+                .charge((bytes.len() / DECODED_BYTES_PER_UNIT) as u64)?;
         }
+        Ok(found)
     }
 
     fn index(&mut self, index: &'p Index) -> Evaluated<'a> {
@@ -216,7 +232,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
 
     /// `&&` and `||`: a term that decides does so also after one that failed.
     fn logical(&mut self, terms: &'p [Node], decides: bool) -> Evaluated<'a> {
-        self.budget.charge(1)?;
+        self.budget
+            .charge(1 + (terms.len() / TERMS_PER_UNIT) as u64)?;
         let mut failed = None;
         for term in terms {
             match self.evaluate(term) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::ast::{
     Bind, Call, Element, Entry, Expr, Index, Literal, Loop, MAX_DEPTH, Macro, Node, Select,
+    with_stack,
 };
 use super::lexer::{LiteralWord, Token, Word, is_reserved, words};
 
@@ -107,7 +108,7 @@ impl Parser {
             return Err((self.peek().at, message));
         }
         self.nesting += 1;
-        let parsed = self.conditional();
+        let parsed = with_stack(|| self.conditional());
         self.nesting -= 1;
         parsed
     }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::ast::Node;
 use super::budget::Budget;
@@ -22,7 +23,7 @@ const MAX_LAZY_DEPTH: usize = 500;
 #[derive(Debug, Clone, Default)]
 pub struct Environment {
     pub(super) variables: BTreeMap<String, Type>,
-    pub(super) lazy: Option<(String, ObjectType)>,
+    pub(super) lazy: Option<(String, Arc<ObjectType>)>,
     has_bind: bool,
 }
 
@@ -62,7 +63,7 @@ impl Environment {
             name: format!("kubernetes.{name}"),
             fields: BTreeMap::new(),
         };
-        self.lazy = Some((name, object));
+        self.lazy = Some((name, Arc::new(object)));
         self
     }
 
@@ -71,7 +72,7 @@ impl Environment {
         if let Some((_, object)) = &mut self.lazy {
             let json = field.to_owned();
             let known = Field { json, value: of };
-            object.fields.insert(field.to_owned(), known);
+            Arc::make_mut(object).fields.insert(field.to_owned(), known);
         }
     }
 }

@@ -312,6 +312,24 @@ fn nesting_and_length_are_bounded() {
 }
 
 #[test]
+fn the_deepest_expressions_need_no_large_stack() {
+    let sources = [
+        format!("{}{} != []", "[".repeat(99), "]".repeat(99)),
+        format!("{}true{}", "[1].all(x, ".repeat(97), ")".repeat(97)),
+        format!("1{} > 0", " + 1".repeat(198)),
+    ];
+    let run = move || {
+        for source in sources {
+            let program = Program::compile(&source, &Environment::new()).unwrap();
+            assert!(program.max_cost(&[]) > 0);
+            assert_eq!(evaluate(&source), Ok(Json::Bool(true)));
+        }
+    };
+    let thread = std::thread::Builder::new().stack_size(512 * 1024);
+    thread.spawn(run).unwrap().join().unwrap();
+}
+
+#[test]
 fn a_budget_is_shared_and_parts_are_settled() {
     let environment = Environment::new();
     let program =

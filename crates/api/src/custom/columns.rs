@@ -2,10 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::json_path::JsonPath;
+use super::json_path::{Budget, JsonPath};
 use crate::kind::Column;
 use crate::meta::AGE_DESCRIPTION;
+use crate::size::Size;
 use crate::time;
+
+/// The work that the cells of one row may take, for each byte of the object. Cells beyond that stay empty.
+const WORK_PER_BYTE: usize = 32;
 
 /// One column.
 #[derive(Debug)]
@@ -37,11 +41,14 @@ impl PrinterColumn {
         }
     }
 
-    fn cell(&self, object: &Value, now_unix_ms: u64) -> Value {
-        let found = self.path.as_ref().map(|path| path.find(object));
+    fn cell(&self, object: &Value, now_unix_ms: u64, budget: &mut Budget) -> Value {
+        let found = self.path.as_ref().map(|path| path.find(object, budget));
         let Some(value) = found.and_then(|found| found.first().copied()) else {
             return Value::Null;
         };
+        if budget.charge(Size::of(value).bytes).is_none() {
+            return Value::Null;
+        }
         match (&*self.kind, value) {
             _ if self.is_text => printed(value).into(),
             ("integer", Value::Number(number)) => {
@@ -91,9 +98,10 @@ pub(crate) fn definitions(columns: &[PrinterColumn]) -> Value {
 
 /// The cells of one object.
 pub(crate) fn row(columns: &[PrinterColumn], object: &Value, now_unix_ms: u64) -> Vec<Value> {
+    let mut budget = Budget(WORK_PER_BYTE * Size::of(object).bytes);
     let own = columns
         .iter()
-        .map(|column| column.cell(object, now_unix_ms));
+        .map(|column| column.cell(object, now_unix_ms, &mut budget));
     std::iter::once(crate::table::name(object))
         .chain(own)
         .collect()

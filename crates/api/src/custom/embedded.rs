@@ -8,9 +8,11 @@ use serde_json::{Value, json};
 
 use super::shape;
 use super::structural::Structural;
+use super::validate::MAX_TOLD;
 use crate::field_error::FieldError;
 use crate::meta::names;
 use crate::meta::{Meta, validate_annotations, validate_labels};
+use crate::podspec::path::Path;
 use crate::schema::{self, Field, Object, Schema};
 
 /// Decodes `metadata`; answers its unknown fields, which are gone.
@@ -51,9 +53,15 @@ pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<Strin
         return Ok(Vec::new());
     }
     let mut unknown = Vec::new();
-    walk(schema, object, String::new(), &mut |value, path| {
+    walk(schema, object, &Path::EMPTY, &mut |value, path| {
         let found = check_metadata("ObjectMeta", value)?;
-        unknown.extend(found.into_iter().map(|field| format!("{path}.{field}")));
+        let room = MAX_TOLD - unknown.len();
+        unknown.extend(
+            found
+                .into_iter()
+                .take(room)
+                .map(|field| format!("{path}.{field}")),
+        );
         Ok(())
     })?;
     Ok(unknown)
@@ -62,21 +70,17 @@ pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<Strin
 fn walk(
     schema: &Structural,
     value: &mut Value,
-    path: String,
-    look: &mut impl FnMut(&mut Value, &str) -> Result<(), String>,
+    path: &Path<'_>,
+    look: &mut impl FnMut(&mut Value, &Path<'_>) -> Result<(), String>,
 ) -> Result<(), String> {
     if schema.is_embedded && value.is_object() {
-        look(value, &path)?;
+        look(value, path)?;
     }
     match value {
         Value::Object(fields) => {
             for (name, value) in fields.iter_mut() {
                 if let Some(of) = schema.field(name) {
-                    let path = match path.as_str() {
-                        "" => name.clone(),
-                        path => format!("{path}.{name}"),
-                    };
-                    walk(of, value, path, look)?;
+                    walk(of, value, &path.child(name), look)?;
                 }
             }
         }
@@ -85,7 +89,7 @@ fn walk(
                 return Ok(());
             };
             for (idx, item) in items.iter_mut().enumerate() {
-                walk(of, item, format!("{path}[{idx}]"), look)?;
+                walk(of, item, &path.index(idx), look)?;
             }
         }
         _ => {}
@@ -99,8 +103,10 @@ pub(crate) fn validate(schema: &Structural, object: &Value) -> Vec<FieldError> {
         return Vec::new();
     }
     let (mut errors, mut object) = (Vec::new(), object.clone());
-    let walked = walk(schema, &mut object, String::new(), &mut |value, path| {
-        errors.extend(resource_errors(value, path));
+    let walked = walk(schema, &mut object, &Path::EMPTY, &mut |value, path| {
+        if errors.len() < MAX_TOLD {
+            errors.extend(resource_errors(value, &path.to_string()));
+        }
         Ok(())
     });
     debug_assert!(walked.is_ok(), "this walk refuses nothing");

@@ -3,10 +3,14 @@
 
 use std::cmp::Ordering;
 
-use serde_json::Value;
+use crate::size::Size;
+use serde_json::{Map, Value};
 
 /// Steps of one path, and paths within it; more are refused.
 const MAX_STEPS: usize = 256;
+
+/// Filters inside of filters; more are refused, because parsing and evaluating them are recursions.
+const MAX_FILTER_DEPTH: usize = 16;
 
 /// A parsed path.
 #[derive(Debug, Clone, PartialEq)]
@@ -49,7 +53,10 @@ pub(crate) struct Error(String);
 impl JsonPath {
     /// From its text, without braces.
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
-        let mut parser = Parser { rest: text.trim() };
+        let mut parser = Parser {
+            rest: text.trim(),
+            depth: 0,
+        };
         let steps = parser.steps()?;
         match parser.rest {
             "" => Ok(Self(steps)),
@@ -57,23 +64,44 @@ impl JsonPath {
         }
     }
 
-    /// All that it leads to.
-    pub(crate) fn find<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
-        walk(&self.0, vec![value])
+    /// All that it leads to, or nothing if that takes more than the budget. Each `..` or union multiplies the values found.
+    pub(crate) fn find<'a>(&'a self, value: &'a Value, budget: &mut Budget) -> Vec<&'a Value> {
+        walk(&self.0, value, budget).unwrap_or_default()
     }
 }
 
-fn walk<'a>(steps: &[Step], from: Vec<&'a Value>) -> Vec<&'a Value> {
-    steps.iter().fold(from, |found, step| {
-        let mut next = Vec::new();
-        for value in found {
-            take(step, value, &mut next);
-        }
-        next
-    })
+/// The remaining work on one object, in values visited and bytes compared or printed.
+pub(crate) struct Budget(pub(crate) usize);
+
+impl Budget {
+    /// `None` if the budget is exhausted.
+    pub(crate) fn charge(&mut self, units: usize) -> Option<()> {
+        let left = self.0.checked_sub(units);
+        self.0 = left.unwrap_or(0);
+        left.map(drop)
+    }
 }
 
-fn take<'a>(step: &Step, value: &'a Value, out: &mut Vec<&'a Value>) {
+fn walk<'a>(steps: &'a [Step], from: &'a Value, budget: &mut Budget) -> Option<Vec<&'a Value>> {
+    let mut found = vec![from];
+    for step in steps {
+        if found.is_empty() {
+            break;
+        }
+        for value in std::mem::take(&mut found) {
+            take(step, value, &mut found, budget)?;
+        }
+    }
+    Some(found)
+}
+
+fn take<'a>(
+    step: &'a Step,
+    value: &'a Value,
+    out: &mut Vec<&'a Value>,
+    budget: &mut Budget,
+) -> Option<()> {
+    let n_before = out.len();
     match (step, value) {
         (Step::Field(name), value) => out.extend(value.get(name)),
         (Step::Item(at), Value::Array(items)) => {
@@ -90,21 +118,29 @@ fn take<'a>(step: &Step, value: &'a Value, out: &mut Vec<&'a Value>) {
         (Step::Wildcard, Value::Object(fields)) => out.extend(fields.values()),
         (Step::Recursive, value) => {
             out.push(value);
-            let below: Vec<&Value> = match value {
-                Value::Array(items) => items.iter().collect(),
-                Value::Object(fields) => fields.values().collect(),
-                _ => Vec::new(),
-            };
-            for value in below {
-                take(step, value, out);
+            let items = value.as_array().into_iter().flatten();
+            let fields = value.as_object().into_iter().flat_map(Map::values);
+            for child in items.chain(fields) {
+                take(step, child, out, budget)?;
+            }
+            // The children have paid for themselves.
+            return budget.charge(1);
+        }
+        (Step::Union(steps), value) => {
+            for step in steps {
+                take(step, value, out, budget)?;
             }
         }
-        (Step::Union(steps), value) => steps.iter().for_each(|step| take(step, value, out)),
         (Step::Filter(left, compared), Value::Array(items)) => {
-            out.extend(items.iter().filter(|item| holds(left, compared, item)));
+            for item in items {
+                if holds(left, compared, item, budget)? {
+                    out.push(item);
+                }
+            }
         }
         _ => {}
     }
+    budget.charge(1 + out.len() - n_before)
 }
 
 fn index(at: i64, len: usize) -> Option<usize> {
@@ -112,34 +148,44 @@ fn index(at: i64, len: usize) -> Option<usize> {
     usize::try_from(at).ok()
 }
 
-fn holds(left: &Operand, compared: &Option<(Operator, Operand)>, item: &Value) -> bool {
-    let value = |operand: &Operand| match operand {
-        Operand::Literal(value) => Some(value.clone()),
-        Operand::Path(steps) => walk(steps, vec![item]).first().copied().cloned(),
+/// Whether an item passes a filter. `None` if the budget is exhausted.
+fn holds<'a>(
+    left: &'a Operand,
+    compared: &'a Option<(Operator, Operand)>,
+    item: &'a Value,
+    budget: &mut Budget,
+) -> Option<bool> {
+    budget.charge(1)?;
+    let mut value = |operand: &'a Operand| match operand {
+        Operand::Literal(value) => Some(Some(value)),
+        Operand::Path(steps) => walk(steps, item, budget).map(|found| found.first().copied()),
     };
     let Some((operator, right)) = compared else {
-        return value(left).is_some();
+        return Some(value(left)?.is_some());
     };
-    let (Some(left), Some(right)) = (value(left), value(right)) else {
-        return false;
+    let (Some(left), Some(right)) = (value(left)?, value(right)?) else {
+        return Some(false);
     };
-    let order = match (&left, &right) {
+    budget.charge(Size::of(left).bytes)?;
+    let order = match (left, right) {
         (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
         (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
         (a, b) => (a == b).then_some(Ordering::Equal),
     };
-    match operator {
+    Some(match operator {
         Operator::Equal => order == Some(Ordering::Equal),
         Operator::NotEqual => order != Some(Ordering::Equal),
         Operator::Less => order == Some(Ordering::Less),
         Operator::Greater => order == Some(Ordering::Greater),
         Operator::LessOrEqual => order.is_some_and(Ordering::is_le),
         Operator::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
-    }
+    })
 }
 
 struct Parser<'a> {
     rest: &'a str,
+    /// Filters around the current position.
+    depth: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -202,7 +248,15 @@ impl<'a> Parser<'a> {
 
     fn bracket(&mut self) -> Result<Step, Error> {
         if self.take("?(") {
-            return self.filter();
+            if self.depth == MAX_FILTER_DEPTH {
+                return Err(Error(format!(
+                    "filters are nested deeper than {MAX_FILTER_DEPTH}"
+                )));
+            }
+            self.depth += 1;
+            let filter = self.filter();
+            self.depth -= 1;
+            return filter;
         }
         let mut steps = Vec::new();
         loop {
@@ -324,6 +378,22 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn deeply_nested_filters_are_refused() {
+        let error = JsonPath::parse(&format!(".a{}", "[?(@".repeat(100_000))).unwrap_err();
+        assert_eq!(error.0, "filters are nested deeper than 16");
+    }
+
+    #[test]
+    fn a_path_that_multiplies_its_results_ends_with_its_budget() {
+        let object = (0..60).fold(json!(1), |value, _| json!([value]));
+        for text in ["[0,0]".repeat(60), "..*".repeat(30)] {
+            let (path, mut budget) = (JsonPath::parse(&text).unwrap(), Budget(10_000));
+            assert!(path.find(&object, &mut budget).is_empty(), "{text}");
+            assert_eq!(budget.0, 0);
+        }
+    }
+
+    #[test]
     fn paths_find_what_upstreams_find() {
         let object = json!({
             "metadata": {"labels": {"a.b/c": "dotted"}},
@@ -356,7 +426,11 @@ mod tests {
             (".absent.deeper", json!([])),
         ] {
             let found = JsonPath::parse(path).unwrap();
-            assert_eq!(json!(found.find(&object)), expected, "{path}");
+            assert_eq!(
+                json!(found.find(&object, &mut Budget(1000))),
+                expected,
+                "{path}"
+            );
         }
         for wrong in [".a[", ".a[x]", ".a[?(@.b==", ".a]", ".a['b"] {
             assert!(JsonPath::parse(wrong).is_err(), "{wrong}");

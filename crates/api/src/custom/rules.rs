@@ -4,12 +4,16 @@
 //! A rule that names `oldSelf` is about a transition: it is asked only where there is an old value, unless the rule
 //! takes it as an optional. What has not changed is asked nothing (ratcheting).
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
+use super::lists::OldItems;
 use super::structural::Structural;
-use super::validate::counterpart;
+use super::validate::{MAX_STEPS, MAX_TOLD, field};
 use crate::cel::{self, Budget, Environment, EvalError, Program, Type, Variables};
 use crate::field_error::{ErrorKind, FieldError};
+use crate::podspec::path::Path;
 
 mod extents;
 mod types;
@@ -25,6 +29,9 @@ pub(crate) const REASONS: [&str; 4] = [
     "FieldValueDuplicate",
 ];
 
+const OUT_OF_BUDGET: &str =
+    "validation failed due to running out of cost budget, no further validation rules will be run";
+
 /// The rules of one version.
 #[derive(Debug)]
 pub(crate) struct Rules(Option<Node>);
@@ -36,7 +43,7 @@ struct Node {
     /// The schema's `type`, which errors show in place of the value.
     kind: Box<str>,
     rules: Vec<Rule>,
-    properties: Vec<(Box<str>, Node)>,
+    properties: BTreeMap<Box<str>, Node>,
     additional: Option<Box<Node>>,
     items: Option<Box<Node>>,
     /// To find an item's counterpart in the old list.
@@ -75,8 +82,9 @@ impl Rules {
             budget: Budget::units(cel::TOTAL_UNITS),
             errors: Vec::new(),
             is_over: false,
+            n_steps_left: MAX_STEPS,
         };
-        run.node(node, new, old, "");
+        run.node(node, new, old, &Path::EMPTY);
         run.errors
     }
 }
@@ -92,10 +100,10 @@ impl Node {
         let below = |schema: &Structural| Node::of(schema, schema.is_embedded);
         let properties = schema.properties.iter();
         let properties = properties.filter_map(|(name, of)| Some((name.clone(), below(of)?)));
-        let mut own = schema.clone();
-        own.properties.clear();
-        own.values = None;
-        own.items = None;
+        let own = Structural {
+            list: schema.list.clone(),
+            ..Structural::default()
+        };
         Some(Self {
             rules: rules.map(|rule| Rule::of(rule, &of)).collect(),
             kind: schema.kind.clone(),
@@ -153,7 +161,7 @@ impl Rule {
     }
 
     /// The error of a rule that does not hold.
-    fn broken(&self, node: &Node, path: &str, detail: String) -> FieldError {
+    fn broken(&self, node: &Node, path: &Path<'_>, detail: String) -> FieldError {
         let path = format!("{path}{}", self.field_path);
         let path = match path.trim_start_matches('.') {
             "" => "<nil>",
@@ -172,24 +180,36 @@ struct Run {
     budget: Budget,
     errors: Vec<FieldError>,
     is_over: bool,
+    /// Rules that may still be looked at. A rule that is skipped, or is a literal, costs nothing of `budget`.
+    n_steps_left: usize,
 }
 
 impl Run {
-    fn node(&mut self, node: &Node, new: &Value, old: Option<&Value>, path: &str) {
+    fn node(&mut self, node: &Node, new: &Value, old: Option<&Value>, path: &Path<'_>) {
+        let is_unchanged = !node.rules.is_empty() && old == Some(new);
         for rule in &node.rules {
-            self.rule(node, rule, new, old, path);
+            if self.is_done() {
+                return;
+            }
+            self.n_steps_left -= 1;
+            if self.n_steps_left == 0 {
+                self.is_over = true;
+                self.errors
+                    .push(node_error(node, path, OUT_OF_BUDGET.to_owned()));
+            } else if rule.is_transition || !is_unchanged {
+                self.rule(node, rule, new, old, path);
+            }
         }
-        if self.is_over {
+        if self.is_done() {
             return;
         }
         match new {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    let known = node.properties.iter().find(|(known, _)| **known == **name);
-                    let (below, path) = match (known, &node.additional) {
-                        (Some((_, below)), _) if path.is_empty() => (below, name.clone()),
-                        (Some((_, below)), _) => (below, format!("{path}.{name}")),
-                        (None, Some(below)) => (&**below, format!("{path}[{name}]")),
+                    let (below, path) = match (node.properties.get(name.as_str()), &node.additional)
+                    {
+                        (Some(below), _) => (below, path.child(name)),
+                        (None, Some(below)) => (&**below, path.key(name)),
                         (None, None) => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
@@ -198,21 +218,28 @@ impl Run {
             }
             Value::Array(items) => {
                 let Some(below) = &node.items else { return };
+                let old_items = OldItems::of(&node.schema, old);
                 for (idx, item) in items.iter().enumerate() {
-                    let old = old.and_then(|old| counterpart(&node.schema, item, old));
-                    self.node(below, item, old, &format!("{path}[{idx}]"));
+                    self.node(below, item, old_items.find(item), &path.index(idx));
                 }
             }
             _ => {}
         }
     }
 
-    fn rule(&mut self, node: &Node, rule: &Rule, new: &Value, old: Option<&Value>, path: &str) {
-        let is_unchanged = old == Some(new);
-        if self.is_over
-            || (is_unchanged && !rule.is_transition)
-            || (rule.is_transition && old.is_none() && !rule.takes_optional)
-        {
+    fn is_done(&self) -> bool {
+        self.is_over || self.errors.len() >= MAX_TOLD
+    }
+
+    fn rule(
+        &mut self,
+        node: &Node,
+        rule: &Rule,
+        new: &Value,
+        old: Option<&Value>,
+        path: &Path<'_>,
+    ) {
+        if rule.is_transition && old.is_none() && !rule.takes_optional {
             return;
         }
         let program = match &rule.program {
@@ -257,13 +284,13 @@ impl Run {
         }
     }
 
-    fn failed(&mut self, node: &Node, rule: &Rule, error: &EvalError, path: &str) {
+    fn failed(&mut self, node: &Node, rule: &Rule, error: &EvalError, path: &Path<'_>) {
         let spoken = rule.spoken();
         let detail = match error {
             EvalError::CostExceeded => {
                 self.is_over = true;
                 if self.budget.left_units() == 0 {
-                    "validation failed due to running out of cost budget, no further validation rules will be run".to_owned()
+                    OUT_OF_BUDGET.to_owned()
                 } else {
                     format!(
                         "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {spoken}"
@@ -279,9 +306,8 @@ impl Run {
     }
 }
 
-fn node_error(node: &Node, path: &str, detail: String) -> FieldError {
-    let path = if path.is_empty() { "<nil>" } else { path };
-    FieldError::invalid(path, &*node.kind, detail)
+fn node_error(node: &Node, path: &Path<'_>, detail: String) -> FieldError {
+    FieldError::invalid(field(path), &*node.kind, detail)
 }
 
 /// Whether an error keeps the rules from being asked: the value is not even of its shape.
@@ -327,6 +353,9 @@ pub(crate) fn check(
     let variables = [("self", &extent), ("oldSelf", &extent)];
     let mut errors = Vec::new();
     for (idx, rule) in rules.into_iter().flatten().enumerate() {
+        if errors.len() >= MAX_TOLD {
+            break;
+        }
         let path = format!("{path}.x-kubernetes-validations[{idx}]");
         let Some(compiled) = check_rule(rule, &of, &path, &mut errors) else {
             continue;

@@ -3,12 +3,13 @@
 //! After upstream's `apiextensions-apiserver/pkg/apiserver/schema`. What a schema may say is checked with the definition
 //! (`kinds/custom_resource_definition/`); what breaks those rules is read here as if it were not there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::OnceLock;
 
 use regex::Regex;
 use serde_json::Value;
 
-use crate::pattern::of_go;
+use crate::pattern;
 use crate::schema::{Key, ListKind};
 
 /// Fields that every object has, whatever its schema says.
@@ -60,18 +61,45 @@ pub(crate) struct Values {
     pub(crate) multiple_of: Option<f64>,
     pub(crate) max_length: Option<u64>,
     pub(crate) min_length: Option<u64>,
-    /// As it is written, and for the engine.
-    pub(crate) pattern: Option<(Box<str>, Regex)>,
+    pub(crate) pattern: Option<Pattern>,
     pub(crate) max_items: Option<u64>,
     pub(crate) min_items: Option<u64>,
     pub(crate) max_properties: Option<u64>,
     pub(crate) min_properties: Option<u64>,
     pub(crate) required: Vec<Box<str>>,
+    /// The `enum`, in the order of the schema.
     pub(crate) values: Vec<Value>,
+    /// The same for lookups, with numbers as floats.
+    enum_index: HashSet<Value>,
     pub(crate) all_of: Vec<Structural>,
     pub(crate) any_of: Vec<Structural>,
     pub(crate) one_of: Vec<Structural>,
     pub(crate) not: Option<Box<Structural>>,
+}
+
+/// A `pattern`, which is compiled at its first use: a large schema has thousands.
+#[derive(Debug, Clone)]
+pub(crate) struct Pattern {
+    pub(crate) source: Box<str>,
+    compiled: OnceLock<Option<Regex>>,
+}
+
+impl Pattern {
+    /// Whether a text matches. An invalid pattern allows everything.
+    pub(crate) fn allows(&self, text: &str) -> bool {
+        let compile = || {
+            pattern::compile(&self.source, pattern::MAX_PROGRAM_BYTES)
+                .0
+                .ok()
+        };
+        let compiled = self.compiled.get_or_init(compile).as_ref();
+        compiled.is_none_or(|regex| regex.is_match(text))
+    }
+}
+
+/// A number as a float, so that 1 equals 1.0; `None` for other values.
+fn as_float(value: &Value) -> Option<Value> {
+    value.as_f64().map(Value::from)
 }
 
 impl Structural {
@@ -183,6 +211,12 @@ fn list_kind(schema: &Value) -> Option<ListKind> {
 }
 
 impl Values {
+    /// Whether the `enum` lists a value.
+    pub(crate) fn is_in_enum(&self, value: &Value) -> bool {
+        self.enum_index
+            .contains(as_float(value).as_ref().unwrap_or(value))
+    }
+
     fn of(schema: &Value) -> Option<Self> {
         let number = |name: &str| schema[name].as_f64();
         let count = |name: &str| schema[name].as_u64();
@@ -200,14 +234,19 @@ impl Values {
             multiple_of: number("multipleOf"),
             max_length: count("maxLength"),
             min_length: count("minLength"),
-            pattern: text("pattern")
-                .and_then(|text| Some((text.into(), Regex::new(&of_go(text)).ok()?))),
+            pattern: text("pattern").map(|source| Pattern {
+                source: source.into(),
+                compiled: OnceLock::new(),
+            }),
             max_items: count("maxItems"),
             min_items: count("minItems"),
             max_properties: count("maxProperties"),
             min_properties: count("minProperties"),
             required: required.map(Into::into).collect(),
             values: all("enum").to_vec(),
+            enum_index: (all("enum").iter())
+                .map(|value| as_float(value).unwrap_or_else(|| value.clone()))
+                .collect(),
             all_of: schemas("allOf"),
             any_of: schemas("anyOf"),
             one_of: schemas("oneOf"),

@@ -7,42 +7,91 @@
 use serde_json::Value;
 
 use super::formats;
+use super::lists::OldItems;
 use super::structural::{Additional, Structural, Values};
-use crate::field_error::FieldError;
-use crate::schema::ListKind;
+use crate::field_error::{FieldError, go_quote};
+use crate::podspec::path::Path;
+use crate::size::Size;
 
 /// The maximum number of errors reported for an object.
-const MAX_TOLD: usize = 100;
+pub(super) const MAX_TOLD: usize = 100;
+/// Steps of one validation: values checked against a schema. Alternatives (`anyOf` and the like) multiply them, since each one
+/// is tried on each value. The largest object without alternatives takes less than a fifth of this.
+pub(crate) const MAX_STEPS: usize = 10_000_000;
+/// Bytes of a string that count as one step.
+const BYTES_PER_STEP: usize = 16;
 
-/// The rules that an object breaks. `old` is what it was before an update.
-pub(crate) fn validate(schema: &Structural, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = Validator { path: "" }.value(schema, new, old);
-    errors.truncate(MAX_TOLD);
-    errors
+/// The rules that an object breaks. `old` is what it was before an update. The steps taken are subtracted from `n_steps_left`.
+pub(crate) fn validate(
+    schema: &Structural,
+    new: &Value,
+    old: Option<&Value>,
+    n_steps_left: &mut usize,
+) -> Vec<FieldError> {
+    let mut validator = Validator {
+        errors: Vec::new(),
+        trial: None,
+        n_steps_left: *n_steps_left,
+    };
+    validator.value(&Path::EMPTY, schema, new, old);
+    *n_steps_left = validator.n_steps_left;
+    if *n_steps_left == 0 {
+        let detail = format!(
+            "checking the value against its schema takes more than {MAX_STEPS} steps: use fewer items, or fewer \
+             alternatives in the schema"
+        );
+        let error = FieldError::type_invalid(field(&Path::EMPTY), type_of(new), detail);
+        return vec![error];
+    }
+    validator.errors
 }
 
-#[derive(Clone, Copy)]
-struct Validator<'a> {
-    /// Where the value stands, empty at the root.
-    path: &'a str,
+struct Validator {
+    errors: Vec<FieldError>,
+    /// While an alternative is tried: whether the value has fitted so far. No errors are built then.
+    trial: Option<bool>,
+    n_steps_left: usize,
 }
 
-impl Validator<'_> {
-    fn value(self, schema: &Structural, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = Vec::new();
-        self.check_type(schema, new, &mut errors);
-        if let Some(values) = schema.values.as_deref() {
-            self.check_values(values, new, &mut errors);
+impl Validator {
+    fn report(&mut self, error: impl FnOnce() -> FieldError) {
+        match &mut self.trial {
+            Some(fits) => *fits = false,
+            None if self.errors.len() < MAX_TOLD => self.errors.push(error()),
+            None => {}
         }
-        self.check_children(schema, new, old, &mut errors);
-        // Errors in unchanged values are ignored.
-        if !errors.is_empty() && old == Some(new) {
-            return Vec::new();
-        }
-        errors
     }
 
-    fn check_type(self, schema: &Structural, value: &Value, errors: &mut Vec<FieldError>) {
+    /// Whether further checks cannot change the result.
+    fn is_done(&self) -> bool {
+        self.n_steps_left == 0 || self.trial == Some(false) || self.errors.len() >= MAX_TOLD
+    }
+
+    fn charge(&mut self, n_steps: usize) {
+        self.n_steps_left = self.n_steps_left.saturating_sub(n_steps);
+    }
+
+    fn value(&mut self, at: &Path<'_>, schema: &Structural, new: &Value, old: Option<&Value>) {
+        self.charge(1);
+        if self.is_done() || old == Some(new) {
+            return;
+        }
+        self.check_type(at, schema, new);
+        if let Some(values) = schema.values.as_deref() {
+            self.check_values(at, values, new);
+        }
+        self.check_children(at, schema, new, old);
+    }
+
+    /// Whether a value fits an alternative. Unchanged parts count here as well: else they would fit alternatives that they
+    /// never did.
+    fn fits(&mut self, at: &Path<'_>, schema: &Structural, new: &Value) -> bool {
+        let outer = self.trial.replace(true);
+        self.value(at, schema, new, None);
+        std::mem::replace(&mut self.trial, outer) == Some(true)
+    }
+
+    fn check_type(&mut self, at: &Path<'_>, schema: &Structural, value: &Value) {
         let wanted = match &*schema.kind {
             "" if schema.is_int_or_string => "integer,string",
             "" => return,
@@ -56,83 +105,94 @@ impl Validator<'_> {
             wanted => given == wanted,
         };
         if !fits {
-            let detail = format!(
-                "{} in body must be of type {wanted}: \"{given}\"",
-                self.path
-            );
-            errors.push(FieldError::type_invalid(self.field(), given, detail));
+            self.report(|| {
+                let detail = format!("{at} in body must be of type {wanted}: \"{given}\"");
+                FieldError::type_invalid(field(at), given, detail)
+            });
         }
     }
 
-    fn check_values(self, values: &Values, new: &Value, errors: &mut Vec<FieldError>) {
-        self.check_junctors(values, new, errors);
+    fn check_values(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
+        self.check_junctors(at, values, new);
         match new {
-            Value::String(text) => self.check_text(values, text, errors),
+            Value::String(text) => self.check_text(at, values, text),
             Value::Number(number) => {
-                self.check_number(values, number.as_f64().unwrap_or_default(), new, errors);
+                self.check_number(at, values, number.as_f64().unwrap_or_default(), new);
             }
-            Value::Array(items) => self.check_count(values, items.len(), errors),
+            Value::Array(items) => {
+                let bounds = (values.min_items, values.max_items);
+                self.check_count(at, bounds, items.len(), "items");
+            }
             Value::Object(fields) => {
+                self.charge(values.required.len());
                 for name in &values.required {
                     if !fields.contains_key(&**name) {
-                        errors.push(FieldError::required(self.child(name), ""));
+                        self.report(|| FieldError::required(at.child(name).to_string(), ""));
                     }
                 }
-                self.check_size(values, fields.len(), errors);
+                let bounds = (values.min_properties, values.max_properties);
+                self.check_count(at, bounds, fields.len(), "properties");
             }
             Value::Null | Value::Bool(_) => {}
         }
-        if !values.values.is_empty() && !values.values.iter().any(|known| same(known, new)) {
+        self.check_enum(at, values, new);
+    }
+
+    fn check_enum(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
+        if values.values.is_empty() {
+            return;
+        }
+        if new.is_array() || new.is_object() {
+            self.charge(Size::of(new).bytes / BYTES_PER_STEP);
+        }
+        if values.is_in_enum(new) {
+            return;
+        }
+        self.report(|| {
             let known = values.values.iter().map(|value| match value {
                 Value::String(text) => text.clone(),
                 value => value.to_string(),
             });
             let known: Vec<String> = known.collect();
             let known: Vec<&str> = known.iter().map(String::as_str).collect();
-            errors.push(FieldError::not_supported(self.field(), new, &known));
-        }
+            FieldError::not_supported(field(at), new, &known)
+        });
     }
 
-    fn check_text(self, values: &Values, text: &str, errors: &mut Vec<FieldError>) {
-        let name = self.path;
+    fn check_text(&mut self, at: &Path<'_>, values: &Values, text: &str) {
+        self.charge(text.len() / BYTES_PER_STEP);
         let length = || text.chars().count() as u64;
         if let Some(max) = values.max_length.filter(|max| length() > *max) {
-            errors.push(FieldError::too_long(self.field(), max as usize));
+            self.report(|| FieldError::too_long(field(at), max as usize));
         }
         if let Some(min) = values.min_length.filter(|min| length() < *min) {
-            let detail = format!("{name} in body should be at least {min} chars long");
-            errors.push(FieldError::invalid(self.field(), text, detail));
+            self.report(|| {
+                let detail = format!("{at} in body should be at least {min} chars long");
+                FieldError::invalid(field(at), text, detail)
+            });
         }
-        if let Some((pattern, _)) = values
-            .pattern
-            .as_ref()
-            .filter(|(_, compiled)| !compiled.is_match(text))
-        {
-            let detail = format!("{name} in body should match '{pattern}'");
-            errors.push(FieldError::invalid(self.field(), text, detail));
+        if let Some(pattern) = values.pattern.as_ref().filter(|it| !it.allows(text)) {
+            self.report(|| {
+                let detail = format!("{at} in body should match '{}'", pattern.source);
+                FieldError::invalid(field(at), text, detail)
+            });
         }
-        if let Some(format) = values
-            .format
-            .as_deref()
-            .filter(|format| !formats::fits(format, text))
+        if let Some(format) = values.format.as_deref()
+            && !formats::fits(format, text)
         {
-            let quoted = crate::field_error::go_quote(text);
-            let detail = format!("{name} in body must be of type {format}: {quoted}");
-            errors.push(FieldError::type_invalid(self.field(), text, detail));
+            self.report(|| {
+                let detail = format!("{at} in body must be of type {format}: {}", go_quote(text));
+                FieldError::type_invalid(field(at), text, detail)
+            });
         }
     }
 
-    fn check_number(
-        self,
-        values: &Values,
-        number: f64,
-        value: &Value,
-        errors: &mut Vec<FieldError>,
-    ) {
-        let name = self.path;
+    fn check_number(&mut self, at: &Path<'_>, values: &Values, number: f64, value: &Value) {
         let mut broken = |rule: &str, bound: f64| {
-            let detail = format!("{name} in body should be {rule} {}", spelled(bound));
-            errors.push(FieldError::invalid(self.field(), value, detail));
+            self.report(|| {
+                let detail = format!("{at} in body should be {rule} {}", spelled(bound));
+                FieldError::invalid(field(at), value, detail)
+            });
         };
         if let Some(of) = values.multiple_of
             && of != 0.0
@@ -156,139 +216,112 @@ impl Validator<'_> {
         }
     }
 
-    fn check_count(self, values: &Values, n_items: usize, errors: &mut Vec<FieldError>) {
-        if let Some(min) = values.min_items.filter(|min| (n_items as u64) < *min) {
-            let detail = format!("{} in body should have at least {min} items", self.path);
-            errors.push(FieldError::invalid(self.field(), n_items, detail));
+    /// Checks the number of items or properties against its minimum and maximum.
+    fn check_count(
+        &mut self,
+        at: &Path<'_>,
+        (min, max): (Option<u64>, Option<u64>),
+        count: usize,
+        noun: &str,
+    ) {
+        if let Some(min) = min.filter(|min| (count as u64) < *min) {
+            self.report(|| {
+                let detail = format!("{at} in body should have at least {min} {noun}");
+                FieldError::invalid(field(at), count, detail)
+            });
         }
-        if let Some(max) = values.max_items.filter(|max| n_items as u64 > *max) {
-            errors.push(FieldError::too_many(self.field(), n_items, max as usize));
-        }
-    }
-
-    fn check_size(self, values: &Values, n_fields: usize, errors: &mut Vec<FieldError>) {
-        if let Some(min) = values.min_properties.filter(|min| (n_fields as u64) < *min) {
-            let name = self.path;
-            let detail = format!("{name} in body should have at least {min} properties");
-            errors.push(FieldError::invalid(self.field(), n_fields, detail));
-        }
-        if let Some(max) = values.max_properties.filter(|max| n_fields as u64 > *max) {
-            errors.push(FieldError::too_many(self.field(), n_fields, max as usize));
+        if let Some(max) = max.filter(|max| count as u64 > *max) {
+            self.report(|| FieldError::too_many(field(at), count, max as usize));
         }
     }
 
-    /// What has not changed counts here as well: else it would fit alternatives that it never did.
-    fn check_junctors(self, values: &Values, new: &Value, errors: &mut Vec<FieldError>) {
-        let each = |schemas: &[Structural]| -> Vec<Vec<FieldError>> {
-            schemas
-                .iter()
-                .map(|schema| self.value(schema, new, None))
-                .collect()
-        };
-        let path = crate::field_error::go_quote(self.path);
-        // Upstream tells these without a place.
-        let told = |text: String| FieldError::invalid("<nil>", "", text);
-        let mut any_of = each(&values.any_of);
-        if !any_of.is_empty() && any_of.iter().all(|errors| !errors.is_empty()) {
-            errors.append(&mut any_of[0]);
-            errors.push(told(format!(
-                "{path} must validate at least one schema (anyOf)"
-            )));
+    fn check_junctors(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
+        if !values.any_of.is_empty() && !values.any_of.iter().any(|of| self.fits(at, of, new)) {
+            let rule = "must validate at least one schema (anyOf)";
+            self.report_junctor(at, &values.any_of[..1], new, rule);
         }
-        let mut one_of = each(&values.one_of);
-        let n_valid = one_of.iter().filter(|errors| errors.is_empty()).count();
-        if !one_of.is_empty() && n_valid != 1 {
-            let found = match n_valid {
-                0 => {
-                    errors.append(&mut one_of[0]);
-                    "Found none valid".to_owned()
-                }
-                n_valid => format!("Found {n_valid} valid alternatives"),
+        let n_valid = self.count_fitting(at, &values.one_of, new);
+        if !values.one_of.is_empty() && n_valid != 1 {
+            let (explained, found) = match n_valid {
+                0 => (&values.one_of[..1], "Found none valid".to_owned()),
+                _ => (&[][..], format!("Found {n_valid} valid alternatives")),
             };
-            let text = format!("{path} must validate one and only one schema (oneOf). {found}");
-            errors.push(told(text));
+            let rule = format!("must validate one and only one schema (oneOf). {found}");
+            self.report_junctor(at, explained, new, &rule);
         }
-        let all_of = each(&values.all_of);
-        let n_valid = all_of.iter().filter(|errors| errors.is_empty()).count();
-        if n_valid < all_of.len() {
+        let n_valid = self.count_fitting(at, &values.all_of, new);
+        if n_valid < values.all_of.len() {
             let none = if n_valid == 0 { ". None validated" } else { "" };
-            errors.extend(all_of.into_iter().flatten());
-            errors.push(told(format!(
-                "{path} must validate all the schemas (allOf){none}"
-            )));
+            let rule = format!("must validate all the schemas (allOf){none}");
+            self.report_junctor(at, &values.all_of, new, &rule);
         }
-        if let Some(not) = &values.not
-            && self.value(not, new, None).is_empty()
-        {
-            errors.push(told(format!("{path} must not validate the schema (not)")));
+        if values.not.as_ref().is_some_and(|of| self.fits(at, of, new)) {
+            self.report_junctor(at, &[], new, "must not validate the schema (not)");
         }
+    }
+
+    fn count_fitting(&mut self, at: &Path<'_>, schemas: &[Structural], new: &Value) -> usize {
+        schemas.iter().filter(|of| self.fits(at, of, new)).count()
+    }
+
+    /// Reports why a value does not fit the `explained` alternatives, and then the rule that this breaks.
+    fn report_junctor(&mut self, at: &Path<'_>, explained: &[Structural], new: &Value, rule: &str) {
+        if self.trial.is_none() {
+            for schema in explained {
+                self.value(at, schema, new, None);
+            }
+        }
+        // Upstream tells these without a place.
+        let detail = || format!("{} {rule}", go_quote(&at.to_string()));
+        self.report(|| FieldError::invalid("<nil>", "", detail()));
     }
 
     fn check_children(
-        self,
+        &mut self,
+        at: &Path<'_>,
         schema: &Structural,
         new: &Value,
         old: Option<&Value>,
-        errors: &mut Vec<FieldError>,
     ) {
         match new {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    let old = old.and_then(|old| old.get(name));
-                    let path = self.child(name);
-                    let below = Validator { path: &path };
+                    if self.is_done() {
+                        return;
+                    }
+                    let (child, old) = (at.child(name), old.and_then(|old| old.get(name)));
                     match (schema.field(name), &schema.additional) {
-                        (Some(of), _) => errors.extend(below.value(of, value, old)),
-                        (None, Some(Additional::Any(false))) => {
-                            let detail = format!("{path} in body is a forbidden property");
-                            errors.push(FieldError::invalid(self.field(), "", detail));
-                        }
-                        _ => {}
+                        (Some(of), _) => self.value(&child, of, value, old),
+                        (None, Some(Additional::Any(false))) => self.report(|| {
+                            let detail = format!("{child} in body is a forbidden property");
+                            FieldError::invalid(field(at), "", detail)
+                        }),
+                        _ => self.charge(1),
                     }
                 }
             }
             Value::Array(items) => {
                 let Some(of) = &schema.items else { return };
+                let old_items = OldItems::of(schema, old);
                 for (idx, item) in items.iter().enumerate() {
-                    let path = format!("{}[{idx}]", self.path);
-                    let old = old.and_then(|old| counterpart(schema, item, old));
-                    errors.extend(Validator { path: &path }.value(of, item, old));
+                    if self.is_done() {
+                        return;
+                    }
+                    self.value(&at.index(idx), of, item, old_items.find(item));
                 }
             }
             _ => {}
         }
     }
-
-    fn child(self, name: &str) -> String {
-        match self.path {
-            "" => name.to_owned(),
-            path => format!("{path}.{name}"),
-        }
-    }
-
-    /// The place as a field error spells it.
-    fn field(self) -> String {
-        match self.path {
-            "" => "<nil>".to_owned(),
-            path => path.to_owned(),
-        }
-    }
 }
 
-/// The item of the old list that is the same one: only lists as maps tell.
-pub(crate) fn counterpart<'a>(
-    schema: &Structural,
-    item: &Value,
-    old: &'a Value,
-) -> Option<&'a Value> {
-    let Some(ListKind::Map(keys)) = &schema.list else {
-        return None;
-    };
-    let same_key = |candidate: &&Value| {
-        keys.iter()
-            .all(|key| key.of(candidate).is_some() && key.of(candidate) == key.of(item))
-    };
-    old.as_array()?.iter().find(same_key)
+/// A path as a field error spells it.
+pub(super) fn field(at: &Path<'_>) -> String {
+    if at.is_empty() {
+        "<nil>".to_owned()
+    } else {
+        at.to_string()
+    }
 }
 
 /// The JSON type as messages name it.
@@ -308,14 +341,6 @@ fn is_integer(number: &serde_json::Number) -> bool {
     !number.is_f64() || number.as_f64().is_some_and(|number| number.fract() == 0.0)
 }
 
-/// Equal as JSON values: 1 is 1.0.
-fn same(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
-        (a, b) => a == b,
-    }
-}
-
 /// A number as Go's `%v` prints a float.
 fn spelled(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e21 {
@@ -329,6 +354,32 @@ fn spelled(number: f64) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    fn validate(schema: &Structural, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        super::validate(schema, new, old, &mut { MAX_STEPS })
+    }
+
+    #[test]
+    fn alternatives_times_items_are_limited() {
+        let item = json!({"type": "integer", "allOf": vec![json!({"minimum": 0}); 100]});
+        let schema = Structural::of(&json!({"type": "array", "items": item}));
+        let list = json!(vec![1; 100]);
+        let mut n_steps_left = 20_000;
+        assert_eq!(super::validate(&schema, &list, None, &mut n_steps_left), []);
+        let errors = super::validate(&schema, &list, None, &mut n_steps_left);
+        assert!(errors[0].detail.contains("steps"), "{errors:?}");
+        // An unchanged value takes one step, so an expensive object can still lose its finalizers.
+        assert_eq!(super::validate(&schema, &list, Some(&list), &mut 2), []);
+    }
+
+    #[test]
+    fn enums_compare_numbers_by_value() {
+        let schema = Structural::of(&json!({"enum": [1, 2.0, "a", {"b": 1}]}));
+        for value in [json!(1.0), json!(2), json!("a"), json!({"b": 1})] {
+            assert_eq!(validate(&schema, &value, None), [], "{value}");
+        }
+        assert_eq!(validate(&schema, &json!("1"), None).len(), 1);
+    }
 
     #[test]
     fn an_update_fits_the_alternative_that_a_create_does() {

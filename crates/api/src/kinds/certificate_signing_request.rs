@@ -7,6 +7,8 @@
 pub mod pem;
 mod validate;
 
+use std::collections::HashMap;
+
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use serde_json::{Value, json};
 
@@ -122,7 +124,10 @@ fn restrict_subject(request: &Value) -> Result<(), Denied> {
 }
 
 fn timestamps(new: &mut Value, old: &Value, now: &str) {
-    let before = list(old, "/status/conditions");
+    // Reversed, so that the first of two equal conditions wins.
+    let before: HashMap<(&str, &str), &Value> = (list(old, "/status/conditions").iter().rev())
+        .map(|old| ((text(old, "/type"), text(old, "/status")), old))
+        .collect();
     let conditions = new
         .pointer_mut("/status/conditions")
         .and_then(Value::as_array_mut);
@@ -133,14 +138,12 @@ fn timestamps(new: &mut Value, old: &Value, now: &str) {
         if !unset(condition, "lastTransitionTime") {
             continue;
         }
-        let same = |old: &&Value| {
-            Some(&old["type"]) == condition.get("type")
-                && Some(&old["status"]) == condition.get("status")
-        };
-        let since = before.iter().find(same);
+        let field = |name: &str| condition.get(name).and_then(Value::as_str);
+        let key = field("type").zip(field("status"));
+        let since = key.and_then(|key| before.get(&key).copied());
         let since = since.map_or("", |condition| text(condition, "/lastTransitionTime"));
-        let since = if since.is_empty() { now } else { since };
-        condition.insert("lastTransitionTime".to_owned(), since.into());
+        let since = Value::from(if since.is_empty() { now } else { since });
+        condition.insert("lastTransitionTime".to_owned(), since);
     }
 }
 

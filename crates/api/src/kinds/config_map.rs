@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::Value;
 
 use super::secret::{entries, immutable_errors};
-use crate::field_error::FieldError;
+use crate::field_error::{FieldError, MAX_ERRORS};
 use crate::kind::{BuiltIn, Column, Hooks, Kind};
 use crate::meta::names;
 use crate::table;
@@ -36,6 +36,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut size_bytes = 0;
     for (bag, other) in [("data", "binaryData"), ("binaryData", "data")] {
         for (key, value) in entries(new, bag) {
+            if errors.len() >= MAX_ERRORS {
+                break;
+            }
             let path = format!("{bag}[{key}]");
             errors.extend(FieldError::invalid_each(
                 &path,

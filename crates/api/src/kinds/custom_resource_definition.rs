@@ -12,6 +12,7 @@ use crate::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
 use crate::meta::{Meta, StatusMetadata, object_mut};
 use crate::table;
 
+mod bounds;
 mod conversion;
 mod costs;
 mod names;

@@ -131,12 +131,20 @@ fn applies(scope: &str, resource: &str) -> bool {
     }
 }
 
-/// Resources of a quota that a scope cannot be applied to.
-fn n_unscoped(spec: &ResourceQuotaSpec, scope: &str) -> usize {
-    let names = spec.hard.iter().flatten().map(|(name, _)| name);
-    names
-        .filter(|name| is_standard(name) && !applies(scope, name))
-        .count()
+/// Counts the resources of a quota that a scope cannot be applied to. Each scope is counted once, however often it is listed.
+fn unscoped_counter<'a>(spec: &'a ResourceQuotaSpec) -> impl FnMut(&'a str) -> usize {
+    let mut counts = BTreeMap::new();
+    move |scope| {
+        if !is_scope(scope) {
+            return 0;
+        }
+        *counts.entry(scope).or_insert_with(|| {
+            let names = spec.hard.iter().flatten().map(|(name, _)| name);
+            names
+                .filter(|name| is_standard(name) && !applies(scope, name))
+                .count()
+        })
+    }
 }
 
 fn conflict(scopes: &BTreeSet<&str>) -> bool {
@@ -151,11 +159,15 @@ fn conflict(scopes: &BTreeSet<&str>) -> bool {
 fn scopes(errors: &mut Errors, spec: &ResourceQuotaSpec) {
     let at = SPEC.child("scopes");
     let scopes = spec.scopes.given();
+    let mut n_unscoped = unscoped_counter(spec);
     for scope in scopes {
+        if errors.is_full() {
+            return;
+        }
         if !is_scope(scope) {
             errors.invalid(at, scopes, "unsupported scope");
         }
-        for _ in 0..n_unscoped(spec, scope) {
+        for _ in 0..n_unscoped(scope) {
             errors.invalid(at, scopes, "unsupported scope applied to resource");
         }
     }
@@ -170,12 +182,16 @@ fn scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
     };
     let at = SPEC.child("scopeSelector.matchExpressions");
     let requirements = selector.match_expressions.given();
+    let mut n_unscoped = unscoped_counter(spec);
     for requirement in requirements {
         let scope = requirement.scope_name.as_str();
         if !is_scope(scope) {
             errors.invalid(at.child("scopeName"), scope, "unsupported scope");
         }
-        for _ in 0..n_unscoped(spec, scope) {
+        for _ in 0..n_unscoped(scope) {
+            if errors.is_full() {
+                return;
+            }
             let detail = "unsupported scope applied to resource";
             errors.invalid(at, to_value(selector), detail);
         }

@@ -1,5 +1,7 @@
 //! RuntimeClass (upstream `ValidateRuntimeClass`).
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::Value;
@@ -47,7 +49,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             limits: overhead.pod_fixed,
             ..ResourceRequirements::default()
         };
-        resources::validate(&mut errors, &Path::root("overhead"), &requirements, &[]);
+        resources::validate(
+            &mut errors,
+            &Path::root("overhead"),
+            &requirements,
+            &BTreeSet::new(),
+        );
     }
     if let Some(scheduling) = class.scheduling {
         let scheduling_at = Path::root("scheduling");

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Map, Value};
 
 use super::config_map::{MAX_DATA_BYTES, decoded_len};
-use crate::field_error::FieldError;
+use crate::field_error::{FieldError, MAX_ERRORS};
 use crate::kind::{BuiltIn, Column, Hooks, Kind};
 use crate::meta::{Meta, names, object_mut};
 use crate::table;
@@ -83,6 +83,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     let mut size_bytes = 0;
     for (key, value) in entries(new, "data") {
+        if errors.len() >= MAX_ERRORS {
+            break;
+        }
         let path = format!("data[{key}]");
         errors.extend(FieldError::invalid_each(
             &path,
@@ -211,6 +214,11 @@ fn fields(object: &Value) -> Vec<(&'static str, String)> {
 /// Shorter values are not secret, and occur in many texts by chance.
 const CONTENT_BYTES: usize = 4;
 
+/// Bytes that are searched for the values of a Secret. Beyond that, errors show no value at all.
+const SEARCHED_BYTES: usize = 64 << 20;
+/// What one search counts as at least.
+const SEARCH_BASE_BYTES: usize = 256;
+
 /// Errors of a Secret without its content: a JSON patch may copy a value to where it is wrong, and a refusal goes into
 /// audit logs. Errors of other kinds are as they were.
 pub fn without_content<'a>(
@@ -224,9 +232,13 @@ pub fn without_content<'a>(
     let values = object["data"].as_object().into_iter().flatten();
     let encoded = values.filter_map(|(_, value)| value.as_str());
     let encoded: Vec<&str> = encoded.filter(|text| text.len() >= CONTENT_BYTES).collect();
+    let mut searched_bytes = 0;
     let shows = |error: &&mut FieldError| {
         let text = error.bad_value.as_ref().map(Value::to_string);
-        text.is_some_and(|text| encoded.iter().any(|value| text.contains(value)))
+        text.is_some_and(|text| {
+            searched_bytes += text.len().max(SEARCH_BASE_BYTES) * encoded.len();
+            searched_bytes > SEARCHED_BYTES || encoded.iter().any(|value| text.contains(value))
+        })
     };
     let mut errors = errors.to_vec();
     for error in errors.iter_mut().filter(shows) {

@@ -161,7 +161,7 @@ pub(super) fn parameters(
 fn topologies(errors: &mut Errors, topologies: &[TopologySelectorTerm]) {
     let list = Path::root("allowedTopologies");
     // A term without requirements is taken for a duplicate, as upstream does.
-    let mut seen = vec![BTreeMap::new()];
+    let mut seen = BTreeSet::from([BTreeMap::new()]);
     for (i, term) in topologies.iter().enumerate() {
         let at = list.index(i);
         let expressions_at = at.child("matchLabelExpressions");
@@ -183,10 +183,9 @@ fn topologies(errors: &mut Errors, topologies: &[TopologySelectorTerm]) {
                 errors.duplicate(at.child("key"), requirement.key.as_str());
             }
         }
-        if seen.contains(&term_values) {
+        if !seen.insert(term_values) {
             errors.duplicate(expressions_at, "");
         }
-        seen.push(term_values);
     }
 }
 

@@ -1,5 +1,7 @@
 //! ValidatingAdmissionPolicyBinding (upstream `ValidateValidatingAdmissionPolicyBinding`).
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::admissionregistration::v1::{
     ParamRef, ValidatingAdmissionPolicyBinding, ValidatingAdmissionPolicyBindingSpec,
 };
@@ -93,9 +95,10 @@ fn param_ref(errors: &mut Errors, at: &Path<'_>, param: &ParamRef) {
 
 fn actions(errors: &mut Errors, actions: &[String]) {
     let at = SPEC.child("validationActions");
+    let mut seen = BTreeSet::new();
     for (i, action) in actions.iter().enumerate() {
         errors.one_of_if(at.index(i), Some(action), ACTIONS);
-        if actions[..i].contains(action) {
+        if !seen.insert(action) {
             errors.duplicate(at.index(i), action.as_str());
         }
     }

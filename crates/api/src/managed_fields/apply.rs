@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::conflict::{self, Conflicts};
 use super::entries::Entries;
+use super::fieldset::FieldSet;
 use super::managed::{self, Managed, Managers};
 use super::merge::merge;
 use super::reset::{nothing, system_metadata};
@@ -89,15 +90,22 @@ impl Writer<'_> {
         // Who knows a version that is no more owns nothing.
         managers.retain(|_, managed| changes_for(managed).is_some());
         let applied = &managers[&key].fields;
+        // Values that a zero took the place of, which are gone now; by version.
+        let emptied: BTreeMap<&String, FieldSet> = (changes.iter())
+            .filter_map(|(version, changes)| {
+                Some((
+                    version,
+                    changes.as_ref()?.removed.leaves().intersection(applied),
+                ))
+            })
+            .collect();
         let conflicts: Conflicts = managers
             .iter()
             .filter(|(other, _)| **other != key)
             .filter_map(|(other, managed)| {
                 let changes = changes_for(managed)?;
                 let mut set = managed.fields.intersection(&changes.changed);
-                // A value that a zero took the place of, which is gone now.
-                let emptied = changes.removed.leaves().intersection(applied);
-                set.add_all(managed.fields.intersection(&emptied));
+                set.add_all(managed.fields.intersection(&emptied[&managed.api_version]));
                 Some((other.clone(), set))
             })
             .filter(|(_, set)| !set.is_empty())

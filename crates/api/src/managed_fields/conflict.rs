@@ -4,30 +4,37 @@ use std::collections::BTreeMap;
 
 use kontiki_base::status::{Cause, Details, Reason, Status};
 
-use super::fieldset::{FieldSet, path_text};
+use super::fieldset::FieldSet;
 use super::managed::ManagerKey;
+use crate::field_error::MAX_ERRORS;
 
 /// The conflicting paths of each manager.
 pub(crate) type Conflicts = BTreeMap<ManagerKey, FieldSet>;
 
 /// All conflicting paths, of all owners.
 pub(crate) fn all_paths(conflicts: &Conflicts) -> FieldSet {
-    conflicts
-        .values()
-        .fold(FieldSet::default(), |all, set| all.union(set))
+    let mut all = FieldSet::default();
+    for set in conflicts.values() {
+        all.add_all(set.clone());
+    }
+    all
 }
 
-/// The error that a client gets.
+/// The error that a client gets. It counts all conflicts, and lists the first `MAX_ERRORS`.
 pub(crate) fn to_status(conflicts: &Conflicts) -> Status {
-    let causes: Vec<Cause> = conflicts
-        .iter()
-        .flat_map(|(manager, set)| set.paths().into_iter().map(move |path| (manager, path)))
-        .map(|(manager, path)| Cause {
+    let (mut causes, mut lines) = (Vec::new(), Vec::new());
+    for (manager, set) in conflicts {
+        let paths = set.paths(MAX_ERRORS - causes.len());
+        if !paths.is_empty() {
+            lines.push(format!("conflicts with {manager}:"));
+        }
+        lines.extend(paths.iter().map(|path| format!("- {path}")));
+        causes.extend(paths.into_iter().map(|field| Cause {
             reason: "FieldManagerConflict".into(),
             message: format!("conflict with {manager}"),
-            field: path_text(&path),
-        })
-        .collect();
+            field,
+        }));
+    }
     let message = match &causes[..] {
         [only] => format!(
             "Apply failed with 1 conflict: {}: {}",
@@ -35,25 +42,12 @@ pub(crate) fn to_status(conflicts: &Conflicts) -> Status {
         ),
         _ => format!(
             "Apply failed with {} conflicts: {}",
-            causes.len(),
-            by_manager(conflicts)
+            conflicts.values().map(FieldSet::n_paths).sum::<usize>(),
+            lines.join("\n")
         ),
     };
     Status::new(Reason::Conflict, message).with_details(Details {
         causes,
         ..Details::default()
     })
-}
-
-fn by_manager(conflicts: &Conflicts) -> String {
-    let mut lines = Vec::new();
-    for (manager, set) in conflicts {
-        lines.push(format!("conflicts with {manager}:"));
-        lines.extend(
-            set.paths()
-                .iter()
-                .map(|path| format!("- {}", path_text(path))),
-        );
-    }
-    lines.join("\n")
 }

@@ -35,9 +35,9 @@ impl Entries {
         others.map(str::to_owned).collect()
     }
 
-    /// Drops the entries of a version.
-    pub(crate) fn forget(&mut self, version: &str) {
-        self.0.retain(|entry| version_of(entry) != Some(version));
+    /// Drops the entries of these versions.
+    pub(crate) fn forget(&mut self, versions: &BTreeSet<String>) {
+        (self.0).retain(|entry| version_of(entry).is_none_or(|it| !versions.contains(it)));
     }
 
     /// Takes what has changed from all managers of a version; who owns nothing then is gone.

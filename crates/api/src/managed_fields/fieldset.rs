@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
 
+use crate::field_error::{MAX_PATH_BYTES, truncated};
 use serde::{Serialize, Serializer as _};
 use serde_json::{Map, Value};
 
@@ -99,14 +100,6 @@ impl fmt::Display for Element {
     }
 }
 
-/// A path from the object's root.
-pub(crate) type Path = Vec<Element>;
-
-/// A path as error messages spell it: `.spec.containers[name="app"].image`.
-pub(crate) fn path_text(path: &[Element]) -> String {
-    path.iter().map(ToString::to_string).collect()
-}
-
 /// A set of paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FieldSet {
@@ -134,6 +127,11 @@ impl Node {
 
     pub(crate) fn is_empty(&self) -> bool {
         !self.member && self.below.is_empty()
+    }
+
+    fn remove_all(&mut self, other: &Self) {
+        self.member &= !other.member;
+        self.below.remove_all(&other.below);
     }
 }
 
@@ -199,7 +197,11 @@ impl FieldSet {
     }
 
     /// Adds all paths of another set.
-    pub(crate) fn add_all(&mut self, other: Self) {
+    pub(crate) fn add_all(&mut self, mut other: Self) {
+        // This and the other operations walk the smaller set, because an object can have thousands of managers.
+        if other.children.len() > self.children.len() {
+            std::mem::swap(self, &mut other);
+        }
         for (element, node) in other.children {
             match self.children.entry(element) {
                 Entry::Vacant(place) => drop(place.insert(node)),
@@ -214,10 +216,17 @@ impl FieldSet {
 
     /// Takes out all paths of another set.
     pub(crate) fn remove_all(&mut self, other: &Self) {
+        if self.children.len() < other.children.len() {
+            return self.children.retain(|element, mine| {
+                if let Some(theirs) = other.children.get(element) {
+                    mine.remove_all(theirs);
+                }
+                !mine.is_empty()
+            });
+        }
         for (element, theirs) in &other.children {
             if let Some(mine) = self.children.get_mut(element) {
-                mine.member &= !theirs.member;
-                mine.below.remove_all(&theirs.below);
+                mine.remove_all(theirs);
                 if mine.is_empty() {
                     self.children.remove(element);
                 }
@@ -238,6 +247,9 @@ impl FieldSet {
     }
 
     pub(crate) fn intersection(&self, other: &Self) -> Self {
+        if self.children.len() > other.children.len() {
+            return other.intersection(self);
+        }
         let mut out = Self::default();
         for (element, node) in &self.children {
             if let Some(theirs) = other.children.get(element) {
@@ -283,14 +295,22 @@ impl FieldSet {
 
     /// Whether any path of this set is in a `fieldsV1` tree, without decoding the tree.
     pub(crate) fn meets(&self, tree: &Value) -> bool {
-        self.children.iter().any(|(element, node)| {
-            let theirs = tree.get(&element.0).and_then(Value::as_object);
-            theirs.is_some_and(|fields| {
-                let is_member = fields.is_empty() || fields.contains_key(".");
-                (node.member && is_member)
-                    || (!node.below.is_empty() && node.below.meets(&tree[&element.0]))
+        let Some(tree) = tree.as_object() else {
+            return false;
+        };
+        let overlap = |node: &Node, theirs: &Value| {
+            let is_member =
+                |fields: &Map<String, Value>| fields.is_empty() || fields.contains_key(".");
+            (node.member && theirs.as_object().is_some_and(is_member)) || node.below.meets(theirs)
+        };
+        if self.children.len() <= tree.len() {
+            (self.children.iter())
+                .any(|(element, node)| tree.get(&element.0).is_some_and(|it| overlap(node, it)))
+        } else {
+            tree.iter().any(|(name, theirs)| {
+                (self.children.get(name.as_str())).is_some_and(|node| overlap(node, theirs))
             })
-        })
+        }
     }
 
     /// This set, with additional members: the elements for which `is_named` returns true, given the element and its place `at`;
@@ -313,21 +333,31 @@ impl FieldSet {
         }
     }
 
-    /// All member paths, in order.
-    pub(crate) fn paths(&self) -> Vec<Path> {
-        let (mut out, mut path) = (Vec::new(), Vec::new());
-        self.collect_paths(&mut path, &mut out);
+    /// The number of member paths.
+    pub(crate) fn n_paths(&self) -> usize {
+        let nodes = self.children.values();
+        nodes
+            .map(|node| usize::from(node.member) + node.below.n_paths())
+            .sum()
+    }
+
+    /// The first `limit` member paths as error messages spell them: `.spec.containers[name="app"].image`. Long ones are cut.
+    pub(crate) fn paths(&self, limit: usize) -> Vec<String> {
+        let mut out = Vec::new();
+        self.collect_paths("", limit, &mut out);
         out
     }
 
-    fn collect_paths(&self, path: &mut Path, out: &mut Vec<Path>) {
+    fn collect_paths(&self, parent: &str, limit: usize, out: &mut Vec<String>) {
         for (element, node) in &self.children {
-            path.push(element.clone());
+            if out.len() >= limit {
+                return;
+            }
+            let path = truncated(format!("{parent}{element}"), MAX_PATH_BYTES);
             if node.member {
                 out.push(path.clone());
             }
-            node.below.collect_paths(path, out);
-            path.pop();
+            node.below.collect_paths(&path, limit, out);
         }
     }
 
@@ -380,11 +410,7 @@ mod tests {
         });
         assert_eq!(set(tree.clone()).into_json(), tree);
         let unordered = json!({"f:p": {"k:{\"protocol\":\"TCP\", \"port\":80}": {}}});
-        let texts: Vec<String> = set(unordered)
-            .paths()
-            .iter()
-            .map(|p| path_text(p))
-            .collect();
+        let texts = set(unordered).paths(10);
         assert_eq!(texts, [".p[port=80,protocol=\"TCP\"]"]);
         for bad in [
             json!({"x:a": {}}),

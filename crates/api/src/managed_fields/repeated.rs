@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::shape::Shape;
+use crate::field_error::{MAX_PATH_BYTES, truncated};
 
 /// Lines about so many are enough to find the mistake.
 const MAX_TOLD: usize = 20;
@@ -19,29 +20,35 @@ pub fn repeated(shape: Shape<'_>, value: &Value) -> Vec<String> {
         Value::Object(fields) => {
             for (name, field) in fields {
                 let below = repeated(shape.field(name), field);
-                told.extend(below.iter().map(|line| format!(".{name}{line}")));
+                add(&mut told, below, || format!(".{name}"));
             }
         }
         Value::Array(items) => {
             let mut known = BTreeSet::new();
             for item in items.iter().filter(|_| items.len() > 1) {
                 let element = shape.element(item);
-                match known.contains(&element) {
-                    true => told.push(format!(": duplicate entries for key {element}")),
-                    false => _ = known.insert(element),
+                if !known.contains(&element) {
+                    known.insert(element);
+                } else if told.len() < MAX_TOLD {
+                    let key = truncated(element.to_string(), MAX_PATH_BYTES);
+                    told.push(format!(": duplicate entries for key {key}"));
                 }
             }
             for item in items {
                 let below = repeated(shape.item(), item);
-                told.extend(
-                    below
-                        .iter()
-                        .map(|line| format!("{}{line}", shape.element(item))),
-                );
+                add(&mut told, below, || shape.element(item).to_string());
             }
         }
         _ => {}
     }
-    told.truncate(MAX_TOLD);
     told
+}
+
+/// Adds the lines about a child as far as there is room, each after the `step` that leads to the child.
+fn add(told: &mut Vec<String>, mut below: Vec<String>, step: impl FnOnce() -> String) {
+    below.truncate(MAX_TOLD - told.len());
+    if !below.is_empty() {
+        let step = truncated(step(), MAX_PATH_BYTES);
+        told.extend(below.iter().map(|line| format!("{step}{line}")));
+    }
 }

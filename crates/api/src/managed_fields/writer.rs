@@ -1,5 +1,7 @@
 //! Records who has written: all fields that a write changes belong to the writer afterwards, and to nobody else.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::entries::Entries;
@@ -161,12 +163,14 @@ impl<'a> Writer<'a> {
 
     /// Takes what differs from those who know the object in another version.
     fn release_elsewhere(&self, live: Option<&Value>, new: &Value, entries: &mut Entries) {
+        let mut unknown = BTreeSet::new();
         for version in entries.versions_but(self.kind.api_version()) {
             match self.changes_in(&version, live, new) {
                 Some(changes) => entries.release(&version, &changes),
-                None => entries.forget(&version),
+                None => _ = unknown.insert(version),
             }
         }
+        entries.forget(&unknown);
     }
 
     /// Gives the writer what differs, and takes it from the others who know the object as he does.

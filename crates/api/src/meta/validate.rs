@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::Meta;
 use super::names::{self, NameRule};
 use crate::deletion::{FOREGROUND, ORPHAN};
-use crate::field_error::{FieldError, go_quote};
+use crate::field_error::{FieldError, MAX_ERRORS, go_quote};
 
 const FIELD_MANAGER_BYTES: usize = 128;
 const SUBRESOURCE_BYTES: usize = 256;
@@ -134,6 +134,9 @@ pub fn validate_labels<'a>(
 ) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (key, value) in labels {
+        if errors.len() >= MAX_ERRORS {
+            break;
+        }
         errors.extend(FieldError::invalid_each(
             path,
             key,
@@ -168,6 +171,9 @@ pub fn validate_annotations<'a>(
     let mut errors = Vec::new();
     let mut size_bytes = 0;
     for (key, value) in annotations {
+        if errors.len() >= MAX_ERRORS {
+            break;
+        }
         size_bytes += key.len() + value.len();
         let messages = names::qualified_name(&key.to_lowercase());
         errors.extend(FieldError::invalid_each(path, key, messages));
@@ -183,6 +189,9 @@ pub fn validate_owners(owners: &[Value], path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut controller: Option<String> = None;
     for owner in owners {
+        if errors.len() >= MAX_ERRORS {
+            break;
+        }
         let text = |field: &str| owner.get(field).and_then(Value::as_str).unwrap_or_default();
         let version = text("apiVersion");
         let version_is_empty = version.rsplit('/').next().is_none_or(str::is_empty);
@@ -226,6 +235,9 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
     let finalizers = meta.finalizers();
     let mut errors = Vec::new();
     for finalizer in &finalizers {
+        if errors.len() >= MAX_ERRORS {
+            break;
+        }
         errors.extend(FieldError::invalid_each(
             PATH,
             finalizer,
@@ -245,7 +257,8 @@ pub fn validate_finalizer_domains(object: &Value) -> Vec<FieldError> {
     let finalizers = Meta::of(object).finalizers();
     let odd = (finalizers.into_iter().enumerate()).filter(|(_, name)| lacks_domain(name));
     let detail = "name is neither a standard finalizer name nor is it fully qualified";
-    odd.map(|(idx, name)| FieldError::invalid(format!("metadata.finalizers[{idx}]"), name, detail))
+    odd.take(MAX_ERRORS)
+        .map(|(idx, name)| FieldError::invalid(format!("metadata.finalizers[{idx}]"), name, detail))
         .collect()
 }
 
@@ -255,10 +268,12 @@ fn lacks_domain(finalizer: &str) -> bool {
 
 /// Warnings of the finalizers that an object of a user's kind gets, where they are such that others may take them too.
 pub fn warn_of_finalizers(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known = old.map_or_else(Vec::new, |old| Meta::of(old).finalizers());
+    let known: BTreeSet<&str> = (old.into_iter())
+        .flat_map(|old| Meta::of(old).finalizers())
+        .collect();
     let added: BTreeSet<&str> = Meta::of(new).finalizers().into_iter().collect();
     let odd = (added.into_iter()).filter(|name| lacks_domain(name) && !known.contains(name));
-    odd.map(|name| {
+    odd.take(MAX_ERRORS).map(|name| {
         let wanted = match name.contains('.') {
             true => "finalizer name including a path (/)",
             false => "finalizer name",
@@ -273,7 +288,7 @@ pub fn warn_of_finalizers(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn no_new_finalizers(meta: Meta<'_>, old: Meta<'_>) -> Option<FieldError> {
-    let known = old.finalizers();
+    let known: BTreeSet<&str> = old.finalizers().into_iter().collect();
     let mut extra = meta.finalizers();
     extra.retain(|finalizer| !known.contains(finalizer));
     extra.sort_unstable();
@@ -293,6 +308,9 @@ fn validate_managed_fields(meta: Meta<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let entries = meta.get("managedFields").and_then(Value::as_array);
     for (idx, entry) in entries.into_iter().flatten().enumerate() {
+        if errors.len() >= MAX_ERRORS {
+            break;
+        }
         let path = |field: &str| format!("metadata.managedFields[{idx}].{field}");
         let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
         let operation = text("operation");

@@ -19,6 +19,8 @@ pub struct Surroundings<'a> {
     pub spec: &'a PodSpec,
     /// Its volumes by name.
     pub volumes: Volumes<'a>,
+    /// The names of its resource claims.
+    pub claims: BTreeSet<&'a str>,
 }
 
 impl Surroundings<'_> {
@@ -217,8 +219,7 @@ fn common(errors: &mut Errors, at: &Path<'_>, container: &Container, around: &Su
         &["Always", "IfNotPresent", "Never"],
     );
     if let Some(requirements) = &container.resources {
-        let claims = around.spec.resource_claims.given();
-        resources::validate(errors, &at.child("resources"), requirements, claims);
+        resources::validate(errors, &at.child("resources"), requirements, &around.claims);
     }
     let policies = container.resize_policy.given();
     resize_policy(errors, &at.child("resizePolicy"), policies, around.spec);

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::field_error::FieldError;
+use crate::field_error::{FieldError, MAX_ERRORS, MAX_PATH_BYTES};
 
 /// A field's place, such as `spec.containers[0].name`.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +23,14 @@ enum Step<'a> {
 }
 
 impl<'a> Path<'a> {
+    /// The path of an object itself, which prints as nothing.
+    pub const EMPTY: Self = Self::root("");
+
+    /// Whether this is [`Self::EMPTY`].
+    pub fn is_empty(&self) -> bool {
+        self.parent.is_none() && matches!(self.step, Step::Field(""))
+    }
+
     /// A path's first step.
     pub const fn root(field: &'a str) -> Self {
         Self {
@@ -62,16 +70,21 @@ impl fmt::Display for Path<'_> {
             parent.fmt(f)?;
         }
         match self.step {
-            Step::Field(field) if self.parent.is_some() => write!(f, ".{field}"),
-            Step::Field(field) => f.write_str(field),
+            Step::Field(field) if self.parent.is_none_or(Path::is_empty) => f.write_str(cut(field)),
+            Step::Field(field) => write!(f, ".{}", cut(field)),
             Step::Index(index) => write!(f, "[{index}]"),
-            Step::Key(key) => write!(f, "[{key}]"),
+            Step::Key(key) => write!(f, "[{}]", cut(key)),
         }
     }
 }
 
-/// The maximum number of errors for an object. It is refused anyway, and a malicious one could have millions.
-const KEPT: usize = 1_000;
+/// The part of a name that an error has room for. A long name can be in the paths of many errors.
+fn cut(name: &str) -> &str {
+    &name[..name.floor_char_boundary(MAX_PATH_BYTES)]
+}
+
+/// Beyond this many errors, one about a large value is the last. Some rules quote a whole list for each of its invalid items.
+const MAX_EXPENSIVE_ERRORS: usize = 10;
 
 /// What validation found, in the order of finding, which is upstream's.
 #[derive(Debug, Default)]
@@ -80,9 +93,15 @@ pub struct Errors(pub Vec<FieldError>);
 impl Errors {
     /// Adds an error, unless there are more than anybody reads.
     pub fn push(&mut self, error: FieldError) {
-        if self.0.len() < KEPT {
+        if !self.is_full() {
             self.0.push(error);
         }
+    }
+
+    /// Whether further errors are dropped, so that a loop can stop looking for them.
+    pub fn is_full(&self) -> bool {
+        let is_expensive = || self.0.last().is_some_and(FieldError::omits_value);
+        self.0.len() >= MAX_ERRORS || (self.0.len() >= MAX_EXPENSIVE_ERRORS && is_expensive())
     }
 
     /// A needed field is absent.
@@ -92,6 +111,9 @@ impl Errors {
 
     /// A value breaks a rule.
     pub fn invalid(&mut self, at: Path<'_>, value: impl Into<Value>, detail: impl Into<String>) {
+        if self.is_full() {
+            return;
+        }
         self.push(FieldError::invalid(
             at.to_string(),
             value.into(),
@@ -143,7 +165,7 @@ impl Errors {
     /// `value` breaks each rule of `messages`.
     pub fn invalid_each(&mut self, at: Path<'_>, value: &str, messages: Vec<String>) {
         for message in messages {
-            self.invalid(at, value, message);
+            self.push(FieldError::invalid(at.to_string(), value, message));
         }
     }
 
@@ -234,9 +256,9 @@ mod tests {
     #[test]
     fn errors_without_end_are_not_kept() {
         let mut errors = Errors::default();
-        for i in 0..=KEPT {
+        for i in 0..=MAX_ERRORS {
             errors.required(Path::root("containers").index(i), "");
         }
-        assert_eq!(errors.0.len(), KEPT);
+        assert_eq!(errors.0.len(), MAX_ERRORS);
     }
 }

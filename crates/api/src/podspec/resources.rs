@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{PodResourceClaim, ResourceClaim, ResourceRequirements};
+use k8s_openapi::api::core::v1::{ResourceClaim, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
 use super::names;
@@ -19,12 +19,12 @@ const NAMED: usize = 16;
 /// Longest name of a claim: that of a DNS label.
 const NAME_BYTES: usize = 63;
 
-/// Checks the requirements of a container.
+/// Checks the requirements of a container. `claims` are the names of its pod's resource claims.
 pub fn validate(
     errors: &mut Errors,
     at: &Path<'_>,
     requirements: &ResourceRequirements,
-    claims: &[PodResourceClaim],
+    claims: &BTreeSet<&str>,
 ) {
     lists(errors, at, requirements, container_name);
     claim_names(
@@ -173,12 +173,8 @@ fn claim_names(
     errors: &mut Errors,
     at: &Path<'_>,
     claims: &[ResourceClaim],
-    pod_claims: &[PodResourceClaim],
+    known: &BTreeSet<&str>,
 ) {
-    if claims.is_empty() {
-        return;
-    }
-    let known: BTreeSet<&str> = pod_claims.iter().map(|claim| claim.name.as_str()).collect();
     let mut seen = BTreeSet::new();
     for (i, claim) in claims.iter().enumerate() {
         let at = at.index(i);
@@ -204,8 +200,8 @@ fn claim_names(
                 true => " which is empty".to_owned(),
                 // A few, and none too long to be meant: there may be as many such errors as names.
                 false => {
-                    let names = known.iter().filter(|name| name.len() <= NAME_BYTES);
-                    let names: Vec<&str> = names.take(NAMED).copied().collect();
+                    let names = known.iter().take(NAMED).copied();
+                    let names: Vec<&str> = names.filter(|name| name.len() <= NAME_BYTES).collect();
                     format!(": {}", names.join(", "))
                 }
             };

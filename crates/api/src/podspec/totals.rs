@@ -71,11 +71,15 @@ pub fn of_containers(spec: &PodSpec, side: Side) -> Amounts {
         if is_sidecar(container) {
             add(&mut total, &own);
             add(&mut sidecars, &own);
-            own = sidecars.clone();
         } else {
-            add(&mut own, &sidecars);
+            // Other resources of the sidecars need no look: `total` has all of them.
+            for (name, amount) in &mut own {
+                *amount = sidecars
+                    .get(name)
+                    .map_or(*amount, |more| amount.plus(*more));
+            }
+            raise(&mut highest, own);
         }
-        raise(&mut highest, own);
     }
     raise(&mut total, highest);
     total

@@ -1,5 +1,7 @@
 //! Validation of a pod spec as a whole, and of a pod template (upstream `ValidatePodSpec`, `ValidatePodTemplateSpec`).
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{
     HostAlias, PodDNSConfig, PodResourceClaim, PodSpec, PodTemplateSpec, ResourceRequirements,
 };
@@ -8,6 +10,8 @@ use super::containers::{self, Surroundings};
 use super::path::{Errors, Given, Path, to_value};
 use super::{annotations, names, of_pod, os, placement, resources, security, volumes};
 
+/// More than any valid name of a pod has.
+const NAME_BYTES: usize = 512;
 const NOT_ISOLATED: &str = "when `hostUsers` is false";
 
 /// Checks the spec at `at`. `pod` is the pod's name when the spec is a pod's own, none within a template.
@@ -16,7 +20,9 @@ pub fn pod_spec(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec, pod: Option<
         errors.required(at.child("terminationGracePeriodSeconds"), "");
     }
     let given = spec.volumes.given();
-    let known = volumes::validate(errors, &at.child("volumes"), given, pod.unwrap_or_default());
+    // The name is copied for each ephemeral volume. If this cuts it, it is invalid either way.
+    let name = pod.map_or("", |name| &name[..name.floor_char_boundary(NAME_BYTES)]);
+    let known = volumes::validate(errors, &at.child("volumes"), given, name);
     claims(
         errors,
         &at.child("resourceClaims"),
@@ -28,6 +34,9 @@ pub fn pod_spec(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec, pod: Option<
         &Surroundings {
             spec,
             volumes: known,
+            claims: (spec.resource_claims.given().iter())
+                .map(|claim| claim.name.as_str())
+                .collect(),
         },
     );
     of_pod::validate(errors, &at.child("resources"), spec);
@@ -62,7 +71,7 @@ pub fn pod_spec(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec, pod: Option<
             limits: spec.overhead.clone(),
             ..ResourceRequirements::default()
         };
-        resources::validate(errors, &at.child("overhead"), &overhead, &[]);
+        resources::validate(errors, &at.child("overhead"), &overhead, &BTreeSet::new());
     }
     os::validate(errors, at, spec);
 }
@@ -91,7 +100,7 @@ pub fn template(errors: &mut Errors, at: &Path<'_>, template: &PodTemplateSpec) 
 }
 
 fn claims(errors: &mut Errors, at: &Path<'_>, claims: &[PodResourceClaim]) {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for (i, claim) in claims.iter().enumerate() {
         let at = at.index(i);
         if claim.name.is_empty() {
@@ -212,7 +221,7 @@ fn gates(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
         );
     }
     let list = at.child("schedulingGates");
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for (i, gate) in spec.scheduling_gates.given().iter().enumerate() {
         errors.invalid_each(list.index(i), &gate.name, names::qualified_name(&gate.name));
         if !seen.insert(&gate.name) {

@@ -166,7 +166,11 @@ fn template_at(at: &str, annotations: &Annotations, spec: &PodSpec) -> Vec<Strin
 /// Whether there are more warnings than are returned. Each item can conflict with many others, and a request can contain many
 /// items.
 fn is_full(warnings: &[String]) -> bool {
-    warnings.iter().map(String::len).sum::<usize>() >= TOLD_BYTES
+    let mut n_bytes = 0;
+    warnings.iter().any(|warning| {
+        n_bytes += warning.len();
+        n_bytes >= TOLD_BYTES
+    })
 }
 
 fn former(list: &'static [(&str, &str)], name: &str) -> Option<&'static str> {

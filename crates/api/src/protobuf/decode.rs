@@ -11,6 +11,7 @@ use serde_json::{Map, Number, Value};
 use super::table::{Content, Field, Label, Message};
 use super::wire::{Raw, Reader};
 use super::{Error, special};
+use crate::size::MAX_OBJECTS;
 
 /// Values of one tree. Fewer bytes make a value here than in JSON (a packed number takes one): no more than the
 /// largest JSON body could hold.
@@ -20,6 +21,8 @@ const MAX_VALUES: usize = REQUEST_BYTES / 2;
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     n_values: usize,
+    /// Messages that have fields.
+    n_objects: usize,
 }
 
 impl Decoder {
@@ -31,7 +34,13 @@ impl Decoder {
         depth: usize,
         into: &mut Map<String, Value>,
     ) -> Result<(), Error> {
-        self.fields(message.fields(), bytes, depth, into)
+        let was_empty = into.is_empty();
+        self.fields(message.fields(), bytes, depth, into)?;
+        self.n_objects += usize::from(was_empty && !into.is_empty());
+        if self.n_objects > MAX_OBJECTS {
+            return Err(Error::new(format!("more than {MAX_OBJECTS} messages")));
+        }
+        Ok(())
     }
 
     /// A message that is a value of its own.

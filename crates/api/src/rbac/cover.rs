@@ -3,14 +3,16 @@
 //! The rules given are broken down to one verb on one resource each; one that no single rule of the giver covers is
 //! missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 
 use super::{ALL, list, url_covers};
 
-/// The maximum number of parts into which a rule is split. A larger rule must be covered as a whole.
-const PARTS: usize = 100_000;
+/// The maximum number of parts into which the rules of a role are split. Further rules must be covered as a whole.
+const PARTS: usize = 500_000;
+/// Once the missing parts have this many bytes, no more are looked for.
+const MISSING_BYTES: usize = 64 * 1024;
 
 /// One verb on one resource or URL.
 #[derive(Debug, Clone, Copy)]
@@ -29,43 +31,49 @@ enum Part<'a> {
 
 /// Whether `owned` covers all of `given`.
 pub fn covers(owned: &[PolicyRule], given: &[PolicyRule]) -> bool {
-    given.iter().all(|rule| missing_of(owned, rule).is_empty())
+    missing(owned, given).is_empty()
 }
 
-/// What of `given` is not covered by `owned`, put together again by resource.
+/// What of `given` is not covered by `owned`, put together again by resource. If that is much, only its beginning.
 pub fn missing(owned: &[PolicyRule], given: &[PolicyRule]) -> Vec<PolicyRule> {
-    compact(
-        given
-            .iter()
-            .flat_map(|rule| missing_of(owned, rule))
-            .collect(),
-    )
+    let (mut missing, mut n_bytes) = (Vec::new(), 0);
+    let mut n_parts_left = PARTS;
+    for rule in given {
+        if owned.iter().any(|known| covers_whole(known, rule)) {
+            continue;
+        }
+        let Some(left) = n_parts_left.checked_sub(count_parts(rule)) else {
+            missing.push(rule.clone());
+            continue;
+        };
+        n_parts_left = left;
+        for part in parts(rule).filter(|part| !owned.iter().any(|known| covers_part(known, part))) {
+            n_bytes += part.size_bytes();
+            missing.push(part.into_rule());
+            if n_bytes >= MISSING_BYTES {
+                return compact(missing);
+            }
+        }
+    }
+    compact(missing)
 }
 
-fn missing_of(owned: &[PolicyRule], rule: &PolicyRule) -> Vec<PolicyRule> {
-    if owned.iter().any(|known| covers_whole(known, rule)) {
-        return Vec::new();
-    }
-    let lists = [
-        list(&rule.api_groups).len(),
-        list(&rule.resources).len(),
-        list(&rule.resource_names).len().max(1),
-        rule.verbs.len(),
-    ];
-    let n_parts = lists
-        .into_iter()
-        .fold(1_usize, |product, n| product.saturating_mul(n));
-    if n_parts > PARTS {
-        return vec![rule.clone()];
-    }
-    let uncovered = parts(rule).filter(|part| !owned.iter().any(|known| covers_part(known, part)));
-    uncovered.map(Part::into_rule).collect()
+/// The steps that `parts` takes. An empty list yields no parts, but the lists around it are still walked.
+fn count_parts(rule: &PolicyRule) -> usize {
+    let lists = [&rule.api_groups, &rule.resources, &rule.resource_names];
+    let n_resources = (lists.into_iter())
+        .map(|values| list(values).len().max(1))
+        .fold(1, usize::saturating_mul);
+    n_resources
+        .saturating_add(list(&rule.non_resource_urls).len())
+        .saturating_mul(rule.verbs.len().max(1))
 }
 
 /// Whether one rule covers another without breaking it down: the common case of administrators.
 fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
     let within = |known: &[String], asked: &[String]| {
-        known.iter().any(|value| value == ALL) || asked.iter().all(|value| known.contains(value))
+        let known: BTreeSet<&str> = known.iter().map(String::as_str).collect();
+        known.contains(ALL) || asked.iter().all(|value| known.contains(value.as_str()))
     };
     let names = list(&owned.resource_names);
     let asked_names = list(&rule.resource_names);
@@ -137,6 +145,21 @@ fn covers_part(owned: &PolicyRule, part: &Part<'_>) -> bool {
 }
 
 impl Part<'_> {
+    /// Roughly the length of its description.
+    fn size_bytes(self) -> usize {
+        const PUNCTUATION_BYTES: usize = 16;
+        PUNCTUATION_BYTES
+            + match self {
+                Self::Url { verb, url } => verb.len() + url.len(),
+                Self::Resource {
+                    verb,
+                    group,
+                    resource,
+                    name,
+                } => verb.len() + group.len() + resource.len() + name.map_or(0, str::len),
+            }
+    }
+
     fn into_rule(self) -> PolicyRule {
         let one = |text: &str| Some(vec![text.to_owned()]);
         match self {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::lexer::{Token, tokens};
 use super::{Error, Lookup};
-use crate::field_error::{FieldError, go_quote};
+use crate::field_error::{FieldError, MAX_ERRORS, go_quote};
 use crate::meta::{self, names};
 
 /// Requirements of one selector; more are refused.
@@ -357,6 +357,9 @@ pub fn validate(selector: &types::LabelSelector, path: &str) -> Vec<FieldError> 
         &format!("{path}.matchLabels"),
     );
     for (idx, expression) in selector.match_expressions.iter().flatten().enumerate() {
+        if errors.len() >= MAX_ERRORS {
+            break;
+        }
         let path = format!("{path}.matchExpressions[{idx}]");
         let values = expression.values.as_deref().unwrap_or_default();
         match expression.operator.as_str() {
@@ -382,6 +385,9 @@ pub fn validate(selector: &types::LabelSelector, path: &str) -> Vec<FieldError> 
             messages,
         ));
         for (idx, value) in values.iter().enumerate() {
+            if errors.len() >= MAX_ERRORS {
+                break;
+            }
             let path = format!("{path}.values[{idx}]");
             errors.extend(FieldError::invalid_each(
                 &path,

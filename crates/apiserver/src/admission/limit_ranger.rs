@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::LimitRange;
 use kontiki_api::Subresource;
 use kontiki_api::limit_ranger;
 use kontiki_api::meta::Meta;
+use kontiki_api::size::Budget;
 use kontiki_base::status::Status;
 use serde_json::Value;
 
@@ -42,7 +43,9 @@ impl Plugin for LimitRanger {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             if &**request.target.kind.resource() == "pods" {
+                let mut budget = Budget::for_defaults();
                 for range in request.all_in_namespace::<LimitRange>(RANGES)? {
+                    budget.charge(limit_ranger::size_of_defaults(new, &range))?;
                     limit_ranger::set_defaults(new, &range);
                 }
             }

@@ -26,6 +26,8 @@ const WAIT: Duration = Duration::from_secs(2);
 /// Where containers look for their token.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
+/// Longest valid name of a volume. The name is copied into every container before it is validated.
+const VOLUME_NAME_BYTES: usize = 63;
 /// Life of the token. The issuer knows by this very number that it is a pod's.
 const TOKEN_S: i64 = 3607;
 
@@ -225,7 +227,7 @@ fn token_volume_of(pod: &Value) -> Option<&str> {
     let volumes = items(&pod["spec"]["volumes"]);
     let projected = volumes.filter(|volume| volume["projected"].is_object());
     let mut names = projected.filter_map(|volume| volume["name"].as_str());
-    names.find(|name| name.starts_with(VOLUME_PREFIX))
+    names.find(|name| name.starts_with(VOLUME_PREFIX) && name.len() <= VOLUME_NAME_BYTES)
 }
 
 /// False when something is mounted there already.

@@ -10,7 +10,8 @@
 
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
 use kontiki_base::status::Status;
 use serde_json::Value;
 
@@ -30,6 +31,9 @@ pub(super) use reinvocation::Reinvocation;
 
 const MUTATING: &str = "mutatingwebhookconfigurations.admissionregistration.k8s.io";
 const VALIDATING: &str = "validatingwebhookconfigurations.admissionregistration.k8s.io";
+
+/// Validating webhooks that one request calls simultaneously. Each call holds copies of the object.
+const CONCURRENT_CALLS: usize = 64;
 
 /// `MutatingAdmissionWebhook`.
 pub(super) struct Mutating;
@@ -139,10 +143,13 @@ impl Plugin for Validating {
                     hooks.push((hook, kind));
                 }
             }
-            let calls = hooks
-                .iter()
-                .map(|(hook, kind)| hook.call(request, kind, new));
-            let replies = join_all(calls).await;
+            let calls: Vec<_> = (hooks.iter())
+                .map(|(hook, kind)| hook.call(request, kind, new))
+                .collect();
+            let replies: Vec<_> = stream::iter(calls)
+                .buffered(CONCURRENT_CALLS)
+                .collect()
+                .await;
             for ((hook, _), reply) in hooks.into_iter().zip(replies) {
                 settled(hook, reply, effects)?;
             }

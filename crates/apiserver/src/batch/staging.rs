@@ -29,6 +29,15 @@ pub(super) struct Staged {
 }
 
 impl Staged {
+    /// Bytes of the objects that it writes.
+    pub(super) fn size_bytes(&self) -> usize {
+        let size = |op: &Op| match op {
+            Op::Create { bytes, .. } | Op::Update { bytes, .. } => bytes.len(),
+            _ => 0,
+        };
+        self.ops.iter().map(size).sum()
+    }
+
     /// The updates of quotas by this operation and those before it, from which the next one continues.
     pub(super) fn take_charges(&mut self) -> Vec<Op> {
         let is_charge = |op: &Op| matches!(op, Op::Update { key, .. } if &*key.resource == QUOTAS);

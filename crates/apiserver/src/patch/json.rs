@@ -24,10 +24,17 @@ pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
         );
         return Err(Status::new(Reason::RequestEntityTooLarge, message));
     }
-    let Patch(ops) = Patch::deserialize(patch)
-        .map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
+    let decoding = |error| Status::bad_request(format!("error decoding patch: {error}"));
+    let Value::Array(ops) = patch else {
+        return Patch::deserialize(patch).map(drop).map_err(decoding);
+    };
+    // A malformed operation is reported before any other error. Decoding copies values, so only one is kept at a time.
+    for op in ops {
+        PatchOperation::deserialize(op).map_err(decoding)?;
+    }
     let mut costs = Costs::new();
-    for op in &ops {
+    for op in ops {
+        let op = &PatchOperation::deserialize(op).map_err(decoding)?;
         costs.charge(document, op)?;
         if let PatchOperation::Test(test) = op
             && test.value.is_null()

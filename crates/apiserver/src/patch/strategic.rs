@@ -6,6 +6,8 @@
 use std::collections::{HashMap, HashSet};
 
 use kontiki_api::managed_fields::Shape;
+use kontiki_api::size::{Budget, MAX_OBJECTS, Size};
+use kontiki_base::limits::REQUEST_BYTES;
 use kontiki_base::status::{Reason, Status};
 use serde_json::{Map, Value};
 
@@ -23,10 +25,18 @@ pub(crate) fn apply(shape: Shape<'_>, document: &mut Value, patch: &Value) -> Re
     let (Value::Object(document), Value::Object(patch)) = (document, patch) else {
         return Err(Status::bad_request("invalid JSON document"));
     };
-    merge_fields(shape, document, patch.clone())
+    // A patch may name one item many times, and each time the lists inside of it are merged again.
+    let what = "the items that the patch merges repeatedly";
+    let repeats = &mut Budget::new(what, REQUEST_BYTES, MAX_OBJECTS);
+    merge_fields(shape, document, patch.clone(), repeats)
 }
 
-fn merge_fields(shape: Shape<'_>, original: &mut Fields, mut patch: Fields) -> Result<(), Status> {
+fn merge_fields(
+    shape: Shape<'_>,
+    original: &mut Fields,
+    mut patch: Fields,
+    repeats: &mut Budget,
+) -> Result<(), Status> {
     match patch.remove(PATCH) {
         None => {}
         Some(Value::String(directive)) if directive == "replace" => {
@@ -51,10 +61,10 @@ fn merge_fields(shape: Shape<'_>, original: &mut Fields, mut patch: Fields) -> R
         .filter_map(|name| name.strip_prefix(ELEMENT_ORDER).map(str::to_owned))
         .collect();
     for name in ordered {
-        merge_ordered(shape, original, &mut patch, &name)?;
+        merge_ordered(shape, original, &mut patch, &name, repeats)?;
     }
     for (name, value) in patch {
-        merge_field(shape, original, name, value)?;
+        merge_field(shape, original, name, value, repeats)?;
     }
     Ok(())
 }
@@ -81,6 +91,7 @@ fn merge_field(
     original: &mut Fields,
     name: String,
     value: Value,
+    repeats: &mut Budget,
 ) -> Result<(), Status> {
     if let Some(name) = name.strip_prefix(DELETE_PRIMITIVES) {
         let gone = value
@@ -98,13 +109,13 @@ fn merge_field(
             original.remove(&name);
         }
         (Some(Value::Object(current)), Value::Object(patch)) if !field.patch_replaces() => {
-            merge_fields(field, current, patch)?;
+            merge_fields(field, current, patch, repeats)?;
         }
         (Some(Value::Array(current)), Value::Array(patch)) if field.patch_merges() => {
             // New items are inserted at their position in the patch, before the items that follow them there. So a patch with a
             // single new container inserts it as the first one.
             let (before, wanted) = (current.clone(), patch.clone());
-            let merged = merge_items(field, std::mem::take(current), patch)?;
+            let merged = merge_items(field, std::mem::take(current), patch, repeats)?;
             *current = order::normalize(merged, &wanted, &before, field.patch_merge_key());
         }
         (_, value) => {
@@ -120,6 +131,7 @@ fn merge_ordered(
     original: &mut Fields,
     patch: &mut Fields,
     name: &str,
+    repeats: &mut Budget,
 ) -> Result<(), Status> {
     let wrong = || bad("invalid patch format of setElementOrder list");
     let wanted = patch.remove(&format!("{ELEMENT_ORDER}{name}"));
@@ -130,13 +142,19 @@ fn merge_ordered(
     let before = original.get(name).and_then(Value::as_array).cloned();
     let gone = patch.remove(&format!("{DELETE_PRIMITIVES}{name}"));
     if let Some(gone) = gone {
-        merge_field(shape, original, format!("{DELETE_PRIMITIVES}{name}"), gone)?;
+        merge_field(
+            shape,
+            original,
+            format!("{DELETE_PRIMITIVES}{name}"),
+            gone,
+            repeats,
+        )?;
     }
     match patch.remove(name) {
         Some(value @ Value::Array(_)) => {
-            merge_field(shape, original, name.to_owned(), value)?;
+            merge_field(shape, original, name.to_owned(), value, repeats)?;
         }
-        Some(value) => return merge_field(shape, original, name.to_owned(), value),
+        Some(value) => return merge_field(shape, original, name.to_owned(), value, repeats),
         None => {}
     }
     if let Some(items) = original.get_mut(name).and_then(Value::as_array_mut) {
@@ -151,6 +169,7 @@ fn merge_items(
     shape: Shape<'_>,
     original: Vec<Value>,
     patch: Vec<Value>,
+    repeats: &mut Budget,
 ) -> Result<Vec<Value>, Status> {
     let Some(merge_key) = shape.patch_merge_key() else {
         return Ok(union(original, patch));
@@ -184,12 +203,16 @@ fn merge_items(
             places.entry(key.clone()).or_insert(place);
         }
     }
+    let mut named = HashSet::with_capacity(plain.len());
     for item in plain {
         let key = key_of(&item, merge_key)?;
         let current = places.get(&key).and_then(|place| items.get_mut(*place));
+        if !named.insert(key.clone()) {
+            repeats.charge(current.as_deref().map(Size::of).unwrap_or_default())?;
+        }
         match (current, item) {
             (Some(Value::Object(current)), Value::Object(patch)) => {
-                merge_fields(shape.item(), current, patch)?;
+                merge_fields(shape.item(), current, patch, repeats)?;
             }
             (_, item) => {
                 places.insert(key, items.len());

@@ -19,6 +19,7 @@ use crate::page_token::PageToken;
 use crate::revision::Wanted;
 use crate::selection::Selection;
 use crate::server::ApiServer;
+use crate::versions::shown_item;
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start \
                        a new list without the continue parameter, or use the continue token in this response to \
@@ -229,7 +230,12 @@ fn take_page(
                 more = true;
                 break;
             }
-            n_bytes += object.size_bytes();
+            // Defaults that its definition gained later can make a custom object far larger than it is stored.
+            let is_measured = options.max_bytes > 0 && target.kind.definition().is_some();
+            let shown = is_measured
+                .then(|| shown_item(&target.kind, &object))
+                .flatten();
+            n_bytes += shown.as_ref().unwrap_or(&object).size_bytes();
             items.push(object);
         }
         n_seen += 1;

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::fmt;
 
+use kontiki_api::size::Size;
 use kontiki_apiserver::Body;
 use kontiki_base::limits::{NESTING_DEPTH, REQUEST_BYTES};
 use kontiki_base::status::Status;
@@ -28,8 +29,14 @@ pub fn read(bytes: &[u8]) -> Result<Body, Status> {
         }
         value => (value, Repeated::default()),
     };
+    let value = value.map_err(|error| refused(&error))?;
+    // The parser limits the depth of the text, and aliases can put one nested value inside of another.
+    if Size::of(&value).depth > NESTING_DEPTH {
+        let message = format!("error converting YAML to JSON: nested deeper than {NESTING_DEPTH}");
+        return Err(Status::bad_request(message));
+    }
     Ok(Body {
-        value: value.map_err(|error| refused(&error))?,
+        value,
         repeated_keys: repeated.0,
         ..Body::default()
     })

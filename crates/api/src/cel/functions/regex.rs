@@ -1,15 +1,19 @@
 //! Regular expressions with RE2's syntax. Matching takes linear time, and the size of compiled expressions is limited.
 
-use ::regex::{Regex, RegexBuilder};
+use ::regex::Regex;
 
 use super::{Overload, Scope, member, unfit};
 use crate::cel::error::EvalError;
 use crate::cel::eval::Evaluated;
 use crate::cel::value::Value;
-use crate::pattern::of_go;
 
 /// A compiled pattern's largest size.
 const MAX_PROGRAM_BYTES: usize = 1024 * 1024;
+
+/// A pattern that is compiled during an evaluation costs one unit for this many bytes of its program, if it has more than
+/// `FREE_PROGRAM_BYTES`.
+const PROGRAM_BYTES_PER_UNIT: usize = 64;
+const FREE_PROGRAM_BYTES: usize = 16 * 1024;
 
 pub(super) fn table() -> Vec<Overload> {
     vec![
@@ -21,16 +25,13 @@ pub(super) fn table() -> Vec<Overload> {
 
 /// Compiles a pattern.
 pub(in crate::cel) fn compile(pattern: &str) -> Result<Regex, String> {
-    RegexBuilder::new(&of_go(pattern))
-        .size_limit(MAX_PROGRAM_BYTES)
-        .dfa_size_limit(MAX_PROGRAM_BYTES)
-        .build()
-        .map_err(|why| {
-            let why = why.to_string();
-            let last = why.lines().last().unwrap_or_default();
-            let last = last.trim_start_matches("error: ");
-            format!("error parsing regexp: {last}: `{pattern}`")
-        })
+    compile_measured(pattern).0
+}
+
+fn compile_measured(pattern: &str) -> (Result<Regex, String>, usize) {
+    let (compiled, n_bytes) = crate::pattern::compile(pattern, MAX_PROGRAM_BYTES);
+    let compiled = compiled.map_err(|why| format!("error parsing regexp: {why}: `{pattern}`"));
+    (compiled, n_bytes)
 }
 
 /// Works with a pattern on a text, at upstream's price: the one's length times the other's.
@@ -50,8 +51,10 @@ pub(super) fn with<T>(
     }
     // Compiling takes far longer than reading.
     scope.budget.charge(pattern.len() as u64 * 10)?;
-    let pattern = compile(pattern).map_err(EvalError::Failed)?;
-    Ok(work(&pattern))
+    let (compiled, n_bytes) = compile_measured(pattern);
+    let units = n_bytes.saturating_sub(FREE_PROGRAM_BYTES) / PROGRAM_BYTES_PER_UNIT;
+    scope.budget.charge(units as u64)?;
+    Ok(work(&compiled.map_err(EvalError::Failed)?))
 }
 
 fn find<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {

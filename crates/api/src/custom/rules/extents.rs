@@ -1,7 +1,7 @@
 //! The maximum sizes of the values in a schema: from its limits, or from the maximum size of a request (upstream's
 //! `apiserver/pkg/cel/common/schemas.go`, `limits.go`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cel::{Below, Extent, escaped};
 use crate::custom::structural::{META_FIELDS, Structural};
@@ -85,7 +85,7 @@ fn within(max: u64, below: Below) -> Measured {
 }
 
 fn object(schema: &Structural, is_resource: bool) -> Measured {
-    let required = schema.values.as_ref().map_or(&[][..], |it| &it.required);
+    let required: BTreeSet<_> = schema.values.iter().flat_map(|it| &it.required).collect();
     let mut min_bytes = EMPTY_BYTES;
     let mut fields = BTreeMap::new();
     for (name, of) in &schema.properties {

@@ -138,8 +138,9 @@ fn usages(errors: &mut Errors, new: &Value, old: Option<&Value>) {
         }
     }
     if !has_duplicates(&before) {
+        let mut seen = BTreeSet::new();
         for (i, usage) in usages.iter().enumerate() {
-            if usages[..i].contains(usage) {
+            if !seen.insert(usage) {
                 errors.duplicate(at.index(i), *usage);
             }
         }
@@ -198,7 +199,7 @@ fn conditions(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     let was_both = before.contains(&"Approved") && before.contains(&"Denied");
     let (was_twice, was_empty) = (has_duplicates(&before), before.contains(&""));
     let list_at = STATUS.child("conditions");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen: BTreeSet<&str> = BTreeSet::new();
     for (i, condition) in list(new, "/status/conditions").iter().enumerate() {
         let at = list_at.index(i);
         let (kind, status) = (text(condition, "/type"), text(condition, "/status"));
@@ -221,7 +222,7 @@ fn conditions(errors: &mut Errors, new: &Value, old: Option<&Value>) {
         if seen.contains(&kind) && !was_twice {
             errors.duplicate(at.child("type"), kind);
         }
-        seen.push(kind);
+        seen.insert(kind);
     }
 }
 

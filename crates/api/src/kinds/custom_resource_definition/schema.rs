@@ -2,14 +2,15 @@
 //!
 //! Not here: whether it is structural (`structure`).
 
+use kontiki_base::limits::REQUEST_BYTES;
 use serde_json::Value;
 
 use super::costs::{Cardinality, Costs};
 use super::text;
 use crate::custom::structural::Structural;
-use crate::custom::{default_by, prune, rules, validate_by};
-use crate::field_error::FieldError;
-use crate::size::Budget;
+use crate::custom::{MAX_STEPS, default_by, prune, rules, validate_by};
+use crate::field_error::{FieldError, MAX_ERRORS};
+use crate::size::{Budget, MAX_OBJECTS};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 /// Keywords that are not allowed in structural schemas, with their error messages.
@@ -35,15 +36,32 @@ const NOT_WITH_STATUS: [&str; 9] = [
     "oneOf",
 ];
 const ALLOWED_AT_ROOT: &str = "[Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example XPreserveUnknownFields XValidations]";
-/// Levels of a schema; deeper ones are refused before anything walks them.
-const MAX_DEPTH: usize = 64;
+/// The work that checking the defaults of a definition may take, in all of its versions together.
+pub(super) struct DefaultsBudget {
+    size: Budget,
+    n_steps_left: usize,
+}
 
-/// Rules of one version's schema.
-pub(super) fn validate(path: &str, schema: &Value, has_status: bool) -> Vec<FieldError> {
-    if depth(schema) > MAX_DEPTH {
-        let detail = format!("must not be nested deeper than {MAX_DEPTH}");
-        return vec![FieldError::forbidden(path, detail)];
+impl DefaultsBudget {
+    pub(super) const fn new() -> Self {
+        Self {
+            size: Budget::new(
+                "the defaults inside of the defaults",
+                REQUEST_BYTES,
+                MAX_OBJECTS,
+            ),
+            n_steps_left: MAX_STEPS,
+        }
     }
+}
+
+/// Rules of one version's schema, which is within the limits of `bounds`.
+pub(super) fn validate(
+    path: &str,
+    schema: &Value,
+    has_status: bool,
+    defaults: &mut DefaultsBudget,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if has_status {
         errors.extend(root(path, schema));
@@ -54,17 +72,9 @@ pub(super) fn validate(path: &str, schema: &Value, has_status: bool) -> Vec<Fiel
         cardinality: Cardinality::ONE,
     };
     let mut costs = Costs::default();
-    walk(path, schema, place, &mut costs, &mut errors);
+    walk(path, schema, place, &mut costs, defaults, &mut errors);
     errors.extend(costs.finish(path));
     errors
-}
-
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
-        Value::Array(items) => items.iter().map(depth).max().unwrap_or(0),
-        _ => 0,
-    }
 }
 
 fn root(path: &str, schema: &Value) -> Option<FieldError> {
@@ -90,12 +100,22 @@ struct Place {
     cardinality: Cardinality,
 }
 
-fn walk(path: &str, schema: &Value, place: Place, costs: &mut Costs, errors: &mut Vec<FieldError>) {
+fn walk(
+    path: &str,
+    schema: &Value,
+    place: Place,
+    costs: &mut Costs,
+    defaults: &mut DefaultsBudget,
+    errors: &mut Vec<FieldError>,
+) {
+    if errors.len() >= MAX_ERRORS {
+        return;
+    }
     words(path, schema, errors);
     list(path, schema, errors);
     map(path, schema, errors);
     if !place.is_nested {
-        default(path, schema, errors);
+        default(path, schema, defaults, errors);
         let is_resource = place.is_root || schema["x-kubernetes-embedded-resource"] == true;
         if schema["x-kubernetes-validations"].is_array() {
             let of = Structural::of(schema);
@@ -110,7 +130,7 @@ fn walk(path: &str, schema: &Value, place: Place, costs: &mut Costs, errors: &mu
     };
     for (name, of) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.properties[{name}]");
-        walk(&path, of, below, costs, errors);
+        walk(&path, of, below, costs, defaults, errors);
     }
     for word in ["additionalProperties", "items"] {
         if let Some(of @ Value::Object(_)) = schema.get(word) {
@@ -118,7 +138,14 @@ fn walk(path: &str, schema: &Value, place: Place, costs: &mut Costs, errors: &mu
                 cardinality: place.cardinality.inside(&Structural::bounds_of(schema)),
                 ..below
             };
-            walk(&format!("{path}.{word}"), of, inside, costs, errors);
+            walk(
+                &format!("{path}.{word}"),
+                of,
+                inside,
+                costs,
+                defaults,
+                errors,
+            );
         }
     }
     let nested = Place {
@@ -127,11 +154,18 @@ fn walk(path: &str, schema: &Value, place: Place, costs: &mut Costs, errors: &mu
     };
     for word in ["allOf", "anyOf", "oneOf"] {
         for (idx, of) in schema[word].as_array().into_iter().flatten().enumerate() {
-            walk(&format!("{path}.{word}[{idx}]"), of, nested, costs, errors);
+            walk(
+                &format!("{path}.{word}[{idx}]"),
+                of,
+                nested,
+                costs,
+                defaults,
+                errors,
+            );
         }
     }
     if let Some(of @ Value::Object(_)) = schema.get("not") {
-        walk(&format!("{path}.not"), of, nested, costs, errors);
+        walk(&format!("{path}.not"), of, nested, costs, defaults, errors);
     }
 }
 
@@ -322,7 +356,7 @@ fn set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
 }
 
 /// A default is a value of its own schema.
-fn default(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
+fn default(path: &str, schema: &Value, budget: &mut DefaultsBudget, errors: &mut Vec<FieldError>) {
     let Some(value) = schema.get("default").filter(|value| !value.is_null()) else {
         return;
     };
@@ -333,10 +367,10 @@ fn default(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
         let detail = "must not have unknown fields";
         errors.push(FieldError::invalid(at.clone(), value, detail));
     }
-    if let Err(error) = default_by(&of, &mut pruned, &mut Budget::for_defaults()) {
+    if let Err(error) = default_by(&of, &mut pruned, &mut budget.size) {
         return errors.push(FieldError::forbidden(at, error.0));
     }
-    for mut error in validate_by(&of, &pruned, None) {
+    for mut error in validate_by(&of, &pruned, None, &mut budget.n_steps_left) {
         error.field = match error.field.as_str() {
             "<nil>" => at.clone(),
             field => format!("{at}.{field}"),

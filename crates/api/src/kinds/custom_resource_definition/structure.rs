@@ -1,12 +1,11 @@
 //! Checks that a schema is structural (upstream's `apiserver/schema/validation.go`): the type of every value is specified
 //! outside of `allOf` and similar keywords, and metadata is not restricted.
 
-use regex::Regex;
 use serde_json::{Value, json};
 
 use super::text;
-use crate::field_error::FieldError;
-use crate::pattern::of_go;
+use crate::field_error::{FieldError, MAX_ERRORS};
+use crate::pattern::{MAX_PROGRAM_BYTES, compile};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
@@ -20,7 +19,7 @@ pub(super) fn validate(path: &str, schema: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     invariants(path, schema, Level::Root, &mut errors);
     complete(path, schema, schema, &mut errors);
-    errors.sort_by_key(ToString::to_string);
+    errors.sort_by_cached_key(ToString::to_string);
     errors
 }
 
@@ -29,6 +28,9 @@ fn flag(schema: &Value, word: &str) -> bool {
 }
 
 fn invariants(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
+    if errors.len() >= MAX_ERRORS {
+        return;
+    }
     let kind = text(schema, "type");
     let is_embedded = flag(schema, "x-kubernetes-embedded-resource");
     let preserves = flag(schema, "x-kubernetes-preserve-unknown-fields");
@@ -177,13 +179,9 @@ fn values(
         nested(&format!("{path}.not"), of, false, errors);
     }
     let pattern = text(schema, "pattern");
-    if let Err(error) = Regex::new(&of_go(pattern)) {
-        let why = error.to_string();
-        let why = why
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .trim_start_matches("error: ");
+    if !pattern.is_empty()
+        && let (Err(why), _) = compile(pattern, MAX_PROGRAM_BYTES)
+    {
         let detail = format!("must be a valid regular expression, but isn't: {why}");
         errors.push(FieldError::invalid(
             format!("{path}.pattern"),
@@ -194,6 +192,9 @@ fn values(
 }
 
 fn nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut Vec<FieldError>) {
+    if errors.len() >= MAX_ERRORS {
+        return;
+    }
     values(path, schema, (skips_any_of, false), errors);
     if let Some(of @ Value::Object(_)) = schema.get("items") {
         nested(&format!("{path}.items"), of, false, errors);
@@ -275,6 +276,9 @@ fn complete(path: &str, schema: &Value, shape: &Value, errors: &mut Vec<FieldErr
 fn known(at: &str, shape_at: &str, of: &Value, shape: &Value, errors: &mut Vec<FieldError>) {
     complete_nested(at, shape_at, of, shape, errors);
     for (name, of) in of["properties"].as_object().into_iter().flatten() {
+        if errors.len() >= MAX_ERRORS {
+            return;
+        }
         let below = format!("{shape_at}.properties[{name}]");
         match shape["properties"].get(name) {
             Some(shape) => {

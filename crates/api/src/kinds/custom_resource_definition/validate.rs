@@ -1,10 +1,12 @@
 //! Validates a definition on create and on update (upstream's `apis/apiextensions/validation`).
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::{conversion, names, text, versions, versions_of};
 use crate::custom::naming::{APPROVED, Approval, approval, is_protected};
-use crate::field_error::FieldError;
+use crate::field_error::{FieldError, MAX_ERRORS};
 use crate::meta::Meta;
 
 const IMMUTABLE: &str = "field is immutable";
@@ -79,11 +81,7 @@ fn immutable(new: &Value, old: &Value) -> Vec<FieldError> {
 fn status(new: &Value) -> Vec<FieldError> {
     let status = &new["status"];
     let mut errors = names::spelled("status.acceptedNames", &status["acceptedNames"]);
-    let known = |name: &str| {
-        versions_of(new)
-            .iter()
-            .any(|version| version["name"] == name)
-    };
+    let known: BTreeSet<&str> = versions_of(new).iter().map(|it| text(it, "name")).collect();
     let all = &status["storedVersions"];
     let stored: Vec<&str> = (all.as_array().into_iter().flatten())
         .filter_map(Value::as_str)
@@ -93,7 +91,8 @@ fn status(new: &Value) -> Vec<FieldError> {
         errors.push(FieldError::invalid("status.storedVersions", all, detail));
         return errors;
     }
-    for version in versions_of(new).iter().filter(|it| it["storage"] == true) {
+    let storage_versions = versions_of(new).iter().filter(|it| it["storage"] == true);
+    for version in storage_versions.take(MAX_ERRORS) {
         let name = version["name"].as_str().unwrap_or_default();
         if !stored.contains(&name) {
             let detail = format!("must have the storage version {name}");
@@ -101,7 +100,7 @@ fn status(new: &Value) -> Vec<FieldError> {
         }
     }
     for (idx, name) in stored.into_iter().enumerate() {
-        if !known(name) {
+        if !known.contains(name) && errors.len() < MAX_ERRORS {
             let path = format!("status.storedVersions[{idx}]");
             let detail = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in \

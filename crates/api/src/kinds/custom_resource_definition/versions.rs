@@ -1,10 +1,12 @@
 //! Validates the versions of a definition: names and flags, columns, subresources, selectable fields, schemas.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
-use super::{joined, schema, structure, text, versions_of};
+use super::{bounds, joined, schema, structure, text, versions_of};
 use crate::custom::json_path::JsonPath;
-use crate::field_error::FieldError;
+use crate::field_error::{FieldError, MAX_ERRORS};
 use crate::meta::names::dns1035_label;
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
@@ -20,40 +22,24 @@ const COLUMN_FORMATS: [&str; 8] = [
 ];
 const MAX_WARNING_CHARS: usize = 256;
 const MAX_SELECTABLE: usize = 8;
+/// Versions of one definition. A write can convert its object to each of them.
+const MAX_VERSIONS: usize = 256;
 
-/// The path of a field that each version has. Upstream reports it at the top level if it is the same in all versions.
-fn place(definition: &Value, field: &str, on_top: &str, idx: usize) -> String {
-    let versions = versions_of(definition);
-    let first = versions.first().map(|version| &version[field]);
-    if versions
-        .iter()
-        .all(|version| Some(&version[field]) == first)
-    {
-        format!("spec.{on_top}")
-    } else {
-        format!("spec.versions[{idx}].{field}")
-    }
-}
-
-/// The distinct values of a field that is either the same for all versions or specified for each, with their paths.
+/// The versions with distinct values of a field, and the field's path. If it is the same in all versions, upstream reports it
+/// once, at the top level.
 fn each<'a>(
     definition: &'a Value,
     field: &'static str,
     on_top: &str,
 ) -> impl Iterator<Item = (String, &'a Value)> {
-    let versions = versions_of(definition).iter().enumerate();
-    let places = versions.map(|(idx, version)| {
-        let place = place(definition, field, on_top, idx);
-        (place, version)
-    });
-    let mut seen: Vec<String> = Vec::new();
-    let places: Vec<(String, &Value)> = places
-        .filter(|(place, _)| {
-            let is_new = !seen.contains(place);
-            seen.push(place.clone());
-            is_new
-        })
-        .collect();
+    let places: Vec<(String, &Value)> = match versions_of(definition) {
+        [first, others @ ..] if others.iter().all(|other| other[field] == first[field]) => {
+            vec![(format!("spec.{on_top}"), first)]
+        }
+        versions => (versions.iter().enumerate())
+            .map(|(idx, version)| (format!("spec.versions[{idx}].{field}"), version))
+            .collect(),
+    };
     places.into_iter()
 }
 
@@ -68,6 +54,14 @@ pub(super) fn schemas(definition: &Value) -> impl Iterator<Item = (String, &Valu
 
 /// Rules of `spec.versions`.
 pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let n_versions = versions_of(definition).len();
+    if n_versions > MAX_VERSIONS.max(old.map_or(0, |old| versions_of(old).len())) {
+        return vec![FieldError::too_many(
+            "spec.versions",
+            n_versions,
+            MAX_VERSIONS,
+        )];
+    }
     let mut errors = flags(definition);
     for (idx, version) in versions_of(definition).iter().enumerate() {
         if !version["schema"]["openAPIV3Schema"].is_object() {
@@ -91,18 +85,28 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
     for (place, version) in each(definition, "selectableFields", "selectableFields") {
         errors.extend(selectable(&place, version));
     }
+    let stored: HashSet<&Value> = old
+        .into_iter()
+        .flat_map(schemas)
+        .map(|(_, of)| of)
+        .collect();
+    let mut defaults = schema::DefaultsBudget::new();
     for (place, version) in each(definition, "schema", "validation") {
         let Some(of) = version["schema"].get("openAPIV3Schema") else {
             continue;
         };
         let place = format!("{place}.openAPIV3Schema");
         // A schema that was stored is not judged again by rules that came later.
-        let is_stored = old.is_some_and(|old| schemas(old).any(|(_, known)| known == of));
-        if !is_stored {
-            let has_status = version["subresources"]["status"].is_object();
-            errors.extend(schema::validate(&place, of, has_status));
-            errors.extend(structure::validate(&place, of));
+        if stored.contains(of) || errors.len() >= MAX_ERRORS {
+            continue;
         }
+        if let Some(error) = bounds::validate(&place, of) {
+            errors.push(error);
+            continue;
+        }
+        let has_status = version["subresources"]["status"].is_object();
+        errors.extend(schema::validate(&place, of, has_status, &mut defaults));
+        errors.extend(structure::validate(&place, of));
     }
     errors
 }
@@ -259,7 +263,7 @@ fn selectable(place: &str, version: &Value) -> Vec<FieldError> {
     }
     let schema = &version["schema"]["openAPIV3Schema"];
     let mut seen: Vec<&str> = Vec::new();
-    for (idx, field) in fields.iter().enumerate() {
+    for (idx, field) in fields.iter().enumerate().take(MAX_SELECTABLE + 1) {
         let (path, value) = (format!("{place}[{idx}].jsonPath"), text(field, "jsonPath"));
         if value.is_empty() {
             errors.push(FieldError::required(path, ""));

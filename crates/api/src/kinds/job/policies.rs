@@ -22,7 +22,8 @@ pub fn validate(errors: &mut Errors, at: &Path<'_>, spec: &JobSpec) {
         if policy.rules.len() > MAX_RULES {
             errors.too_many(list, policy.rules.len(), MAX_RULES);
         }
-        for (i, rule) in policy.rules.iter().enumerate() {
+        // Each rule searches the containers, and a longer list is refused anyway.
+        for (i, rule) in policy.rules.iter().enumerate().take(MAX_RULES + 1) {
             failure_rule(errors, &list.index(i), rule, spec);
         }
     }
@@ -94,8 +95,8 @@ fn exit_codes(
         &["In", "NotIn"],
     );
     if let Some(name) = &codes.container_name {
-        let pod = spec.template.spec.clone().unwrap_or_default();
-        let mut containers = pod.containers.iter().chain(pod.init_containers.given());
+        let mut containers = (spec.template.spec.iter())
+            .flat_map(|pod| pod.containers.iter().chain(pod.init_containers.given()));
         if !containers.any(|container| container.name == *name) {
             let detail = "must be one of the container or initContainer names in the pod template";
             errors.invalid(at.child("containerName"), name.as_str(), detail);

@@ -1,5 +1,7 @@
 //! The subresource `ephemeralcontainers` of a pod: containers for debugging, which can be added but never changed or removed.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use super::update::metadata_and_spec;
@@ -33,11 +35,13 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     metadata_and_spec(&mut errors, new);
     const SPEC: Path<'static> = Path::root("spec");
     let at = SPEC.child(LIST);
-    let containers = list(new, "/spec/ephemeralContainers");
+    let containers: BTreeMap<&str, &Value> = (list(new, "/spec/ephemeralContainers").iter())
+        .map(|container| (text(container, "/name"), container))
+        .collect();
     for before in list(old, "/spec/ephemeralContainers") {
         let name = text(before, "/name");
         let quoted = go_quote(name);
-        match containers.iter().rfind(|new| text(new, "/name") == name) {
+        match containers.get(name) {
             None => {
                 let detail = format!("existing ephemeral containers {quoted} may not be removed\n");
                 errors.forbidden(at, detail);

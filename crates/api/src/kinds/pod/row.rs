@@ -1,5 +1,7 @@
 //! The table cells of a pod (upstream's `printPod`).
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{Container, ContainerState, ContainerStatus, Pod, PodStatus};
 use serde_json::Value;
 
@@ -114,10 +116,12 @@ fn initialization(
     summary: &mut Summary,
     sidecars: &mut Summary,
 ) -> bool {
+    let sidecar_names: BTreeSet<&str> = (init.iter())
+        .filter(|container| is_sidecar(container))
+        .map(|container| container.name.as_str())
+        .collect();
     for (i, container) in status.init_container_statuses.given().iter().enumerate() {
-        let sidecar = init
-            .iter()
-            .any(|known| known.name == container.name && is_sidecar(known));
+        let sidecar = sidecar_names.contains(container.name.as_str());
         count_restarts(summary, container);
         if sidecar {
             count_restarts(sidecars, container);

@@ -11,6 +11,9 @@ use crate::podspec::totals::amounts;
 
 const RESOURCE: &str = "runtimeclasses.node.k8s.io";
 
+/// Tolerations that are compared with each other, which takes quadratic time. A longer list keeps its redundant items.
+const MAX_COMPARED: usize = 256;
+
 /// Gives a new pod what its class says.
 pub fn admit(pod: &mut Value, objects: &dyn Objects) -> Result<(), Denied> {
     let spec = ensure(into_object(pod), "spec");
@@ -81,6 +84,9 @@ fn select(spec: &mut Fields, key: &str, value: String) -> Result<(), Denied> {
 /// Merges both lists, without tolerations that are covered by others.
 fn merged(first: Vec<Toleration>, second: Vec<Toleration>) -> Vec<Toleration> {
     let all: Vec<Toleration> = first.into_iter().chain(second).collect();
+    if all.len() > MAX_COMPARED {
+        return all;
+    }
     let mut merged: Vec<Toleration> = Vec::new();
     for (idx, toleration) in all.iter().enumerate() {
         let is_covered = merged.iter().any(|other| covers(other, toleration));

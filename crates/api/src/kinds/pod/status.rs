@@ -1,5 +1,7 @@
 //! Validates the status of a pod, which nodes report.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use serde_json::{Value, json};
 
@@ -61,10 +63,16 @@ fn nominated_node(errors: &mut Errors, new: &PodStatus, old: &PodStatus, old_pod
 fn container_states(errors: &mut Errors, new: &PodStatus, old: &PodStatus, old_pod: &Value) {
     let of_pod = text(old_pod, "/spec/restartPolicy");
     let policy = |_: &str| of_pod;
+    let sidecars: BTreeSet<&str> = (list(old_pod, "/spec/initContainers").iter())
+        .filter(|container| container["restartPolicy"] == "Always")
+        .map(|container| text(container, "/name"))
+        .collect();
     let init_policy = |name: &str| {
-        let mut containers = list(old_pod, "/spec/initContainers").iter();
-        let is_sidecar = containers.any(|it| it["name"] == name && it["restartPolicy"] == "Always");
-        if is_sidecar { "Always" } else { of_pod }
+        if sidecars.contains(name) {
+            "Always"
+        } else {
+            of_pod
+        }
     };
     let never = |_: &str| "Never";
     let policies: [(_, _, _, &Policy<'_>); 3] = [
@@ -137,6 +145,10 @@ fn state_transitions(
     old: &[ContainerStatus],
     policy: &Policy<'_>,
 ) {
+    let not_terminated: BTreeSet<&str> = (new.iter())
+        .filter(|status| (status.state.as_ref()).is_none_or(|state| state.terminated.is_none()))
+        .map(|status| status.name.as_str())
+        .collect();
     for (i, old) in old.iter().enumerate() {
         let Some(end) = old
             .state
@@ -149,13 +161,7 @@ fn state_transitions(
         if policy == "Always" || (policy == "OnFailure" && end.exit_code != 0) {
             continue;
         }
-        let runs = |status: &ContainerStatus| {
-            status
-                .state
-                .as_ref()
-                .is_none_or(|state| state.terminated.is_none())
-        };
-        if new.iter().any(|new| new.name == old.name && runs(new)) {
+        if not_terminated.contains(old.name.as_str()) {
             let detail = "may not be transitioned to non-terminated state";
             errors.forbidden(at.index(i).child("state"), detail);
         }

@@ -1,6 +1,9 @@
 //! Defaults of a pod, and the preparation of creates and status updates (upstream `registry/core/pod/strategy.go`).
 
+use std::collections::HashSet;
+
 use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
+use kontiki_base::limits::OBJECT_BYTES;
 use serde_json::{Value, json};
 
 use super::admission;
@@ -10,6 +13,7 @@ use crate::podspec::json::{
 use crate::podspec::path::Given;
 use crate::podspec::{annotations, defaults, of_pod};
 use crate::quantity::Quantity;
+use crate::size::{Budget, Size};
 
 /// Defaults of a pod: those of its spec and a few that templates do not get.
 pub fn default(pod: &mut Value) {
@@ -81,8 +85,10 @@ fn agree_on_address(pod: &mut Value) {
 
 /// Translates `matchLabelKeys` and `mismatchLabelKeys` into requirements of the selector, with the values of the pod's labels.
 fn merge_label_keys(spec: &mut Fields, labels: &Value) {
+    // Once the requirements alone exceed the limit of an object, the pod will be refused, and no more are added.
+    let budget = &mut Budget::new("the label requirements", OBJECT_BYTES, usize::MAX);
     for constraint in each(spec, "topologySpreadConstraints") {
-        merge_into_selector(constraint, labels, "matchLabelKeys", "In");
+        merge_into_selector(constraint, labels, "matchLabelKeys", "In", budget);
     }
     let Some(affinity) = spec.get_mut("affinity").and_then(Value::as_object_mut) else {
         return;
@@ -91,11 +97,11 @@ fn merge_label_keys(spec: &mut Fields, labels: &Value) {
         let Some(terms) = affinity.get_mut(kind).and_then(Value::as_object_mut) else {
             continue;
         };
-        let merge = |term: &mut Fields| {
-            merge_into_selector(term, labels, "matchLabelKeys", "In");
-            merge_into_selector(term, labels, "mismatchLabelKeys", "NotIn");
+        let mut merge = |term: &mut Fields| {
+            merge_into_selector(term, labels, "matchLabelKeys", "In", budget);
+            merge_into_selector(term, labels, "mismatchLabelKeys", "NotIn", budget);
         };
-        each(terms, "requiredDuringSchedulingIgnoredDuringExecution").for_each(merge);
+        each(terms, "requiredDuringSchedulingIgnoredDuringExecution").for_each(&mut merge);
         for weighted in each(terms, "preferredDuringSchedulingIgnoredDuringExecution") {
             if let Some(term) = weighted
                 .get_mut("podAffinityTerm")
@@ -107,7 +113,13 @@ fn merge_label_keys(spec: &mut Fields, labels: &Value) {
     }
 }
 
-fn merge_into_selector(term: &mut Fields, labels: &Value, keys: &str, operator: &str) {
+fn merge_into_selector(
+    term: &mut Fields,
+    labels: &Value,
+    keys: &str,
+    operator: &str,
+    budget: &mut Budget,
+) {
     let keys = term
         .get(keys)
         .and_then(Value::as_array)
@@ -116,7 +128,18 @@ fn merge_into_selector(term: &mut Fields, labels: &Value, keys: &str, operator: 
     let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else {
         return;
     };
-    for key in keys.iter().filter_map(Value::as_str) {
+    // A create that is tried again comes with what the first attempt made.
+    let present = selector.get("matchExpressions").and_then(Value::as_array);
+    let mut present: HashSet<Value> = present.into_iter().flatten().cloned().collect();
+    let mut seen = HashSet::new();
+    for key in keys
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|key| seen.insert(*key))
+    {
+        if budget.is_exceeded() {
+            return;
+        }
         let Some(value) = labels.get(key) else {
             continue;
         };
@@ -124,8 +147,11 @@ fn merge_into_selector(term: &mut Fields, labels: &Value, keys: &str, operator: 
             .entry("matchExpressions")
             .or_insert_with(|| json!([]));
         let requirement = json!({"key": key, "operator": operator, "values": [value]});
-        // A create that is tried again comes with what the first attempt made.
-        if let Some(list) = list.as_array_mut().filter(|it| !it.contains(&requirement)) {
+        if let Some(list) = list.as_array_mut()
+            && present.insert(requirement.clone())
+        {
+            // The requirement that exceeds the budget is added too, so that the pod is too large to be stored.
+            let _ = budget.charge(Size::of(&requirement));
             list.push(requirement);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{NodeAffinity, PodSpec};
+use k8s_openapi::api::core::v1::{NodeAffinity, PodSpec, Toleration};
 use serde_json::{Value, json};
 
 use crate::field_error::FieldError;
@@ -148,13 +148,12 @@ fn active_deadline(errors: &mut Errors, new: &PodSpec, old: &PodSpec) -> bool {
 }
 
 fn only_added_tolerations(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
-    let kept = old.tolerations.given().iter().all(|old| {
-        new.tolerations.given().iter().any(|new| {
-            let mut old = old.clone();
-            old.toleration_seconds = new.toleration_seconds;
-            old == *new
-        })
-    });
+    /// All fields but `tolerationSeconds`, which may change.
+    fn identity(it: &Toleration) -> [&Option<String>; 4] {
+        [&it.key, &it.operator, &it.value, &it.effect]
+    }
+    let present: BTreeSet<_> = new.tolerations.given().iter().map(identity).collect();
+    let kept = (old.tolerations.given().iter()).all(|old| present.contains(&identity(old)));
     let at = SPEC.child("tolerations");
     if kept {
         placement::tolerations(errors, &at, new.tolerations.given());

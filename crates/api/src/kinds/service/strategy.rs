@@ -2,7 +2,7 @@
 //!
 //! A Service has IPv4 unless it says otherwise; whether the cluster has IPv6 for it, the apiserver knows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -194,6 +194,10 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
         ports.filter(|port| *port != 0).collect()
     };
     let mut used: BTreeSet<i64> = ports(old).intersection(&ports(new)).copied().collect();
+    // Reversed, so that the first of two ports with one name wins.
+    let old_node_ports: BTreeMap<&str, i64> = (list(old, "/spec/ports").iter().rev())
+        .map(|port| (text(port, "/name"), int(port, "/nodePort")))
+        .collect();
     for port in each(ensure(into_object(new), "spec"), "ports") {
         if port
             .get("nodePort")
@@ -204,10 +208,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
             continue;
         }
         let name = port.get("name").and_then(Value::as_str).unwrap_or_default();
-        let before = list(old, "/spec/ports")
-            .iter()
-            .find(|old| text(old, "/name") == name);
-        let number = before.map_or(0, |before| int(before, "/nodePort"));
+        let number = old_node_ports.get(name).copied().unwrap_or(0);
         if number != 0 && used.insert(number) {
             port.insert("nodePort".to_owned(), number.into());
         }

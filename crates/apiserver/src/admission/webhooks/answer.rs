@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 use super::call::Reply;
 use super::configuration::Hook;
 
+/// Warnings that are taken from one reply. An answer has room for far fewer.
+const MAX_WARNINGS: usize = 1_000;
+
 /// The reply to the review of that uid, or what is wrong with it.
 pub(super) fn read(hook: &Hook, uid: &str, bytes: &[u8]) -> Result<Reply, String> {
     let review: Value = serde_json::from_slice(bytes)
@@ -31,7 +34,11 @@ pub(super) fn read(hook: &Hook, uid: &str, bytes: &[u8]) -> Result<Reply, String
     Ok(Reply {
         refusal: (!allowed).then(|| refusal(&hook.name, &response["status"])),
         patch,
-        warnings: texts.filter_map(Value::as_str).map(str::to_owned).collect(),
+        warnings: texts
+            .filter_map(Value::as_str)
+            .take(MAX_WARNINGS)
+            .map(str::to_owned)
+            .collect(),
         annotations: annotations
             .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
             .collect(),

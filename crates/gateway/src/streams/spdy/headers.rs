@@ -7,6 +7,8 @@ use super::dictionary::DICTIONARY;
 
 /// The maximum size of a decompressed block. A small frame could contain a much larger one.
 const BLOCK_BYTES: usize = 64 * 1024;
+/// The maximum ratio of decompressed to compressed bytes on a connection, beyond one block. Real clients stay below 10.
+const MAX_RATIO: u64 = 64;
 /// The number of bytes that are decompressed at once.
 const STEP_BYTES: usize = 4 * 1024;
 /// The maximum number of headers in a block.
@@ -43,6 +45,9 @@ impl Decoder {
             plain.extend_from_slice(&step[..n_made]);
             if plain.len() > BLOCK_BYTES {
                 return Err(Error::Protocol("headers are too long"));
+            }
+            if self.0.total_out() > BLOCK_BYTES as u64 + MAX_RATIO * self.0.total_in() {
+                return Err(Error::Protocol("headers expand too much"));
             }
             match outcome {
                 Err(error) if error.needs_dictionary().is_some() => {
@@ -134,6 +139,18 @@ mod tests {
             assert_eq!(headers[1], ("port".into(), value));
         }
         assert_eq!(decoder.decode(&encoder.encode(&[])).unwrap(), []);
+    }
+
+    #[test]
+    fn a_connection_of_highly_compressed_blocks_is_refused() {
+        let mut compress = Compress::new(Compression::best(), true);
+        compress.set_dictionary(&DICTIONARY).unwrap();
+        let (mut encoder, mut decoder) = (Encoder(compress), Decoder::default());
+        let value = "x".repeat(BLOCK_BYTES - 100);
+        let mut decode = || decoder.decode(&encoder.encode(&[("name", &value)]));
+        assert!(decode().is_ok());
+        let error = decode().unwrap_err();
+        assert_eq!(error.to_string(), "protocol error: headers expand too much");
     }
 
     #[test]
