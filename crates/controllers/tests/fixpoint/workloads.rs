@@ -145,6 +145,15 @@ fn an_unready_pod_stops_an_ordered_set_and_no_parallel_one() {
 }
 
 #[test]
+fn a_set_of_two_billion_replicas_starts_with_its_first_pod() {
+    let mut world = with_node();
+    world.kubelet = false;
+    world.create(SETS, stateful_set(i32::MAX, "OrderedReady"));
+    world.settle();
+    assert_eq!(pods(&world).into_keys().collect::<Vec<_>>(), ["db-0"]);
+}
+
+#[test]
 fn broken_pods_of_a_parallel_set_do_not_hold_up_their_cure() {
     let mut world = with_node();
     world.kubelet = false;
