@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use crate::errors::too_old_revision;
 use crate::options::Context;
 use crate::server::ApiServer;
+use crate::versions::shown_bytes;
 
 /// How often a quiet feed tells the revision up to which there was nothing.
 const TELL_EVERY: Duration = Duration::from_secs(5);
@@ -80,7 +81,7 @@ impl ApiServer {
         let pieces = async_stream::try_stream! {
             let _held = (place, subscription);
             let mut cursor = floor;
-            for piece in pieces_of(present.unwrap_or_default(), |object| object.size_bytes()) {
+            for piece in pieces_of(present.unwrap_or_default(), |object| shown_bytes(&kind, object)) {
                 yield Fed { objects: server.fed_objects(&kind, piece).await?, ..Fed::default() };
             }
             yield Fed { revision: cursor, ..Fed::default() };

@@ -139,6 +139,13 @@ pub fn shown_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
     })
 }
 
+/// The size by which pages and pieces count an object. Defaults that its definition gained later can make a custom object far
+/// larger than it is stored.
+pub(crate) fn shown_bytes(kind: &Kind, object: &Object) -> usize {
+    let shown = kind.definition().and_then(|_| shown_item(kind, object));
+    shown.as_deref().unwrap_or(object).size_bytes()
+}
+
 /// The same object with other content. A webhook may have changed its labels too.
 fn with_content(kind: &Kind, object: &Object, value: Value) -> Arc<Object> {
     let header = match kind.definition() {

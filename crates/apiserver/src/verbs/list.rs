@@ -19,7 +19,7 @@ use crate::page_token::PageToken;
 use crate::revision::Wanted;
 use crate::selection::Selection;
 use crate::server::ApiServer;
-use crate::versions::shown_item;
+use crate::versions::shown_bytes;
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start \
                        a new list without the continue parameter, or use the continue token in this response to \
@@ -230,12 +230,9 @@ fn take_page(
                 more = true;
                 break;
             }
-            // Defaults that its definition gained later can make a custom object far larger than it is stored.
-            let is_measured = options.max_bytes > 0 && target.kind.definition().is_some();
-            let shown = is_measured
-                .then(|| shown_item(&target.kind, &object))
-                .flatten();
-            n_bytes += shown.as_ref().unwrap_or(&object).size_bytes();
+            if options.max_bytes > 0 {
+                n_bytes += shown_bytes(&target.kind, &object);
+            }
             items.push(object);
         }
         n_seen += 1;
