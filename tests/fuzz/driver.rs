@@ -4,6 +4,8 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+use tokio::runtime::{Builder, Runtime};
+
 /// What is wrong with how a target took an input.
 pub type Verdict = Result<(), String>;
 
@@ -11,6 +13,9 @@ pub type Verdict = Result<(), String>;
 const INPUT_BYTES: usize = 8 * 1024;
 /// Mutations of one input.
 const MUTATIONS: u64 = 8;
+
+/// A quarter of the stack that a thread of the server has.
+const SMALL_STACK_BYTES: usize = 512 * 1024;
 
 /// Pieces that parsers look for, put where they are not expected.
 const TOKENS: &[&str] = &[
@@ -133,6 +138,28 @@ pub fn fuzz(name: &str, rounds: u64, target: impl Fn(&[u8]) -> Verdict) {
         try_input(name, &target, &input);
     }
     let _ = fs::remove_file(kept(name));
+}
+
+/// Reads an input as a program for a target that needs long sequences. Each three bytes are one step: its kind, an argument, and
+/// a power of two (the low four bits) that says how often it is repeated.
+pub fn steps(input: &[u8]) -> impl Iterator<Item = (u8, u8)> {
+    (input.chunks_exact(3))
+        .flat_map(|step| std::iter::repeat_n((step[0], step[1]), 1 << (step[2] % 16)))
+}
+
+/// Runs a test on a thread with a small stack, where a recursion over the input overflows early. The runtime's clock is paused.
+pub fn on_small_stack(test: impl FnOnce(&Runtime) + Send + 'static) {
+    let run = || {
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build();
+        test(&runtime.unwrap());
+    };
+    let thread = std::thread::Builder::new().stack_size(SMALL_STACK_BYTES);
+    if let Err(panic) = thread.spawn(run).unwrap().join() {
+        std::panic::resume_unwind(panic);
+    }
 }
 
 /// Where the input under trial is kept: in memory where the system has such a folder, as each one is written.

@@ -7,4 +7,6 @@
 
 mod api;
 mod driver;
+mod frames;
+mod patch_sequences;
 mod texts;

@@ -227,6 +227,14 @@ mod tests {
     }
 
     #[test]
+    fn a_role_of_millions_of_parts_is_refused_with_a_short_list() {
+        let names: Vec<String> = (0..40).map(|idx| format!("n{idx}")).collect();
+        let wide = rule(json!({"verbs": names, "apiGroups": names, "resources": names}));
+        let missing = missing(&[], &vec![wide; 1_000]);
+        assert!((1..1_000).contains(&missing.len()), "{}", missing.len());
+    }
+
+    #[test]
     fn rights_are_covered_piece_by_piece() {
         let owned = [
             rule(json!({"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]})),

@@ -298,3 +298,16 @@ async fn a_dry_run_answers_as_if_and_writes_nothing() {
     assert_eq!(revision(&values[1]), revision(&kept));
     assert_eq!(server.store().revision(), before);
 }
+
+#[tokio::test]
+async fn a_batch_is_refused_as_soon_as_it_is_too_large() {
+    let server = testing::server().await;
+    let value = "x".repeat(1_000_000);
+    let mut operations: Vec<Operation> = (0..5)
+        .map(|idx| creation("configmaps", map(&format!("m{idx}"), &value)))
+        .collect();
+    // This one would fail the batch in another way if it were reached.
+    operations.push(creation("configmaps", map("invalid name", "")));
+    let status = server.transact(&admin(), operations).await.unwrap_err();
+    assert_eq!(status.reason, Reason::RequestEntityTooLarge);
+}

@@ -7,7 +7,7 @@ use kontiki_apiserver::PatchType::{Json, Merge, Strategic};
 use kontiki_apiserver::testing::{self, admin, define, object};
 use kontiki_apiserver::{
     ApiServer, Body, FieldValidation, ListOptions, PatchType, Target, WatchEvent, WatchOptions,
-    WriteOptions,
+    WriteOptions, shown_item,
 };
 use kontiki_base::status::{Reason, Status};
 use serde_json::{Value, json};
@@ -288,7 +288,8 @@ async fn a_new_definition_reads_old_objects_anew() {
     assert_eq!(read["spec"]["fresh"], "new");
     let all = target(&server, "v1", "");
     let page = server.list(&admin(), &all, &ListOptions::default()).await;
-    assert_eq!(page.unwrap().items[0].value()["spec"]["fresh"], "new");
+    let listed = shown_item(&all.kind, &page.unwrap().items[0]).unwrap();
+    assert_eq!(listed.value()["spec"]["fresh"], "new");
 }
 
 #[tokio::test]

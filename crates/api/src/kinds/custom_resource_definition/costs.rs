@@ -106,7 +106,7 @@ fn exceeded(what: &str, cost: u64, limit: u64) -> String {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::schema::validate;
+    use super::super::schema::{DefaultsBudget, validate};
 
     /// The errors of a schema with a rule on a list.
     fn told(list: Value, rule: &str) -> Vec<String> {
@@ -116,7 +116,7 @@ mod tests {
         list["items"] = json!({"type": "string", "maxLength": 10});
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object",
             "x-kubernetes-validations": rules, "properties": {"list": list}}}});
-        let errors = validate("s", &schema, false);
+        let errors = validate("s", &schema, false, &mut DefaultsBudget::new());
         errors.iter().map(ToString::to_string).collect()
     }
 
@@ -147,7 +147,7 @@ mod tests {
                 list["maxItems"] = max;
             }
             let schema = json!({"type": "object", "properties": {"list": list}});
-            validate("s", &schema, false).len()
+            validate("s", &schema, false, &mut DefaultsBudget::new()).len()
         };
         assert_eq!(item(json!(10)), 0);
         assert!(item(Value::Null) > 0, "as many as fit into a request");
