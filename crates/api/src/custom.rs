@@ -17,6 +17,7 @@ use crate::kind::{Kind, Subresource};
 use crate::managed_fields::fieldset::FieldSet;
 use crate::meta::{self, Meta};
 use crate::schema::Schema;
+use crate::size::{Budget, TooLarge};
 
 mod columns;
 mod default;
@@ -41,7 +42,7 @@ pub(crate) use family::{Family, kinds_of};
 pub use naming::{Conditions, conditions_of, set_terminating};
 pub(crate) use openapi::schema_name;
 pub(crate) use prune::prune;
-pub(crate) use validate::validate as validate_by;
+pub(crate) use validate::{MAX_STEPS, validate as validate_by};
 
 use columns::PrinterColumn;
 use rules::Rules;
@@ -117,8 +118,14 @@ impl CustomKind {
         Ok(unknown)
     }
 
+    /// Fills in the defaults, or none of them if they are too large. Writes report that by `check_defaults`. Reads do not, so
+    /// that an object stays readable when its definition gains a large default.
     pub(crate) fn default(&self, object: &mut Value) {
-        default::default(&self.structural, object);
+        let _ = default::default(&self.structural, object, &mut Budget::for_defaults());
+    }
+
+    pub(crate) fn check_defaults(&self, object: &Value) -> Result<(), TooLarge> {
+        default::measure(&self.structural, object, &mut Budget::for_defaults())
     }
 
     /// Counts the generation: of all but the metadata, and the status where that is written apart.
@@ -137,14 +144,14 @@ impl CustomKind {
 
     /// The rules beyond metadata that an object breaks.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = validate::validate(&self.structural, new, old);
+        let mut errors = validate::validate(&self.structural, new, old, &mut { MAX_STEPS });
         if let Some(scale) = &self.scale {
             errors.extend(scale.validate(new));
         }
         errors.extend(embedded::validate(&self.structural, new));
-        let was_sound = |old: &Value| lists::validate(&self.structural, old, "").is_empty();
+        let was_sound = |old: &Value| lists::validate(&self.structural, old).is_empty();
         if old.is_none_or(was_sound) {
-            errors.extend(lists::validate(&self.structural, new, ""));
+            errors.extend(lists::validate(&self.structural, new));
         }
         if self.rules.is_empty() {
             return errors;

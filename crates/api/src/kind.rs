@@ -12,13 +12,14 @@ use serde_json::{Value, json};
 use crate::admission::{Admission, Denied};
 use crate::custom::{CustomKind, DEFINITIONS};
 use crate::field_error::{FieldError, invalid_status};
-use crate::kinds;
 use crate::meta::{self, Meta, StatusMetadata};
 use crate::schema::{self, Checked};
+use crate::{kinds, pattern};
 
 mod built_in;
 mod conversion;
 mod facts;
+mod size_limits;
 
 pub use built_in::{Admit, BuiltIn, Hooks};
 pub use conversion::Conversion;
@@ -256,7 +257,7 @@ impl Kind {
         self.has(Subresource::Status)
     }
 
-    /// Fills in defaults. Call after `schema::check`.
+    /// Fills in defaults. Call after `schema::check`; use `try_default` for an object that a client sent.
     pub fn default(&self, object: &mut Value) {
         meta::drop_empty(object);
         match self {
@@ -388,7 +389,9 @@ impl Kind {
         };
         match self {
             Self::BuiltIn(kind) => {
-                let validate = kind.hooks.validate;
+                let validate = |new: &Value, old: Option<&Value>| {
+                    pattern::with_budget(|| (kind.hooks.validate)(new, old))
+                };
                 let own = validate(new, old);
                 // Amounts were stored more exactly once: what cannot change may only be written otherwise now.
                 let is_only_renewed = |old: &Value| {

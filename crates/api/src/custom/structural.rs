@@ -3,12 +3,13 @@
 //! After upstream's `apiextensions-apiserver/pkg/apiserver/schema`. What a schema may say is checked with the definition
 //! (`kinds/custom_resource_definition/`); what breaks those rules is read here as if it were not there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::OnceLock;
 
 use regex::Regex;
 use serde_json::Value;
 
-use crate::pattern::of_go;
+use crate::pattern;
 use crate::schema::{Key, ListKind};
 
 /// Fields that every object has, whatever its schema says.
@@ -22,6 +23,10 @@ pub(crate) struct Structural {
     pub(crate) nullable: bool,
     pub(crate) default: Option<Value>,
     pub(crate) properties: BTreeMap<Box<str>, Structural>,
+    /// Names of the properties that have a default, so that defaulting does not visit the others.
+    pub(crate) defaulted: Vec<Box<str>>,
+    /// Whether this schema or one below it has a default.
+    pub(crate) has_defaults: bool,
     pub(crate) additional: Option<Additional>,
     pub(crate) items: Option<Box<Structural>>,
     pub(crate) preserves_unknown: bool,
@@ -56,18 +61,45 @@ pub(crate) struct Values {
     pub(crate) multiple_of: Option<f64>,
     pub(crate) max_length: Option<u64>,
     pub(crate) min_length: Option<u64>,
-    /// As it is written, and for the engine.
-    pub(crate) pattern: Option<(Box<str>, Regex)>,
+    pub(crate) pattern: Option<Pattern>,
     pub(crate) max_items: Option<u64>,
     pub(crate) min_items: Option<u64>,
     pub(crate) max_properties: Option<u64>,
     pub(crate) min_properties: Option<u64>,
     pub(crate) required: Vec<Box<str>>,
+    /// The `enum`, in the order of the schema.
     pub(crate) values: Vec<Value>,
+    /// The same for lookups, with numbers as floats.
+    enum_index: HashSet<Value>,
     pub(crate) all_of: Vec<Structural>,
     pub(crate) any_of: Vec<Structural>,
     pub(crate) one_of: Vec<Structural>,
     pub(crate) not: Option<Box<Structural>>,
+}
+
+/// A `pattern`, which is compiled at its first use: a large schema has thousands.
+#[derive(Debug, Clone)]
+pub(crate) struct Pattern {
+    pub(crate) source: Box<str>,
+    compiled: OnceLock<Option<Regex>>,
+}
+
+impl Pattern {
+    /// Whether a text matches. An invalid pattern allows everything.
+    pub(crate) fn allows(&self, text: &str) -> bool {
+        let compile = || {
+            pattern::compile(&self.source, pattern::MAX_PROGRAM_BYTES)
+                .0
+                .ok()
+        };
+        let compiled = self.compiled.get_or_init(compile).as_ref();
+        compiled.is_none_or(|regex| regex.is_match(text))
+    }
+}
+
+/// A number as a float, so that 1 equals 1.0; `None` for other values.
+fn as_float(value: &Value) -> Option<Value> {
+    value.as_f64().map(Value::from)
 }
 
 impl Structural {
@@ -81,7 +113,7 @@ impl Structural {
             _ => None,
         };
         let items = &schema["items"];
-        Self {
+        let mut structural = Self {
             kind: schema["type"].as_str().unwrap_or_default().into(),
             nullable: flag("nullable"),
             default: schema
@@ -91,6 +123,8 @@ impl Structural {
             properties: properties
                 .map(|(name, of)| (name.as_str().into(), Self::of(of)))
                 .collect(),
+            defaulted: Vec::new(),
+            has_defaults: false,
             additional,
             items: items.is_object().then(|| Box::new(Self::of(items))),
             preserves_unknown: flag("x-kubernetes-preserve-unknown-fields"),
@@ -103,7 +137,22 @@ impl Structural {
                 .get("x-kubernetes-validations")
                 .filter(|rules| rules.as_array().is_some_and(|rules| !rules.is_empty()))
                 .map(|rules| Box::new(rules.clone())),
-        }
+        };
+        structural.index_defaults();
+        structural
+    }
+
+    fn index_defaults(&mut self) {
+        self.defaulted = (self.properties.iter())
+            .filter(|(_, of)| of.default.is_some())
+            .map(|(name, _)| name.clone())
+            .collect();
+        let has_defaults = self.default.is_some()
+            || (self.properties.values())
+                .chain(self.additional_schema())
+                .chain(self.items.as_deref())
+                .any(|of| of.has_defaults);
+        self.has_defaults = has_defaults;
     }
 
     /// Only parses the type and the constraints of the value itself, for callers that don't need nested schemas.
@@ -162,6 +211,12 @@ fn list_kind(schema: &Value) -> Option<ListKind> {
 }
 
 impl Values {
+    /// Whether the `enum` lists a value.
+    pub(crate) fn is_in_enum(&self, value: &Value) -> bool {
+        self.enum_index
+            .contains(as_float(value).as_ref().unwrap_or(value))
+    }
+
     fn of(schema: &Value) -> Option<Self> {
         let number = |name: &str| schema[name].as_f64();
         let count = |name: &str| schema[name].as_u64();
@@ -179,14 +234,19 @@ impl Values {
             multiple_of: number("multipleOf"),
             max_length: count("maxLength"),
             min_length: count("minLength"),
-            pattern: text("pattern")
-                .and_then(|text| Some((text.into(), Regex::new(&of_go(text)).ok()?))),
+            pattern: text("pattern").map(|source| Pattern {
+                source: source.into(),
+                compiled: OnceLock::new(),
+            }),
             max_items: count("maxItems"),
             min_items: count("minItems"),
             max_properties: count("maxProperties"),
             min_properties: count("minProperties"),
             required: required.map(Into::into).collect(),
             values: all("enum").to_vec(),
+            enum_index: (all("enum").iter())
+                .map(|value| as_float(value).unwrap_or_else(|| value.clone()))
+                .collect(),
             all_of: schemas("allOf"),
             any_of: schemas("anyOf"),
             one_of: schemas("oneOf"),

@@ -19,6 +19,7 @@ use crate::page_token::PageToken;
 use crate::revision::Wanted;
 use crate::selection::Selection;
 use crate::server::ApiServer;
+use crate::versions::shown_bytes;
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start \
                        a new list without the continue parameter, or use the continue token in this response to \
@@ -229,7 +230,9 @@ fn take_page(
                 more = true;
                 break;
             }
-            n_bytes += object.size_bytes();
+            if options.max_bytes > 0 {
+                n_bytes += shown_bytes(&target.kind, &object);
+            }
             items.push(object);
         }
         n_seen += 1;
