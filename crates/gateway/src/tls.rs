@@ -4,9 +4,13 @@
 //! Deliberately absent: making certificates (the binary) and what a certificate allows (`apiserver::authn`).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use kontiki_apiserver::authn::PeerCert;
+use kontiki_apiserver::revocation::OpenConnections;
+use kontiki_base::clock::SystemClock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -16,6 +20,13 @@ use rustls::sign::CertifiedKey;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+/// Minimum time between two log entries about client certificates that are out of date.
+const LOG_PERIOD_S: u64 = 10;
+/// For how long, and for how many bytes, a client may go on sending after a failed handshake.
+const LINGER: Duration = Duration::from_millis(500);
+const LINGER_BYTES: u64 = 256 * 1024;
 
 /// Why TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -64,27 +75,73 @@ impl ResolvesServerCert for ServerCert {
 /// Verifies client certificates, both of connections to the public port and those that another process has forwarded. The
 /// authorities can be changed at runtime.
 #[derive(Debug, Clone)]
-pub struct ClientCerts(Arc<ArcSwap<Arc<dyn ClientCertVerifier>>>);
+pub struct ClientCerts(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    trust: ArcSwap<Trust>,
+    connections: OpenConnections,
+    /// When a certificate that is out of date was last logged, in seconds since the Unix epoch.
+    logged_unix_s: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Trust {
+    authorities: Vec<CertificateDer<'static>>,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
 
 impl ClientCerts {
     /// Under the authorities of clients.
     pub fn under(client_ca_pem: &str) -> Result<Self, Error> {
-        Ok(Self(Arc::new(ArcSwap::from_pointee(verifier(
-            client_ca_pem,
-        )?))))
+        Ok(Self(Arc::new(Shared {
+            trust: ArcSwap::from_pointee(Trust::new(client_ca_pem)?),
+            connections: OpenConnections::default(),
+            logged_unix_s: AtomicU64::new(0),
+        })))
     }
 
-    /// Replaces the trusted authorities for future handshakes.
+    /// Replaces the trusted authorities, and closes the connections whose certificates are no longer trusted.
     pub fn renew(&self, client_ca_pem: &str) -> Result<(), Error> {
-        self.0.store(Arc::new(verifier(client_ca_pem)?));
+        let new = Arc::new(Trust::new(client_ca_pem)?);
+        let old = self.0.trust.swap(Arc::clone(&new));
+        if old
+            .authorities
+            .iter()
+            .any(|it| !new.authorities.contains(it))
+        {
+            let now_unix_ms = SystemClock::shared().unix_ms();
+            let connections = self.connections();
+            connections.close_if(|cert| !self.verifies(&cert.der, now_unix_ms));
+        }
         Ok(())
+    }
+
+    /// The open connections that were authenticated under these authorities.
+    pub fn connections(&self) -> OpenConnections {
+        self.0.connections.clone()
     }
 
     /// Whether the authority signed a certificate, in DER, for a client, and it is good at that moment.
     pub fn verifies(&self, der: &[u8], unix_ms: u64) -> bool {
         let now = UnixTime::since_unix_epoch(Duration::from_millis(unix_ms));
         let cert = CertificateDer::from(der);
-        self.0.load().verify_client_cert(&cert, &[], now).is_ok()
+        self.verify_client_cert(&cert, &[], now).is_ok()
+    }
+
+    fn verifier(&self) -> Arc<dyn ClientCertVerifier> {
+        Arc::clone(&self.0.trust.load().verifier)
+    }
+
+    /// Logs the dates of a refused certificate, because the client only gets a TLS alert. Anybody can cause this, so it is
+    /// rate-limited.
+    fn log_if_out_of_date(&self, der: &[u8], now: UnixTime) {
+        let (PeerCert(cert), now_s) = (PeerCert::new(der.to_vec().into()), now.as_secs());
+        let logged_s = self.0.logged_unix_s.load(Ordering::Relaxed);
+        if !cert.is_current(now_s * 1000) && now_s.abs_diff(logged_s) >= LOG_PERIOD_S {
+            self.0.logged_unix_s.store(now_s, Ordering::Relaxed);
+            tracing::warn!("refused a client: {}", cert.explain_dates(now_s * 1000));
+        }
     }
 }
 
@@ -104,8 +161,9 @@ impl ClientCertVerifier for ClientCerts {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verifier = self.0.load();
-        verifier.verify_client_cert(end_entity, intermediates, now)
+        self.verifier()
+            .verify_client_cert(end_entity, intermediates, now)
+            .inspect_err(|_| self.log_if_out_of_date(end_entity, now))
     }
 
     fn verify_tls12_signature(
@@ -114,7 +172,7 @@ impl ClientCertVerifier for ClientCerts {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().verify_tls12_signature(message, cert, dss)
+        self.verifier().verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -123,25 +181,37 @@ impl ClientCertVerifier for ClientCerts {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().verify_tls13_signature(message, cert, dss)
+        self.verifier().verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.load().supported_verify_schemes()
+        self.verifier().supported_verify_schemes()
     }
 }
 
-fn verifier(client_ca_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut roots = RootCertStore::empty();
-    for root in certs("client CA", client_ca_pem)? {
-        roots.add(root)?;
-    }
-    Ok(
-        WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
+impl Trust {
+    fn new(client_ca_pem: &str) -> Result<Self, Error> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let authorities = certs("client CA", client_ca_pem)?;
+        let mut roots = RootCertStore::empty();
+        for authority in &authorities {
+            roots.add(authority.clone())?;
+        }
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
             .allow_unauthenticated()
-            .build()?,
-    )
+            .build()?;
+        Ok(Self {
+            authorities,
+            verifier,
+        })
+    }
+}
+
+/// Keeps a connection open for a moment after a failed handshake. In TLS 1.3 the client is already sending its request, and
+/// closing now would reset the connection: it would report a broken pipe instead of the alert that names the cause.
+pub(crate) async fn linger(stream: impl AsyncRead + Unpin) {
+    let (mut unread, mut sink) = (stream.take(LINGER_BYTES), tokio::io::sink());
+    let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut unread, &mut sink)).await;
 }
 
 /// The rustls configuration of the public port.

@@ -19,6 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::authn::{PeerCert, user_of_cert};
 use kontiki_apiserver::relay::{GATEWAYS, TakesOver};
+use kontiki_apiserver::revocation::{CHANGES_PATH, TrackedIo};
 use kontiki_base::limits::{GATEWAY_STREAM_BYTES, HANDSHAKE_TIMEOUT, RPC_MESSAGE_BYTES};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
@@ -31,8 +32,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Streaming};
 use tower::ServiceExt as _;
 
+use crate::cluster::revocations;
 use crate::error::to_tonic;
-use crate::join::{JoinAuthority, Renew};
+use crate::join::{self, JoinAuthority, Renew};
 use crate::{feed, pipe};
 
 /// The service, over the REST face of this replica.
@@ -96,7 +98,13 @@ impl Service {
         if let Some(der) = &cert
             && !self.authority.is_client(der)
         {
-            let why = "the client's certificate is not one of this cluster";
+            let now_unix_ms = self.api.options().clock.unix_ms();
+            let PeerCert(cert) = PeerCert::new(der.clone());
+            let why = if cert.is_current(now_unix_ms) {
+                "the client's certificate is not one of this cluster".to_owned()
+            } else {
+                cert.explain_dates(now_unix_ms)
+            };
             return Err(Status::new(Reason::Unauthorized, why));
         }
         Ok(Client {
@@ -115,6 +123,11 @@ struct Client {
 }
 
 impl Client {
+    /// Whether the gateway asks for itself. Requests of its clients always have an address.
+    fn is_gateway(&self) -> bool {
+        self.cert.is_none() && self.peer.is_none()
+    }
+
     /// Puts on a request what the listener puts on those of its own connections.
     fn mark(&self, request: &mut HttpRequest<Body>) {
         let extensions = request.extensions_mut();
@@ -131,11 +144,16 @@ impl Client {
 }
 
 /// Serves the one request of a stream, and what it is upgraded to.
-async fn serve(io: DuplexStream, rest: Router, client: Client) {
+async fn serve(io: TrackedIo<DuplexStream>, api: ApiServer, rest: Router, client: Client) {
     let service = hyper::service::service_fn(move |request: HttpRequest<Incoming>| {
         let mut request = request.map(Body::new);
         client.mark(&mut request);
-        rest.clone().oneshot(request)
+        if client.is_gateway() && request.uri().path() == CHANGES_PATH {
+            let (api, uri) = (api.clone(), request.uri().clone());
+            let poll = async move { Ok(revocations::poll(&api, uri.query()).await) };
+            return future::Either::Left(poll);
+        }
+        future::Either::Right(rest.clone().oneshot(request))
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .keep_alive(false)
@@ -176,7 +194,12 @@ impl GatewayService for Service {
         let client = self.client(named).map_err(|status| to_tonic(&status))?;
         let (near, far) = tokio::io::duplex(GATEWAY_STREAM_BYTES);
         let (sender, receiver) = mpsc::channel(pipe::MESSAGES);
-        spawn(TaskKind::Request, serve(near, self.rest.clone(), client));
+        let mut near = TrackedIo::new(near);
+        if let Some(cert) = &client.cert {
+            near.track(&self.authority.connections(), cert.clone());
+        }
+        let serving = serve(near, self.api.clone(), self.rest.clone(), client);
+        spawn(TaskKind::Request, serving);
         spawn(
             TaskKind::Request,
             pipe::carry(far, incoming.map(data), sender),
@@ -215,11 +238,13 @@ impl GatewayService for Service {
         request: Request<proto::RenewCertificateRequest>,
     ) -> Result<Response<proto::RenewCertificateResponse>, tonic::Status> {
         let PeerCert(cert) = self.gateway(&request)?;
+        let peer = join::peer(&request);
         let proto::RenewCertificateRequest { csr_pem, ca_digest } = request.into_inner();
         let renewed = self.authority.renew(Renew {
             cert_der: cert.der.to_vec(),
             csr_pem,
             ca_digest,
+            peer,
         });
         let renewed = renewed.await;
         let identity = renewed.map_err(|status| to_tonic(&status))?;

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use kontiki_apiserver::User;
 use kontiki_apiserver::audit::{Auditor, Trail};
 use kontiki_apiserver::authn::PeerCert;
+use kontiki_apiserver::revocation::OpenConnections;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::Member;
@@ -114,6 +115,8 @@ pub struct Renew {
     pub csr_pem: String,
     /// SHA-256 of the authorities that it trusts, in hex.
     pub ca_digest: String,
+    /// The address that the request comes from.
+    pub peer: Option<SocketAddr>,
 }
 
 /// A replica that wants in.
@@ -184,6 +187,8 @@ pub trait JoinAuthority: Send + Sync + 'static {
     fn rotate(&self) -> BoxFuture<'_, Result<String, Status>>;
     /// Whether a client's certificate, in DER, is one that the port of the API takes.
     fn is_client(&self, cert_der: &[u8]) -> bool;
+    /// The open connections that are closed when their client certificate becomes invalid.
+    fn connections(&self) -> OpenConnections;
     /// Admits a replica.
     fn join_server(&self, request: JoinServer) -> BoxFuture<'_, Result<ServerIdentity, Status>>;
 }
@@ -278,7 +283,7 @@ fn must_wait(wait: Duration) -> Status {
     Status::new(Reason::TooManyRequests, message).with_retry_after(seconds)
 }
 
-fn peer<T>(request: &Request<T>) -> Option<SocketAddr> {
+pub(crate) fn peer<T>(request: &Request<T>) -> Option<SocketAddr> {
     request
         .extensions()
         .get::<ConnectInfo<SocketAddr>>()
@@ -400,6 +405,7 @@ impl JoinService for Service {
                 cert_der: cert.der.to_vec(),
                 csr_pem,
                 ca_digest,
+                peer,
             }),
             None => {
                 let why = "only the holder of a certificate gets a new one";

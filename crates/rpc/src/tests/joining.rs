@@ -78,6 +78,10 @@ impl JoinAuthority for Strict {
         refused()
     }
 
+    fn connections(&self) -> kontiki_apiserver::revocation::OpenConnections {
+        Default::default()
+    }
+
     fn is_client(&self, _: &[u8]) -> bool {
         true
     }
