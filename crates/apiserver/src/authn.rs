@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::options::User;
+use crate::revocation::Issuance;
 use crate::server::ApiServer;
 
 /// The client certificate of a connection. The listener attaches it to every request of the connection.
@@ -34,15 +35,16 @@ pub struct ClientCert {
     /// As it came.
     pub der: Bytes,
     /// None when it is malformed or names nobody.
-    holder: Option<Holder>,
+    pub(crate) holder: Option<Holder>,
 }
 
 /// The user that a certificate identifies, and its period of validity.
 #[derive(Debug, PartialEq, Eq)]
-struct Holder {
-    user: User,
+pub(crate) struct Holder {
+    pub(crate) user: User,
     /// In seconds since 1970.
-    validity: RangeInclusive<i64>,
+    pub(crate) validity: RangeInclusive<i64>,
+    pub(crate) issuance: Issuance,
 }
 
 /// What a request brings to show who sends it.
@@ -124,15 +126,17 @@ impl ApiServer {
     /// Identifies the user; 401 if that fails.
     pub fn authenticate(&self, credentials: Credentials<'_>) -> Result<User, Status> {
         let unauthorized = || Status::new(Reason::Unauthorized, "Unauthorized");
-        let from_cert = credentials
-            .cert
-            .and_then(|cert| user_of_cert(cert, self.now_unix_ms()));
+        let from_cert = credentials.cert.map(|cert| self.user_of_checked_cert(cert));
         let from_token = || {
             let token = credentials.bearer?.trim();
             let audiences = self.options().issuer.audiences();
             self.user_of_token(token, audiences).map(|(user, _)| user)
         };
-        let user = from_cert.or_else(from_token).ok_or_else(unauthorized)?;
+        let user = match from_cert {
+            Some(Ok(user)) => user,
+            Some(Err(refusal)) => from_token().ok_or(refusal)?,
+            None => from_token().ok_or_else(unauthorized)?,
+        };
         Ok(authenticated(user))
     }
 
@@ -198,6 +202,7 @@ impl Holder {
                 ..User::default()
             },
             validity: validity.not_before.timestamp()..=validity.not_after.timestamp(),
+            issuance: Issuance::of(&cert),
         })
     }
 }

@@ -35,6 +35,7 @@ mod patch;
 pub mod relay;
 mod reviews;
 mod revision;
+pub mod revocation;
 mod scale;
 mod selection;
 mod server;
