@@ -13,6 +13,7 @@
 
 mod definitions;
 mod forward;
+mod revocations;
 mod rings;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use crate::route::{Parsed, Route};
 use crate::{accept, codec, layers};
 
 use definitions::Definitions;
+pub use revocations::follow_revocations;
 use rings::Rings;
 use watches::TakeOver;
 

@@ -6,6 +6,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::from_fn;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use kontiki_apiserver::revocation::OpenConnections;
 use kontiki_apiserver::{ApiServer, Context};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
@@ -74,11 +75,16 @@ pub fn router(api: ApiServer, options: GatewayOptions) -> Router {
 pub struct Faces {
     rest: Router,
     grpc: Option<Router>,
+    pub(crate) connections: OpenConnections,
 }
 
 impl From<Router> for Faces {
     fn from(rest: Router) -> Self {
-        Self { rest, grpc: None }
+        Self {
+            rest,
+            grpc: None,
+            connections: OpenConnections::default(),
+        }
     }
 }
 
@@ -87,7 +93,18 @@ impl Faces {
     pub fn with_grpc(rest: Router, grpc: Router) -> Self {
         // As for REST: its trace is followed, and a panic in a request over HTTP/1.1 does not end the process.
         let grpc = Some(grpc.layer(from_fn(layers::enclosed)));
-        Self { rest, grpc }
+        Self {
+            grpc,
+            ..rest.into()
+        }
+    }
+
+    /// Registers the connections that present a client certificate, so that a revocation can close them.
+    pub fn tracking(self, connections: OpenConnections) -> Self {
+        Self {
+            connections,
+            ..self
+        }
     }
 
     /// The one that a request is for, whatever its path.

@@ -19,6 +19,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use kontiki_apiserver::authn::PeerCert;
+use kontiki_apiserver::revocation::TrackedIo;
 use kontiki_base::guarded_io::GuardedIo;
 use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, HANDSHAKE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION,
@@ -171,10 +172,15 @@ async fn serve_connection(
 ) {
     // Watch events are small and must be sent immediately.
     let _ = stream.set_nodelay(true);
-    let handshake = shared.acceptor.accept(stream);
-    let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
-        tracing::debug!(%peer, "TLS handshake failed");
-        return;
+    let handshake = shared.acceptor.accept(TrackedIo::new(stream));
+    let mut stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake.into_fallible()).await
+    {
+        Ok(Ok(stream)) => stream,
+        Ok(Err((error, stream))) => {
+            tracing::debug!(%peer, %error, "TLS handshake failed");
+            return Box::pin(crate::tls::linger(stream)).await;
+        }
+        Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
     };
     let certs = stream.get_ref().1.peer_certificates();
     let cert = certs
@@ -184,6 +190,9 @@ async fn serve_connection(
         return;
     };
     let faces = shared.faces.clone();
+    if let Some(cert) = &cert {
+        stream.get_mut().0.track(&faces.connections, cert.clone());
+    }
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(peer));

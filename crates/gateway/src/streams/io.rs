@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use kontiki_apiserver::revocation::TrackedIo;
 use kontiki_base::guarded_io::GuardedIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -16,7 +17,7 @@ use crate::gathered::Gathered;
 /// A connection that no longer speaks HTTP.
 pub enum Io {
     /// A client's connection, without the time-out for stalled writes: a user may pause the output of a terminal for an hour.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<TrackedIo<TcpStream>>>),
     /// Other connections, in tests.
     Other(TokioIo<Upgraded>),
 }
@@ -24,7 +25,7 @@ pub enum Io {
 impl Io {
     /// The connection, and the bytes that were already read from it.
     pub fn new(upgraded: Upgraded) -> (Self, bytes::Bytes) {
-        type Served = TokioIo<GuardedIo<Gathered<TlsStream<TcpStream>>>>;
+        type Served = TokioIo<GuardedIo<Gathered<TlsStream<TrackedIo<TcpStream>>>>>;
         match hyper_util::server::conn::auto::upgrade::downcast::<Served>(upgraded) {
             Ok(parts) => {
                 let io = parts.io.into_inner().into_inner().into_inner();
