@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "api/v1/object",
         "api/v1/gateway",
         "cluster/v1/cluster",
+        "cluster/v1/revocation",
         "node/v1/node",
         "raft/v1/raft",
     ]

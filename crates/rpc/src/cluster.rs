@@ -2,6 +2,7 @@
 
 mod certificates;
 mod encryption;
+pub mod revocations;
 
 use std::collections::HashMap;
 use std::convert::Infallible;

@@ -32,8 +32,10 @@ use kontiki_consensus::Consensus;
 use kontiki_proto::api::object_service_server::ObjectServiceServer;
 use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
+use kontiki_proto::cluster::revocation_service_server::RevocationServiceServer;
 use tonic::service::Routes;
 
+pub use cluster::revocations::has_outdated_replica;
 pub use codes::refined;
 pub use error::to_tonic;
 pub use gateway::service as gateway_service;
@@ -62,7 +64,11 @@ pub fn routes(api: ApiServer, consensus: Consensus, authority: Arc<dyn JoinAutho
     let join = JoinServiceServer::new(join::Service::new(authority, auditor, clock))
         .max_decoding_message_size(OPEN_MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
+    let revocations = cluster::revocations::Service::new(Face::new(api.clone()), consensus.clone());
+    let revocations =
+        RevocationServiceServer::new(revocations).max_decoding_message_size(OPEN_MESSAGE_BYTES);
     let routes = object_routes(api).add_service(cluster).add_service(join);
+    let routes = routes.add_service(revocations);
     let health = health::service(&consensus).max_decoding_message_size(OPEN_MESSAGE_BYTES);
     reflected(routes.add_service(health))
 }
@@ -76,11 +82,12 @@ fn object_routes(api: ApiServer) -> Routes {
 }
 
 /// Services that reflection names: those of the public port.
-const PUBLIC: [&str; 6] = [
+const PUBLIC: [&str; 7] = [
     "kontiki.api.v1.ObjectService",
     "kontiki.api.v1.GatewayService",
     "kontiki.cluster.v1.ClusterService",
     "kontiki.cluster.v1.JoinService",
+    "kontiki.cluster.v1.RevocationService",
     "kontiki.node.v1.NodeService",
     "grpc.health.v1.Health",
 ];
