@@ -208,6 +208,16 @@ pub(crate) struct Agent {
 impl Agent {
     /// Opens a session with the certificate of `certified` and says Hello as `claimed`.
     pub(crate) async fn hello(dispatcher: &Dispatcher, certified: &str, claimed: &str) -> Self {
+        Self::hello_after_boot(dispatcher, certified, claimed, "").await
+    }
+
+    /// Like `hello`, with the boot id of the agent's machine.
+    pub(crate) async fn hello_after_boot(
+        dispatcher: &Dispatcher,
+        certified: &str,
+        claimed: &str,
+        boot_id: &str,
+    ) -> Self {
         let (to_server, requests) = mpsc::channel(16);
         let mut agent = Self {
             to_server,
@@ -221,6 +231,7 @@ impl Agent {
         let node_json = Bytes::from(node.to_string());
         let hello = Hello {
             node_name: claimed.to_owned(),
+            boot_id: boot_id.to_owned(),
             node_json,
             serves_ingress: true,
             ..Hello::default()

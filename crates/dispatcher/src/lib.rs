@@ -15,6 +15,7 @@ mod feed;
 mod heartbeats;
 mod identity;
 mod ingress;
+mod machine;
 mod node_object;
 mod pod_status;
 mod pod_tokens;

@@ -17,6 +17,7 @@ use serde_json::{Map, Value, json};
 use tonic::Status;
 
 use crate::dispatcher::Inner;
+use crate::machine;
 use crate::pod_status::merged_conditions;
 use crate::write::{create, kind, status_writer, update, writer};
 
@@ -37,7 +38,12 @@ const OWN_LABELS: &[&str] = &[
 const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 /// Creates the node's object or brings it up to date.
-pub(crate) async fn register(inner: &Inner, node: &str, hello: &Hello) -> Result<(), Status> {
+pub(crate) async fn register(
+    inner: &Inner,
+    node: &str,
+    hello: &Hello,
+    machine: Option<&str>,
+) -> Result<(), Status> {
     let sent: Node = serde_json::from_slice(&hello.node_json)
         .map_err(|error| Status::invalid_argument(format!("node_json is no v1.Node: {error}")))?;
     let labels = sent.metadata.labels.unwrap_or_default().into_iter();
@@ -50,8 +56,8 @@ pub(crate) async fn register(inner: &Inner, node: &str, hello: &Hello) -> Result
     for _ in 0..limits::UPDATE_RETRIES {
         let snapshot = inner.backend.store().snapshot();
         let op = match snapshot.find("nodes", "", node) {
-            None => new_node(inner, node, &labels, &status),
-            Some(old) => match changed_node(&old, &labels, &status, inner.now_unix_ms()) {
+            None => new_node(inner, node, &labels, machine, &status),
+            Some(old) => match changed_node(&old, &labels, machine, &status, inner.now_unix_ms()) {
                 Some(op) => op,
                 None => return Ok(()),
             },
@@ -82,12 +88,19 @@ pub(crate) fn status_op(
     changed_node(
         &old,
         &Map::new(),
+        None,
         &serde_json::to_value(sent).ok()?,
         now_unix_ms,
     )
 }
 
-fn new_node(inner: &Inner, node: &str, labels: &Map<String, Value>, status: &Value) -> Op {
+fn new_node(
+    inner: &Inner,
+    node: &str,
+    labels: &Map<String, Value>,
+    machine: Option<&str>,
+    status: &Value,
+) -> Op {
     let now = time::rfc3339(inner.now_unix_ms());
     let mut value = json!({
         "apiVersion": "v1",
@@ -100,6 +113,7 @@ fn new_node(inner: &Inner, node: &str, labels: &Map<String, Value>, status: &Val
         },
         "spec": {},
     });
+    note_machine(&mut value, machine);
     value["status"] = merged_status(&Value::Null, status, &now);
     writer(kind("nodes"), &now).update(None, &mut value);
     create(kind("nodes"), "", node, value)
@@ -108,6 +122,7 @@ fn new_node(inner: &Inner, node: &str, labels: &Map<String, Value>, status: &Val
 fn changed_node(
     old: &Object,
     labels: &Map<String, Value>,
+    machine: Option<&str>,
     status: &Value,
     now_unix_ms: u64,
 ) -> Option<Op> {
@@ -121,6 +136,7 @@ fn changed_node(
             merged[name] = value.clone();
         }
     }
+    note_machine(&mut new, machine);
     let now = time::rfc3339(now_unix_ms);
     new["status"] = merged_status(&before["status"], status, &now);
     if same_but_heartbeat(&new, &before) {
@@ -129,6 +145,12 @@ fn changed_node(
     // Labels too come by way of the status, which lets a node set both, as a kubelet's do.
     status_writer(kind("nodes"), &now).update(Some(&before), &mut new);
     Some(update(kind("nodes"), old, new))
+}
+
+fn note_machine(node: &mut Value, machine: Option<&str>) {
+    if let Some(machine) = machine {
+        node["metadata"]["annotations"][machine::ANNOTATION] = machine.into();
+    }
 }
 
 /// The agent's fields over the old ones.

@@ -38,6 +38,7 @@ use crate::dispatcher::Inner;
 use crate::feed::{self, Batch};
 use crate::identity::Caller;
 use crate::ingress;
+use crate::machine;
 use crate::node_object::{self, Reported};
 use crate::policies;
 use crate::references::Named;
@@ -63,7 +64,9 @@ pub(crate) async fn serve(
         let hello = first(&mut incoming).await?;
         caller.must_be(&hello.node_name)?;
         let waiting = alive_in_line(&inner, Arc::from(hello.node_name.as_str()));
-        let opening = Session::open(Arc::clone(&inner), hello, outgoing.clone());
+        // Hollow nodes use an administrator's certificate, and have no machine of their own.
+        let machine = machine::describe(&hello).filter(|_| caller != Caller::Administrator);
+        let opening = Session::open(Arc::clone(&inner), hello, machine, outgoing.clone());
         // Boxed, so that its memory is freed while the session lasts.
         let opening = inner.turns.take(Box::pin(opening));
         // An agent that has given up may have another session by now, which this one must not replace.
@@ -107,6 +110,8 @@ type Commit = BoxFuture<'static, Option<u64>>;
 struct Session {
     inner: Arc<Inner>,
     node: Arc<str>,
+    /// See `machine::describe`.
+    machine: Option<String>,
     outgoing: Outgoing,
     /// What found no room in the queue. While there is any nothing new is made but answers: what changes meanwhile goes out as one
     /// difference, so that this holds one complete assignment at most.
@@ -142,6 +147,7 @@ impl Session {
     async fn open(
         inner: Arc<Inner>,
         hello: Hello,
+        machine: Option<String>,
         outgoing: Outgoing,
     ) -> Result<(Self, Ticket), Status> {
         if *inner.stopping.borrow() {
@@ -150,7 +156,10 @@ impl Session {
         let node: Arc<str> = Arc::from(hello.node_name.as_str());
         let barrier = inner.backend.read_barrier().await;
         barrier.map_err(|error| Status::unavailable(format!("no consistent view: {error}")))?;
-        node_object::register(&inner, &node, &hello).await?;
+        if let Some(machine) = &machine {
+            Box::pin(machine::admit(&inner, &node, machine)).await?;
+        }
+        node_object::register(&inner, &node, &hello, machine.as_deref()).await?;
         let ticket = inner
             .sessions
             .enter(&node, outgoing.clone())
@@ -177,6 +186,7 @@ impl Session {
         let mut session = Self {
             inner,
             node,
+            machine,
             outgoing,
             unsent: VecDeque::new(),
             taken: Instant::now(),
@@ -245,6 +255,9 @@ impl Session {
     }
 
     fn take(&mut self, message: Option<Request>) -> Result<(), Status> {
+        if let Some(machine) = &self.machine {
+            machine::check(&self.inner.backend.store().snapshot(), &self.node, machine)?;
+        }
         match message {
             Some(Request::Heartbeat(Heartbeat { .. })) => self.heartbeat(),
             Some(Request::Statuses(batch)) => {
