@@ -1,5 +1,5 @@
 //! ServiceAccount tokens for the pods of this node. They are requested over the session's connection, kept in memory and
-//! renewed before they expire (upstream `pkg/kubelet/token`).
+//! renewed before they expire (upstream `pkg/kubelet/token`), and when the cluster rotates its keys.
 //!
 //! Files are not written here: a volume takes what is kept (`pod::volumes`).
 
@@ -10,13 +10,17 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection};
 use kontiki_base::random::Random;
+use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{RequestTokenRequest, RequestTokenResponse};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 
+use crate::config::Identity;
+use crate::mirror::Touched;
 use crate::node::Node;
 use crate::pod::PodExt as _;
+use crate::pods::Pods;
 
 /// The time after which a token is renewed even if it is valid for longer.
 const LONGEST_USE_MS: u64 = 24 * 3600 * 1000;
@@ -28,6 +32,9 @@ const RETRY_MS: u64 = 30_000;
 const ANSWER: Duration = Duration::from_secs(10);
 /// The lifetime of a token if its volume does not specify one (the API's default).
 const DEFAULT_S: i64 = 3600;
+/// How long a step of a rotation waits for the pods' new tokens. Some may never come, for instance if the account is deleted.
+const ROTATION_WAIT: Duration = Duration::from_secs(30);
+const ROTATION_POLL: Duration = Duration::from_millis(100);
 
 /// Who issues tokens: a server, or a test.
 pub trait Issuer: Send + Sync {
@@ -56,6 +63,8 @@ impl Issuer for NodeServiceClient<Channel> {
 pub struct Tokens {
     issuer: Mutex<Option<Arc<dyn Issuer>>>,
     kept: Mutex<BTreeMap<Wanted, Kept>>,
+    /// The digest of the cluster's authorities. It changes with each step of a rotation, which also replaces the tokens' key.
+    authorities: Mutex<Arc<str>>,
 }
 
 /// What a token is asked for: the pod's uid first, so that a pod's tokens lie together.
@@ -71,6 +80,10 @@ struct Kept {
     token: String,
     expires_ms: u64,
     renew_at_ms: u64,
+    /// When it was requested, by this node's clock.
+    requested_ms: u64,
+    /// `Tokens::authorities` at that time.
+    authorities: Arc<str>,
 }
 
 impl Wanted {
@@ -131,6 +144,13 @@ impl Tokens {
         of_pod.map(|(_, kept)| kept.renew_at_ms).min()
     }
 
+    /// Whether the clock has been set back since one of the pod's tokens was requested. Such a token may not be valid yet.
+    pub fn has_from_future(&self, pod: &Pod, now_ms: u64) -> bool {
+        let kept = self.kept.lock();
+        kept.iter()
+            .any(|(wanted, kept)| kept.requested_ms > now_ms && wanted.pod_uid == pod.uid())
+    }
+
     /// Fetches missing tokens for the pod's volumes, and renews those that are due. Fails, with the name of the first volume,
     /// only if a token is missing: a failed renewal is retried later while the old token is still valid.
     pub async fn prepare(&self, node: &Node, pod: &Pod) -> Result<(), String> {
@@ -139,7 +159,11 @@ impl Tokens {
             let wanted = Wanted::of(pod, projection);
             let kept = self.kept.lock().get(&wanted).cloned();
             let now_ms = node.now_ms();
-            if kept.as_ref().is_some_and(|kept| now_ms < kept.renew_at_ms) {
+            let is_good = |kept: &Kept| {
+                (kept.requested_ms..kept.renew_at_ms).contains(&now_ms)
+                    && kept.authorities == *self.authorities.lock()
+            };
+            if kept.as_ref().is_some_and(is_good) {
                 continue;
             }
             let fetched = self.fetch(node, pod, &wanted).await;
@@ -180,6 +204,20 @@ impl Tokens {
         Ok((fetched.token, fetched.expires_ms))
     }
 
+    /// Whether a pod that has not finished holds a token from before the last step of a rotation.
+    fn has_outdated(&self, node: &Node) -> bool {
+        let (pods, authorities) = (node.pods(), self.authorities.lock().clone());
+        let is_running = |uid: &String| {
+            pods.get(uid).is_some_and(|pod| {
+                let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
+                !matches!(phase, Some("Succeeded" | "Failed"))
+            })
+        };
+        let kept = self.kept.lock();
+        kept.iter()
+            .any(|(wanted, kept)| kept.authorities != authorities && is_running(&wanted.pod_uid))
+    }
+
     fn postpone(&self, wanted: &Wanted, until_ms: u64) {
         if let Some(kept) = self.kept.lock().get_mut(wanted) {
             kept.renew_at_ms = until_ms;
@@ -189,16 +227,47 @@ impl Tokens {
     async fn fetch(&self, node: &Node, pod: &Pod, wanted: &Wanted) -> Result<Kept, String> {
         let issuer = self.issuer.lock().clone();
         let issuer = issuer.ok_or("no server is reachable")?;
+        let (requested_ms, authorities) = (node.now_ms(), self.authorities.lock().clone());
         let answer = tokio::time::timeout(ANSWER, issuer.issue(wanted.request(pod))).await;
         let answer = answer.map_err(|_| "the server does not answer")?;
         let issued = answer.map_err(|status| status.message().to_owned())?;
         let expires_ms = u64::try_from(issued.expires_unix_ms).unwrap_or_default();
+        // If the replica's clock is ahead, its date would postpone the renewal.
+        let life_ms = wanted.expiration_s.unsigned_abs().saturating_mul(1000);
+        let latest_end_ms = expires_ms.min(node.now_ms().saturating_add(life_ms));
         Ok(Kept {
             token: issued.token,
             expires_ms,
-            renew_at_ms: renewal(expires_ms, wanted.expiration_s, &*node.random),
+            renew_at_ms: renewal(latest_end_ms, wanted.expiration_s, &*node.random),
+            requested_ms,
+            authorities,
         })
     }
+}
+
+/// Replaces the pods' tokens when the cluster's authorities change. The node's certificate follows afterwards: its renewal tells
+/// the cluster that this node is ready for the next step, which may retire the old key of the tokens.
+pub(crate) fn follow_authorities(node: &Arc<Node>, pods: &Pods, tls: &Identity, digest: String) {
+    let digest: Arc<str> = digest.into();
+    if std::mem::replace(&mut *node.tokens.authorities.lock(), digest.clone()) == digest {
+        return;
+    }
+    pods.assigned(Touched {
+        config: true,
+        ..Touched::default()
+    });
+    let (node, tls) = (Arc::clone(node), tls.clone());
+    spawn(TaskKind::Agent, async move {
+        let replaced = async {
+            while node.tokens.has_outdated(&node) {
+                tokio::time::sleep(ROTATION_POLL).await;
+            }
+        };
+        if tokio::time::timeout(ROTATION_WAIT, replaced).await.is_err() {
+            tracing::warn!("some pods keep tokens from before the rotation for now");
+        }
+        tls.publish(&node.tokens.authorities.lock());
+    });
 }
 
 /// After four fifths of its life, or a day.

@@ -1,7 +1,8 @@
-//! The issuer of tokens: its name, audiences and key, and the documents of OpenID discovery.
+//! The issuer of tokens: its name, audiences and keys, and the documents of OpenID discovery.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -20,20 +21,40 @@ pub struct KeyError;
 
 /// The issuer of ServiceAccounts' tokens.
 pub struct TokenIssuer {
-    key: Key,
+    keys: RwLock<Keys>,
     audiences: Vec<String>,
+}
+
+struct Keys {
+    signing: Key,
+    /// Keys that only verify, during a rotation.
+    others: Vec<Key>,
+}
+
+fn key_from_pem(pem: &str) -> Result<Key, KeyError> {
+    let body: String = pem
+        .lines()
+        .filter(|line| !line.starts_with("-----"))
+        .map(str::trim)
+        .collect();
+    Key::from_pkcs8(&STANDARD.decode(body).map_err(|_| KeyError)?)
 }
 
 impl TokenIssuer {
     /// With a key in PEM (`PRIVATE KEY`), which all replicas share.
     pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
-        let body: String = pem
-            .lines()
-            .filter(|line| !line.starts_with("-----"))
-            .map(str::trim)
-            .collect();
-        let der = STANDARD.decode(body).map_err(|_| KeyError)?;
-        Ok(Self::new(Key::from_pkcs8(&der)?))
+        Ok(Self::new(key_from_pem(pem)?))
+    }
+
+    /// Replaces all keys: tokens are signed with the first one, and verified with any.
+    pub fn set_keys(&self, signing_pem: &str, other_pems: &[&str]) -> Result<(), KeyError> {
+        let others = other_pems.iter().copied().map(key_from_pem);
+        let keys = Keys {
+            signing: key_from_pem(signing_pem)?,
+            others: others.collect::<Result<_, _>>()?,
+        };
+        *self.keys.write() = keys;
+        Ok(())
     }
 
     /// With a key of its own: tokens end with the process.
@@ -42,8 +63,12 @@ impl TokenIssuer {
     }
 
     fn new(key: Key) -> Self {
+        let keys = Keys {
+            signing: key,
+            others: Vec::new(),
+        };
         Self {
-            key,
+            keys: RwLock::new(keys),
             audiences: vec![ISSUER.to_owned()],
         }
     }
@@ -59,16 +84,25 @@ impl TokenIssuer {
     }
 
     pub(super) fn sign(&self, claims: &impl Serialize) -> Result<String, KeyError> {
-        self.key.sign(claims)
+        self.keys.read().signing.sign(claims)
     }
 
     pub(super) fn verify<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
-        self.key.verify(token)
+        let claims = self.keys.read().signing.verify(token);
+        claims.or_else(|| self.verify_with_other_keys(token))
+    }
+
+    /// The claims of a token that was signed with a key that is trusted, but does not sign now.
+    pub(super) fn verify_with_other_keys<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
+        let keys = self.keys.read();
+        keys.others.iter().find_map(|key| key.verify(token))
     }
 
     /// The public keys (RFC 7517).
     pub fn jwks(&self) -> Value {
-        json!({"keys": [self.key.jwk()]})
+        let keys = self.keys.read();
+        let all = std::iter::once(&keys.signing).chain(&keys.others);
+        json!({"keys": all.map(Key::jwk).collect::<Vec<_>>()})
     }
 
     /// OpenID's discovery document. The keys are where pods find them too, whatever address the server announces.

@@ -11,9 +11,10 @@ use kontiki_api::kinds::secret::{
 };
 use kontiki_api::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
-use kontiki_state::Snapshot;
+use kontiki_state::{Object, Snapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::{groups, username};
 use crate::options::{Context, Target, User};
@@ -22,6 +23,8 @@ use crate::server::ApiServer;
 const ISSUER: &str = "kubernetes/serviceaccount";
 /// Where each namespace has the API's CA.
 const ROOT_CA: &str = "kube-root-ca.crt";
+/// Annotation with the hash of the token that a Secret held before a rotation. That token works as long as its key is trusted.
+const PREVIOUS_TOKEN: &str = "kontiki.io/previous-token-sha256";
 
 /// All claims.
 #[derive(Debug, Serialize, Deserialize)]
@@ -97,6 +100,35 @@ impl ApiServer {
         Ok(())
     }
 
+    /// The merge patch that gives a token Secret a token of the signing key, and the authorities `ca_pem`. `None` if the Secret
+    /// is up to date, or holds no valid token of this cluster.
+    pub fn token_secret_patch(&self, secret: &Object, ca_pem: &str) -> Option<Value> {
+        if secret.header.field("type") != Some(SERVICE_ACCOUNT_TOKEN) {
+            return None;
+        }
+        let issuer = &self.options().issuer;
+        let data = secret.value()["data"].take();
+        let token = String::from_utf8(STANDARD.decode(data["token"].as_str()?).ok()?).ok()?;
+        let claims: Claims = issuer.verify(&token)?;
+        // A copy of the token in another Secret must not earn a new one.
+        let is_own =
+            *claims.namespace == *secret.key.namespace && *claims.secret == *secret.key.name;
+        if !is_own {
+            return None;
+        }
+        let ca = STANDARD.encode(ca_pem);
+        let mut patch = json!({
+            "metadata": { "resourceVersion": secret.revision.to_string() },
+            "data": { "ca.crt": ca },
+        });
+        if issuer.verify_with_other_keys::<Claims>(&token).is_none() {
+            return (data["ca.crt"] != ca).then_some(patch);
+        }
+        patch["data"]["token"] = STANDARD.encode(issuer.sign(&claims).ok()?).into();
+        patch["metadata"]["annotations"] = json!({ PREVIOUS_TOKEN: token_hash(&token) });
+        Some(patch)
+    }
+
     /// The user of such a token.
     pub(super) fn user_of_secret_token(&self, token: &str) -> Option<User> {
         let claims: Claims = self.options().issuer.verify(token)?;
@@ -111,7 +143,11 @@ impl ApiServer {
     }
 }
 
-/// The Secret still holds that token, and the account is that account.
+fn token_hash(token: &str) -> String {
+    STANDARD.encode(Sha256::digest(token))
+}
+
+/// The Secret still holds that token or its successor, and the account is that account.
 fn living(snapshot: &Snapshot, claims: &Claims, token: &str) -> Option<()> {
     let Claims {
         namespace,
@@ -120,12 +156,12 @@ fn living(snapshot: &Snapshot, claims: &Claims, token: &str) -> Option<()> {
         ..
     } = claims;
     let secret = snapshot.find("secrets", namespace, secret)?;
-    let stored = secret.value()["data"]["token"]
-        .as_str()
-        .map(str::to_owned)?;
+    let value = secret.value();
+    let is_held = STANDARD.decode(value["data"]["token"].as_str()?).ok()? == token.as_bytes()
+        || Meta::of(&value).annotation(PREVIOUS_TOKEN) == Some(token_hash(token).as_str());
     let account_object = snapshot.find("serviceaccounts", namespace, account)?;
     let is_living = !secret.header.deleting
-        && STANDARD.decode(stored).ok()? == token.as_bytes()
+        && is_held
         && *account_object.header.uid == *claims.account_uid
         && claims.sub == username(namespace, account);
     is_living.then_some(())
