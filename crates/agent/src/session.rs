@@ -27,7 +27,7 @@ use self::link::{End, Link};
 use crate::config::AgentConfig;
 use crate::node::{ClusterSettings, Node};
 use crate::pods::Pods;
-use crate::{Error, Loop, node_status, services, tunnel};
+use crate::{Error, Loop, node_status, services, tokens, tunnel};
 
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
@@ -294,7 +294,7 @@ impl Work<'_> {
         if touched.services
             && let Some(digest) = services::authorities(&self.node)
         {
-            self.config.tls.publish(&digest);
+            tokens::follow_authorities(&self.node, &self.pods, &self.config.tls, digest);
         }
         if touched.services || touched.nodes || touched.pods {
             self.network_changed.notify_one();

@@ -108,6 +108,13 @@ impl Worker {
             self.volumes.is_ready = true;
             self.volumes.changed();
         }
+        if self
+            .node
+            .tokens
+            .has_from_future(&self.pod, self.node.now_ms())
+        {
+            self.volumes.changed();
+        }
         if self.until_volumes().is_zero()
             && let Err(error) = self.write_volumes().await
         {

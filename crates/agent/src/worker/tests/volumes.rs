@@ -87,6 +87,39 @@ async fn a_token_is_renewed_while_its_pod_lives_also_by_the_next_agent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rotation_replaces_a_token_long_before_it_expires() {
+    let folder = std::env::temp_dir().join(format!("kontiki-rotation-{}", std::process::id()));
+    let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
+    spec["spec"]["serviceAccountName"] = "robot".into();
+    let source = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": 600}});
+    spec["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
+    let mut rig = Rig::over(spec, Some(folder.clone())).await;
+    let token = || std::fs::read_to_string(folder.join("pods/u1/volumes/v/token")).unwrap();
+    let issuer = (Numbers::default(), Arc::clone(&rig.node.clock));
+    rig.node.tokens.connected(issuer);
+    rig.pass(6 * SECOND).await;
+    assert_eq!(token(), "t1");
+
+    let pods = crate::pods::Pods::new(Arc::clone(&rig.node));
+    let tls = crate::Identity::from(crate::TlsConfig {
+        ca_pem: "".into(),
+        cert_pem: "".into(),
+        key_pem: "".into(),
+        server_name: String::new(),
+    });
+    for _ in 0..2 {
+        crate::tokens::follow_authorities(&rig.node, &pods, &tls, "rotated".into());
+        rig.mailbox.config();
+        rig.pass(SECOND).await;
+        assert_eq!(token(), "t2");
+        assert_eq!(*tls.published().borrow(), "rotated");
+    }
+    rig.delete(0);
+    rig.pass(SECOND).await;
+    std::fs::remove_dir_all(&folder).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_end_is_told_when_devices_are_free_whatever_volumes_do() {
     let folder = std::env::temp_dir().join(format!("kontiki-ends-{}", std::process::id()));
     let devices = folder.join("pods/u1/devices.json");
