@@ -5,6 +5,7 @@
 //! secret is sent, so a man in the middle learns nothing.
 
 mod pinned;
+mod rejoin;
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,15 +16,17 @@ use kontiki_proto::cluster::join_service_client::JoinServiceClient;
 use kontiki_proto::cluster::{
     JoinGatewayRequest, JoinNodeRequest, JoinServerRequest, JoinServerResponse,
 };
-use kontiki_rpc::ClientIdentity;
-use tonic::transport::Channel;
 
+pub(crate) use self::rejoin::Rejoin;
 use crate::client::refused;
 use crate::config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
-use crate::{files, pki};
+use crate::files;
+use crate::pki::{self, Pair, Subject};
 
 const VERSION: &str = "K1";
 const DIGEST_CHARS: usize = 64;
+/// The file, beside the certificate, with the id of the last token that this machine has used.
+const USED_TOKEN: &str = "join-token-id";
 /// Characters of a token's id.
 pub const ID_CHARS: usize = 6;
 /// Characters of a token's secret: 128 bits.
@@ -52,7 +55,11 @@ impl Token {
 
     /// Reads a token.
     pub fn parse(text: &str) -> Result<Self> {
-        let parts: Vec<&str> = text.trim().split('.').collect();
+        let parts: Vec<&str> = text
+            .trim_start_matches('\u{feff}')
+            .trim()
+            .split('.')
+            .collect();
         let hex = |part: &str, length| {
             part.len() == length && part.bytes().all(|byte| byte.is_ascii_hexdigit())
         };
@@ -96,73 +103,132 @@ pub fn random_hex(n_bytes: usize) -> String {
 /// Gets a node's certificate unless it has one.
 pub async fn node(config: &AgentConfig, join: &JoinConfig) -> Result<Vec<String>> {
     let dir = config.data_dir.join("pki");
-    let ask = async |mut client: Client, token: String, csr_pem: String| -> Answer {
-        let request = JoinNodeRequest {
-            token,
-            node_name: config.node_name.clone(),
-            csr_pem,
-        };
-        let answer = client.join_node(request).await?.into_inner();
-        Ok(ClientIdentity {
-            certificate_pem: answer.certificate_pem,
-            ca_pem: answer.ca_pem,
-            server_endpoints: answer.server_endpoints,
-        })
-    };
-    admitted(&dir, "node", join, ask).await
+    Machine::node(config).join_once(&dir, join).await
 }
 
 /// Gets a gateway's certificate unless it has one.
 pub async fn gateway(config: &GatewayConfig, join: &JoinConfig) -> Result<Vec<String>> {
     let dir = config.data_dir.join("pki");
-    let ask = async |mut client: Client, token: String, csr_pem: String| -> Answer {
-        let request = JoinGatewayRequest {
-            token,
-            name: config.name.clone(),
-            hosts: config.certificate_hosts(),
-            csr_pem,
-        };
-        let answer = client.join_gateway(request).await?.into_inner();
-        Ok(ClientIdentity {
-            certificate_pem: answer.certificate_pem,
-            ca_pem: answer.ca_pem,
-            server_endpoints: answer.server_endpoints,
-        })
-    };
-    admitted(&dir, "gateway", join, ask).await
+    Machine::Gateway(config.clone()).join_once(&dir, join).await
 }
 
-type Client = JoinServiceClient<Channel>;
-type Answer = Result<ClientIdentity, tonic::Status>;
+/// A machine that gets a client certificate by joining.
+enum Machine {
+    Node { name: String },
+    Gateway(GatewayConfig),
+}
 
-/// Asks with a token and a certificate request, and keeps what is answered; answers the replicas that there are.
-async fn admitted(
-    dir: &Path,
-    name: &str,
-    join: &JoinConfig,
-    ask: impl AsyncFnOnce(Client, String, String) -> Answer,
-) -> Result<Vec<String>> {
-    if dir.join(format!("{name}.crt")).exists() {
-        return Ok(Vec::new());
+/// A replica's refusal of a join.
+#[derive(Debug)]
+struct Refusal(tonic::Status);
+
+impl Refusal {
+    fn code_of(error: &anyhow::Error) -> Option<tonic::Code> {
+        error.downcast_ref::<Self>().map(|it| it.0.code())
     }
-    let text = join.token()?;
-    let token = Token::parse(&text)?;
-    let (key_pem, csr_pem) = pki::certificate_request()?;
-    let client = JoinServiceClient::new(pinned::channel(&join.endpoint, &token).await?);
-    let answer = ask(client, text, csr_pem)
-        .await
-        .map_err(refused)
-        .with_context(|| format!("{} refuses this {name}", join.endpoint))?;
-    check_authority(&answer.ca_pem, &token, &join.endpoint)?;
-    files::create_private_dir(dir)?;
-    files::write_private(&dir.join("ca.crt"), answer.ca_pem.as_bytes())?;
-    // This is written last, because its existence means that the machine has joined.
-    pki::Pair {
-        cert_pem: answer.certificate_pem,
-        key_pem,
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0.message())
     }
-    .save(dir, name)?;
-    Ok(answer.server_endpoints)
+}
+
+impl std::error::Error for Refusal {}
+
+impl Machine {
+    fn node(config: &AgentConfig) -> Self {
+        let name = config.node_name.clone();
+        Self::Node { name }
+    }
+
+    /// The role, which is also the name of the certificate's files.
+    const fn role(&self) -> &'static str {
+        match self {
+            Self::Node { .. } => "node",
+            Self::Gateway(_) => "gateway",
+        }
+    }
+
+    fn subject(&self) -> Subject {
+        match self {
+            Self::Node { name } => Subject::node(name),
+            Self::Gateway(config) => {
+                Subject::remote_gateway(&config.name, config.certificate_hosts())
+            }
+        }
+    }
+
+    /// Joins unless there is a certificate with its key. `Rejoin` replaces one that does not work.
+    async fn join_once(&self, dir: &Path, join: &JoinConfig) -> Result<Vec<String>> {
+        match Pair::load(dir, self.role()) {
+            Ok(Some(pair)) if pair.is_consistent() => Ok(Vec::new()),
+            _ => self.join(dir, join, None).await,
+        }
+    }
+
+    /// Gets a certificate for `key_pem` or a new key, and saves it. Returns the endpoints of all replicas.
+    async fn join(
+        &self,
+        dir: &Path,
+        join: &JoinConfig,
+        key_pem: Option<&str>,
+    ) -> Result<Vec<String>> {
+        let text = join.token()?;
+        let token = Token::parse(&text)?;
+        let key_pem = key_pem.map_or_else(pki::generate_key, |pem| Ok(pem.to_owned()))?;
+        let csr_pem = pki::request_for(&key_pem)?;
+        let mut client = JoinServiceClient::new(pinned::channel(&join.endpoint, &token).await?);
+        let answer = match self {
+            Self::Node { name } => {
+                let request = JoinNodeRequest {
+                    token: text,
+                    node_name: name.clone(),
+                    csr_pem,
+                };
+                let answer = client.join_node(request).await.map(|it| it.into_inner());
+                answer.map(|it| (it.certificate_pem, it.ca_pem, it.server_endpoints))
+            }
+            Self::Gateway(config) => {
+                let request = JoinGatewayRequest {
+                    token: text,
+                    name: config.name.clone(),
+                    hosts: config.certificate_hosts(),
+                    csr_pem,
+                };
+                let answer = client.join_gateway(request).await.map(|it| it.into_inner());
+                answer.map(|it| (it.certificate_pem, it.ca_pem, it.server_endpoints))
+            }
+        };
+        let (cert_pem, ca_pem, endpoints) = answer
+            .map_err(Refusal)
+            .with_context(|| format!("{} refuses this {}", join.endpoint, self.role()))?;
+        check_authority(&ca_pem, &token, &join.endpoint)?;
+        check_issued(&cert_pem)?;
+        files::create_private_dir(dir)?;
+        files::write_private(&dir.join("ca.crt"), ca_pem.as_bytes())?;
+        // The pair follows the authorities, because its existence means that the machine has joined.
+        Pair { cert_pem, key_pem }.save(dir, self.role())?;
+        note_token(dir, &token)?;
+        Ok(endpoints)
+    }
+}
+
+/// Refuses a certificate that has just been issued, but is out of date here.
+pub(crate) fn check_issued(cert_pem: &str) -> Result<()> {
+    pki::check_dates(cert_pem).map_err(|problem| {
+        anyhow::anyhow!(
+            "the new certificate {problem}; correct the clock of this machine or of the replica"
+        )
+    })
+}
+
+fn note_token(dir: &Path, token: &Token) -> Result<()> {
+    files::write_private(&dir.join(USED_TOKEN), token.id.as_bytes())
+}
+
+fn used_token(dir: &Path) -> Option<String> {
+    files::read(&dir.join(USED_TOKEN)).ok()
 }
 
 /// While authorities rotate, there are two, and the token names the one that servers show.

@@ -8,21 +8,30 @@
 //! those of Docker Swarm), and are renewed by the holder of the authority's key when a third of that remains.
 
 pub mod elliptic;
+mod request;
 mod sign;
 #[cfg(test)]
 mod tests;
+mod validity;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_apiserver::relay::{GATEWAY_PREFIX, GATEWAYS};
+use kontiki_apiserver::revocation;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_state::Revision;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
-use time::{Duration, OffsetDateTime};
+use time::OffsetDateTime;
 
+pub use self::request::{Request, certificate_request, request_for, request_for_hosts};
+pub use self::sign::RevisionSigner;
+pub use self::validity::{ClockSteps, check_dates, check_kubeconfig_dates, date};
+use self::validity::{RENEW_BEFORE, now};
 use crate::files;
 
 /// Group of cluster administrators.
@@ -41,12 +50,6 @@ pub const API_CA_NAME: &str = "kontiki-ca";
 pub const PEER_CA_NAME: &str = "kontiki-peer-ca";
 /// Common name of the front proxy authority.
 pub const FRONT_PROXY_CA_NAME: &str = "kontiki-front-proxy-ca";
-
-const CA_LIFE: Duration = Duration::days(3650);
-const LEAF_LIFE: Duration = Duration::days(90);
-const RENEW_BEFORE: Duration = Duration::days(30);
-/// Clocks of machines that join may lag.
-const BACKDATE: Duration = Duration::minutes(5);
 
 /// A certificate with its key, both in PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,9 +79,25 @@ pub struct Subject {
     pub server: bool,
     /// Valid as a client.
     pub client: bool,
+    /// The revision of the store at which the certificate is issued. A later revocation of the name voids it.
+    pub revision: Revision,
 }
 
 impl Subject {
+    /// The same subject for a certificate that is issued at `revision`.
+    pub fn issued_at(self, revision: Revision) -> Self {
+        Self { revision, ..self }
+    }
+
+    /// The hosts among `wanted` that this subject lacks. Addresses are compared by their value.
+    pub fn missing_hosts(&self, wanted: &[String]) -> Vec<String> {
+        let has = |host: &String| {
+            let canonical = host.parse::<IpAddr>().map(|address| address.to_string());
+            self.hosts.contains(canonical.as_ref().unwrap_or(host))
+        };
+        wanted.iter().filter(|host| !has(host)).cloned().collect()
+    }
+
     /// A cluster administrator.
     pub fn admin() -> Self {
         Self {
@@ -116,6 +135,7 @@ impl Subject {
             hosts,
             server: true,
             client: true,
+            ..Self::default()
         }
     }
 
@@ -145,6 +165,7 @@ impl Subject {
             hosts: hosts.collect(),
             groups,
             client: true,
+            ..Self::default()
         })
     }
 
@@ -156,6 +177,7 @@ impl Subject {
             hosts: vec![PEER_SERVER_NAME.into()],
             server: true,
             client: true,
+            ..Self::default()
         }
     }
 
@@ -186,26 +208,11 @@ impl Subject {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "certificates are dated by the machine's own clock"
-)]
-fn now() -> OffsetDateTime {
-    std::time::SystemTime::now().into()
-}
-
 impl Authority {
     /// A new authority called `name`.
     pub fn generate(name: &str) -> Result<Self> {
         let key = KeyPair::generate()?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = now() - BACKDATE;
-        params.not_after = now() + CA_LIFE;
-        let cert_pem = params.self_signed(&key)?.pem();
+        let cert_pem = authority_params(name).self_signed(&key)?.pem();
         Self::from_pair(Pair {
             cert_pem,
             key_pem: key.serialize_pem(),
@@ -250,7 +257,8 @@ impl Authority {
     /// Signs a new key for `subject`. Servers get the chain with the authority, so that a joining
     /// machine can check its digest.
     pub fn issue(&self, subject: &Subject) -> Result<Pair> {
-        self.issue_between(subject, now() - BACKDATE, now() + LEAF_LIFE)
+        let (start, end) = validity::of_leaf();
+        self.issue_between(subject, start, end)
     }
 
     /// As `issue`, valid from one moment to another.
@@ -287,7 +295,7 @@ impl Authority {
         }
     }
 
-    /// Reads `NAME.crt` and `NAME.key`; makes them when missing, foreign, near their end or short of a host.
+    /// Reads `NAME.crt` and `NAME.key`; makes them when missing, foreign, out of date or short of a host.
     pub fn ensure(&self, dir: &Path, name: &str, subject: &Subject) -> Result<Pair> {
         self.ensure_unless(is_due, dir, name, subject)
     }
@@ -305,15 +313,25 @@ impl Authority {
         subject: &Subject,
     ) -> Result<Pair> {
         let still_good = |pair: &Pair| {
-            anyhow::Ok(!due(&pair.cert_pem, self.cert_pem())? && has_hosts(pair, subject)?)
+            // A join token pins the authority's certificate in the chain, which changes when it is signed again.
+            let mut chain = each_pem(&pair.cert_pem).skip(1);
+            let has_current_chain = chain.all(|ca| self.cert_pem().contains(ca.trim()));
+            anyhow::Ok(
+                !due(&pair.cert_pem, self.cert_pem())?
+                    && has_hosts(pair, subject)?
+                    && has_current_chain
+                    && pair.is_consistent(),
+            )
         };
         // Half a pair is left of a write that was cut off: a new one takes its place.
-        if let Ok(Some(pair)) = Pair::load(dir, name)
-            && still_good(&pair).unwrap_or(false)
-        {
-            return Ok(pair);
+        let old = Pair::load(dir, name).ok().flatten();
+        if let Some(pair) = old.as_ref().filter(|it| still_good(it).unwrap_or(false)) {
+            return Ok(pair.clone());
         }
-        let pair = self.issue(subject)?;
+        // The successor of a certificate that was issued after a revocation must not fall under that revocation.
+        let inherited = old.and_then(|old| issued_revision(&first_der(&old.cert_pem).ok()?));
+        let revision = subject.revision.max(inherited.unwrap_or(0));
+        let pair = self.issue(&subject.clone().issued_at(revision))?;
         pair.save(dir, name)?;
         Ok(pair)
     }
@@ -351,12 +369,13 @@ fn address(octets: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Whether a PEM certificate has to be renewed: because it expires soon, or because the first of these authorities has not
-/// signed it.
+/// Whether a PEM certificate has to be renewed: because it expires soon or is not valid yet, or because the first of these
+/// authorities has not signed it.
 pub fn is_due(cert_pem: &str, ca_pem: &str) -> Result<bool> {
     let der = first_der(cert_pem)?;
     let (_, cert) = x509_parser::parse_x509_certificate(&der)?;
     Ok(!is_signed_by(&der, ca_pem)?
+        || cert.validity().not_before.to_datetime() > now()
         || cert.validity().not_after.to_datetime() - now() <= RENEW_BEFORE)
 }
 
@@ -385,6 +404,22 @@ pub fn expires_unix_s(cert_pem: &str) -> Result<i64> {
     Ok(cert.validity().not_after.timestamp())
 }
 
+/// The revision at which a certificate in DER was issued; `None` for those of earlier releases.
+pub fn issued_revision(der: &[u8]) -> Option<Revision> {
+    let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
+    revocation::revision_of_serial(cert.raw_serial())
+}
+
+fn authority_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    (params.not_before, params.not_after) = validity::of_authority();
+    params
+}
+
 fn leaf_params(subject: &Subject) -> Result<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -396,8 +431,9 @@ fn leaf_params(subject: &Subject) -> Result<CertificateParams> {
     params
         .distinguished_name
         .push(DnType::CommonName, subject.name.as_str());
-    params.not_before = now() - BACKDATE;
-    params.not_after = now() + LEAF_LIFE;
+    (params.not_before, params.not_after) = validity::of_leaf();
+    let serial = revocation::serial_number(subject.revision, SystemRandom.bits());
+    params.serial_number = Some(serial.into());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     if subject.server {
         params
@@ -454,9 +490,14 @@ pub fn token_key(dir: &Path) -> Result<String> {
     if path.exists() {
         return files::read(&path);
     }
-    let pem = KeyPair::generate()?.serialize_pem();
+    let pem = generate_key()?;
     save_token_key(dir, &pem)?;
     Ok(pem)
+}
+
+/// A new private key in PEM.
+pub fn generate_key() -> Result<String> {
+    Ok(KeyPair::generate()?.serialize_pem())
 }
 
 /// Writes that key, durable and readable by the owner only.
@@ -470,21 +511,6 @@ fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
         dir.join(format!("{name}.crt")),
         dir.join(format!("{name}.key")),
     )
-}
-
-/// A new key and a request for it, for a machine that joins.
-pub fn certificate_request() -> Result<(String, String)> {
-    let key_pem = KeyPair::generate()?.serialize_pem();
-    let csr_pem = request_for(&key_pem)?;
-    Ok((key_pem, csr_pem))
-}
-
-/// A request for a key that is there. Who renews keeps the key: one file changes, and no crash tears the pair.
-pub fn request_for(key_pem: &str) -> Result<String> {
-    let key = KeyPair::from_pem(key_pem)?;
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    Ok(params.serialize_request(&key)?.pem()?)
 }
 
 /// The text of the first certificate in a PEM file.

@@ -1,10 +1,13 @@
 //! Renews the certificates of machines that hold no authority's key: before they expire, and when the cluster rotates its
 //! authorities. The private key is kept, so that only one file has to be replaced.
 
+mod gateway;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use futures::future::OptionFuture;
 use kontiki_agent::{Identity, TlsConfig};
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
@@ -12,7 +15,9 @@ use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::pki::{self, Pair};
+pub use self::gateway::{GatewayRepair, supersedes};
+use crate::join::{self, Rejoin};
+use crate::pki::{self, ClockSteps, Pair};
 use crate::{client, files};
 
 /// How often a certificate is looked at.
@@ -72,7 +77,8 @@ impl Kept {
             csr_pem,
             ca_digest: digest(&trusted.ca_pem),
         };
-        let mut answer = signer.renew(&trusted, ask(&trusted, String::new())).await?;
+        let answer = signer.renew(&trusted, ask(&trusted, String::new())).await;
+        let mut answer = answer.map_err(|error| self.explain(&trusted, error))?;
         let learnt = answer.ca_pem != trusted.ca_pem;
         if learnt {
             // The server has authenticated with a certificate of an authority that is already trusted.
@@ -88,19 +94,35 @@ impl Kept {
             let csr_pem = pki::request_for(&trusted.pair.key_pem)?;
             answer = signer.renew(&trusted, ask(&trusted, csr_pem)).await?;
             let cert_pem = answer.certificate_pem;
-            pki::first_der(&cert_pem).context("the answer holds no certificate")?;
-            files::write_private(
-                &self.dir.join(format!("{}.crt", self.name)),
-                cert_pem.as_bytes(),
-            )?;
+            self.save_renewed(&cert_pem)?;
             trusted.pair.cert_pem = cert_pem;
-            tracing::info!("the certificate was renewed");
         }
         apply(&trusted)?;
         if learnt || due {
             answer = signer.renew(&trusted, ask(&trusted, String::new())).await?;
         }
         Ok((trusted, answer.server_endpoints))
+    }
+
+    fn save_renewed(&self, cert_pem: &str) -> Result<()> {
+        pki::first_der(cert_pem).context("the answer holds no certificate")?;
+        join::check_issued(cert_pem)?;
+        let path = self.dir.join(format!("{}.crt", self.name));
+        files::write_private(&path, cert_pem.as_bytes())?;
+        tracing::info!("the certificate was renewed");
+        Ok(())
+    }
+
+    /// Names the cause if a request failed because the certificate is out of date. The TLS handshake does not tell.
+    fn explain(&self, trusted: &Trusted, error: anyhow::Error) -> anyhow::Error {
+        let Err(problem) = pki::check_dates(&trusted.pair.cert_pem) else {
+            return error;
+        };
+        let role = self.name;
+        anyhow::anyhow!(
+            "this {role}'s certificate {problem}; correct the clock if it is wrong, or else pass a new join token (`kontiki \
+             token create --role {role}`) with --join and --token-file"
+        )
     }
 }
 
@@ -153,21 +175,37 @@ pub fn node_tls(trusted: Trusted) -> TlsConfig {
 }
 
 /// Keeps a node's identity good until aborted.
-pub async fn keep_node(pki: PathBuf, servers: Vec<String>, identity: Identity) {
+pub async fn keep_node(
+    pki: PathBuf,
+    servers: Vec<String>,
+    identity: Identity,
+    mut rejoin: Option<Rejoin>,
+) {
     let kept = Kept {
         dir: pki,
         name: "node",
     };
     let replicas = Replicas(servers);
     let mut published = identity.published();
+    let mut clock_steps = ClockSteps::of_system();
     loop {
+        if let Some(rejoin) = &mut rejoin
+            && rejoin.if_needed(&kept).await
+            && let Ok(Some(trusted)) = kept.load()
+        {
+            identity.renew(node_tls(trusted));
+        }
         let wanted = published.borrow_and_update().clone();
         if let Err(error) = keep(&kept, &replicas, &identity, &wanted).await {
             tracing::warn!("the certificate cannot be renewed: {error:#}");
             sleep(RETRY).await;
             continue;
         }
-        let _ = timeout(PERIOD, published.changed()).await;
+        tokio::select! {
+            _ = timeout(PERIOD, published.changed()) => {}
+            () = clock_steps.next() => {}
+            Some(()) = OptionFuture::from(rejoin.as_ref().map(Rejoin::due)) => {}
+        }
         sleep(Duration::from_millis(SystemRandom.below(SPREAD_MS))).await;
     }
 }

@@ -1,11 +1,15 @@
-//! `kontiki certificates`: shows when certificates expire, and rotates the cluster's authorities.
+//! `kontiki certificates`: shows when certificates expire, revokes them, and rotates the cluster's authorities.
 //!
 //! A rotation is three steps (`server/authority/rotation.rs`), each taken once everybody follows the last. The first two are one
 //! command; the last locks out whatever was not renewed, so it is asked for by name.
 
+mod revoke;
+
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use kontiki_proto::cluster::{
     GetCertificatesRequest, GetCertificatesResponse, RenewCertificateRequest,
@@ -15,12 +19,13 @@ use serde_json::json;
 
 use crate::kubeconfig::Which;
 use crate::output::Steps;
-use crate::{client, kubeconfig, output, pki, renewal};
+use crate::pki::{Pair, elliptic};
+use crate::{client, files, https, kubeconfig, output, pki, renewal};
 
 /// Between two looks at who follows.
 const POLL: Duration = Duration::from_millis(500);
 
-/// Show certificates, renew that of a kubeconfig, replace the cluster's certificate authorities.
+/// Show certificates, renew that of a kubeconfig, revoke certificates, replace the cluster's certificate authorities.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -37,12 +42,26 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Renew the administrator's certificate and the trusted authorities in this kubeconfig
+    /// Renew the administrator's key and certificate, and the trusted authorities in this kubeconfig
     Renew,
-    /// Replace the certificate authorities and all certificates, without interruption, and renew this kubeconfig
+    /// Revoke all certificates that a node, gateway or user has now, and close their connections
+    Revoke {
+        /// The kind of holder
+        #[arg(value_name = "KIND")]
+        holder: revoke::Holder,
+        /// The holder's name
+        name: String,
+    },
+    /// List the revoked nodes, gateways and users
+    Revocations {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Replace the certificate authorities, all certificates and the key of ServiceAccount tokens, and renew this kubeconfig
     Rotate {
-        /// The last step: stop trusting the old authorities. Certificates that they signed, for instance in copied kubeconfigs,
-        /// no longer work
+        /// The last step: stop trusting the old keys. Certificates and tokens that they signed, for instance in copied
+        /// kubeconfigs, no longer work, and all join tokens are deleted
         #[arg(long)]
         retire: bool,
         /// Seconds to wait for all machines to follow a step; the rotation can be continued later
@@ -66,11 +85,13 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
         Action::Renew => {
-            renew(which).await?;
+            renew(which, KeyChange::IfPossible).await?;
             let files = which.files();
             let files: Vec<String> = files.iter().map(|it| it.display().to_string()).collect();
             println!("{} is renewed", files.join(", "));
         }
+        Action::Revoke { holder, name } => revoke::revoke(which, holder, &name).await?,
+        Action::Revocations { json } => revoke::list(which, json).await?,
         Action::Rotate {
             retire,
             wait,
@@ -89,15 +110,33 @@ pub async fn run(args: Args) -> Result<()> {
                     step(which, "sign", "trust", wait, force).await?;
                 }
             }
-            if !retire {
+            if retire {
                 println!(
-                    "\nRenew each other kubeconfig (`kontiki certificates renew`), and make join tokens anew.\n\
-                     Then forget the old authorities: `kontiki certificates rotate --retire`."
+                    "\nJoin tokens are deleted. Kubeconfigs that were renewed since the rotation began still work; if a \
+                     leaked one may be\namong them, run `kontiki certificates revoke user kubernetes-admin`."
+                );
+                return Ok(());
+            }
+            println!(
+                "\nRenew each other kubeconfig (`kontiki certificates renew`), and restart the pods that use the API.\n\
+                 Then stop trusting the old keys: `kontiki certificates rotate --retire`."
+            );
+            if n_token_keys(which).await == Some(1) {
+                println!(
+                    "Warning: the key of ServiceAccount tokens stays, because a replica runs an earlier release. Rotate \
+                     again after the upgrade."
                 );
             }
         }
     }
     Ok(())
+}
+
+/// The number of keys that verify ServiceAccount tokens; `None` if the server does not tell.
+async fn n_token_keys(which: &Which) -> Option<usize> {
+    let client = https::Client::new(which.access().ok()?).ok()?;
+    let jwks = client.get("/openid/v1/jwks").await.ok()?.json().ok()?;
+    Some(jwks["keys"].as_array()?.len())
 }
 
 async fn status(which: &Which) -> Result<GetCertificatesResponse> {
@@ -131,7 +170,7 @@ async fn step(which: &Which, name: &str, after: &str, wait: Duration, force: boo
             Err(error) => vec![format!("{error:#}")],
         };
         // Before the next connection: it may meet a certificate of the new authorities.
-        if taken && let Err(error) = renew(which).await {
+        if taken && let Err(error) = renew(which, KeyChange::IfPossible).await {
             left = vec![format!("this kubeconfig ({error:#})")];
         } else if taken && (left.is_empty() || force) {
             steps.end("all follow");
@@ -147,23 +186,57 @@ async fn step(which: &Which, name: &str, after: &str, wait: Duration, force: boo
     }
 }
 
+/// Whether a renewal replaces the kubeconfig's private key, which all copies of the kubeconfig share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyChange {
+    IfPossible,
+    Required,
+}
+
 /// Brings a kubeconfig in line with the authorities.
-async fn renew(which: &Which) -> Result<()> {
+async fn renew(which: &Which, key_change: KeyChange) -> Result<()> {
     let access = which.access()?;
     let Some(pair) = &access.identity else {
         bail!("the kubeconfig holds no client certificate");
     };
+    let old_key = embedded_key(which, pair)?;
+    let key_pem = match (&old_key, key_change) {
+        (Some(_), _) => pki::generate_key()?,
+        (None, KeyChange::IfPossible) => pair.key_pem.clone(),
+        (None, KeyChange::Required) => bail!(
+            "the key is not in the kubeconfig itself (client-key-data), or is shared by several users"
+        ),
+    };
     let request = RenewCertificateRequest {
-        csr_pem: pki::request_for(&pair.key_pem)?,
+        csr_pem: pki::request_for(&key_pem)?,
         ca_digest: renewal::digest(&access.ca_pem),
     };
     let answer = renewal::ask(client::channel(&access).await?, request).await?;
-    kubeconfig::replace(
-        &which.files(),
-        &access,
-        &answer.ca_pem,
-        &answer.certificate_pem,
-    )
+    let (ca_pem, cert_pem) = (&answer.ca_pem, &answer.certificate_pem);
+    let Some(old_key) = old_key else {
+        return kubeconfig::replace(&which.files(), &access, ca_pem, cert_pem);
+    };
+    let changes = [
+        (&*access.ca_pem, &**ca_pem),
+        (&pair.cert_pem, cert_pem),
+        (&old_key, &elliptic::for_kubeconfig(&key_pem)),
+    ];
+    kubeconfig::replace_data(&which.files(), &changes)
+}
+
+/// The key as the kubeconfig's files contain it; `None` if they don't, or use it with another certificate too.
+fn embedded_key(which: &Which, pair: &Pair) -> Result<Option<String>> {
+    let texts = which.files().into_iter().map(|path| files::read(&path));
+    let text = texts.collect::<Result<String>>()?;
+    let count = |pem: &str| text.matches(&STANDARD.encode(pem)).count();
+    let forms = [
+        elliptic::for_kubeconfig(&pair.key_pem),
+        pair.key_pem.clone(),
+    ];
+    let n_certs = count(&pair.cert_pem);
+    Ok(forms
+        .into_iter()
+        .find(|key| n_certs > 0 && count(key) == n_certs))
 }
 
 fn to_json(status: &GetCertificatesResponse) -> serde_json::Value {

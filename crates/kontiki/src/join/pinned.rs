@@ -55,6 +55,24 @@ pub async fn channel(endpoint: &str, token: &Token) -> Result<Channel> {
         })
 }
 
+/// Replaces the Unix times in an error about a certificate's validity with dates and advice.
+fn explain_dates(error: Error) -> Error {
+    let date = |time: &UnixTime| pki::date(time.as_secs().cast_signed());
+    let (problem, now) = match &error {
+        Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after }) => {
+            (format!("expired at {}", date(not_after)), time)
+        }
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => {
+            (format!("is not valid until {}", date(not_before)), time)
+        }
+        _ => return error,
+    };
+    Error::General(format!(
+        "the server's certificate {problem} (this machine's clock shows {}); correct the clock of this machine or of the replica",
+        date(now)
+    ))
+}
+
 /// Accepts a certificate chain whose authority has the pinned hash, if it is otherwise valid.
 #[derive(Debug)]
 struct PinnedAuthority {
@@ -81,6 +99,7 @@ impl ServerCertVerifier for PinnedAuthority {
             .build()
             .map_err(|error| Error::General(error.to_string()))?
             .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+            .map_err(explain_dates)
     }
 
     fn verify_tls12_signature(

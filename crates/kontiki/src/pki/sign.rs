@@ -7,10 +7,13 @@
 pub(super) mod der;
 
 use std::fmt;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use kontiki_apiserver::revocation::serial_number;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_controllers::{Certificate, CertificateSigner};
+use kontiki_state::{Revision, Store};
 use rcgen::{KeyPair, SigningKey as _};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -62,9 +65,19 @@ const EXTENDED_USAGES: &[(&str, &[u8])] = &[
     ),
 ];
 
-impl CertificateSigner for Authority {
+/// Signs CertificateSigningRequests, and notes the store's revision in each certificate for later revocations.
+#[derive(Debug)]
+pub struct RevisionSigner {
+    /// The API authority.
+    pub authority: Arc<Authority>,
+    /// The store of this replica.
+    pub store: Store,
+}
+
+impl CertificateSigner for RevisionSigner {
     fn sign(&self, certificate: &Certificate<'_>) -> Result<String, String> {
-        self.sign_certificate(certificate)
+        self.authority
+            .sign_certificate(certificate, self.store.revision())
             .map_err(|error| format!("{error:#}"))
     }
 }
@@ -76,7 +89,7 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    fn sign_certificate(&self, wanted: &Certificate<'_>) -> Result<String> {
+    fn sign_certificate(&self, wanted: &Certificate<'_>, revision: Revision) -> Result<String> {
         let (_, block) = x509_parser::pem::parse_x509_pem(wanted.request_pem)
             .map_err(|error| anyhow!("malformed request: {error}"))?;
         let (_, request) = X509CertificationRequest::from_der(&block.contents)
@@ -94,7 +107,7 @@ impl Authority {
         ];
         let to_sign = [
             tlv(0xa0, &[INTEGER, 1, 2]),
-            tlv(INTEGER, &serial()),
+            tlv(INTEGER, &serial_number(revision, SystemRandom.bits())),
             algorithm.to_vec(),
             ca.subject().as_raw().to_vec(),
             validity(wanted, &ca)?,
@@ -131,14 +144,6 @@ fn signature_algorithm(key: &KeyPair) -> Result<&'static [u8]> {
         .find(|(algorithm, _)| *algorithm == key.algorithm());
     own.map(|(_, identifier)| *identifier)
         .context("the authority's key is neither ECDSA nor Ed25519")
-}
-
-/// A positive number of random bits, without a leading zero.
-fn serial() -> [u8; 16] {
-    let bits = (u128::from(SystemRandom.bits()) << 64) | u128::from(SystemRandom.bits());
-    let mut bytes = bits.to_be_bytes();
-    bytes[0] = bytes[0] & 0x7f | 0x40;
-    bytes
 }
 
 /// As asked, but within the authority's own.
@@ -223,7 +228,7 @@ mod tests {
 
     use super::*;
 
-    fn sign(authority: &Authority, usages: &[&str], until_ms: u64) -> Result<Vec<u8>, String> {
+    fn sign(authority: &Authority, usages: &[&str], until_ms: u64) -> Result<Vec<u8>> {
         let mut params = CertificateParams::new(["n1.example".into(), "10.0.0.1".into()]).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "jane");
@@ -236,7 +241,7 @@ mod tests {
             not_before_ms: until_ms - 3_600_000,
             not_after_ms: until_ms,
         };
-        CertificateSigner::sign(authority, &wanted).map(|pem| first_der(&pem).unwrap())
+        first_der(&authority.sign_certificate(&wanted, 7)?)
     }
 
     #[test]
@@ -246,6 +251,7 @@ mod tests {
         let der = sign(&authority, &usages, 1_900_000_000_000).unwrap();
         let (rest, cert) = X509Certificate::from_der(&der).unwrap();
         assert!(rest.is_empty());
+        assert_eq!(crate::pki::issued_revision(&der), Some(7));
         let ca_der = first_der(authority.cert_pem()).unwrap();
         let (_, ca) = X509Certificate::from_der(&ca_der).unwrap();
         cert.verify_signature(Some(ca.public_key())).unwrap();

@@ -1,5 +1,8 @@
 //! Certificates: who signs them, how long they stay, what they say.
 
+use time::Duration;
+
+use super::validity::LEAF_LIFE;
 use super::*;
 
 #[test]
@@ -85,4 +88,41 @@ fn a_gateway_keeps_its_name_and_hosts_when_it_renews() {
     let node = authority.issue(&Subject::node("n1")).unwrap();
     let again = Subject::of_client(&first_der(&node.cert_pem).unwrap()).unwrap();
     assert!(!again.server && again.name == "system:node:n1");
+}
+
+#[test]
+fn a_certificate_from_the_future_is_explained_and_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::generate("kontiki").unwrap();
+    let (subject, start) = (Subject::admin().issued_at(42), now() + Duration::days(100));
+    let future = authority.issue_between(&subject, start, start + LEAF_LIFE);
+    let future = future.unwrap();
+    let problem = check_dates(&future.cert_pem).unwrap_err().to_string();
+    assert!(problem.contains("is not valid until"), "{problem}");
+    future.save(dir.path(), "admin").unwrap();
+    let replaced = authority.ensure(dir.path(), "admin", &Subject::admin());
+    let replaced = replaced.unwrap().cert_pem;
+    check_dates(&replaced).unwrap();
+    assert_eq!(issued_revision(&first_der(&replaced).unwrap()), Some(42));
+}
+
+#[test]
+fn a_redated_authority_verifies_what_it_signed_before() {
+    let key = KeyPair::generate().unwrap();
+    let mut params = authority_params(API_CA_NAME);
+    params.not_before = now() + Duration::days(100);
+    let pair = Pair {
+        cert_pem: params.self_signed(&key).unwrap().pem(),
+        key_pem: key.serialize_pem(),
+    };
+    let future = Authority::from_pair(pair).unwrap();
+    assert!(check_dates(future.cert_pem()).is_err());
+    let (dir, subject) = (tempfile::tempdir().unwrap(), Subject::gateway(&[]));
+    let leaf = future.ensure(dir.path(), "gateway", &subject).unwrap();
+
+    let redated = Authority::from_pair(future.redated().unwrap()).unwrap();
+    check_dates(redated.cert_pem()).unwrap();
+    assert!(!is_due(&leaf.cert_pem, redated.cert_pem()).unwrap());
+    let served = redated.ensure_shown(dir.path(), "gateway", &subject);
+    assert!(served.unwrap().cert_pem.ends_with(redated.cert_pem()));
 }

@@ -2,14 +2,17 @@
 
 mod joins;
 mod rotation;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result};
+use kontiki_apiserver::TokenIssuer;
 use kontiki_gateway::tls::ClientCerts;
-use kontiki_state::{Revision, Snapshot};
+use kontiki_state::command::CONFIGURATION;
+use kontiki_state::{Interest, Revision, Snapshot, Store, Subscription};
 
 use super::PKI;
 use crate::config::ServerConfig;
@@ -32,6 +35,8 @@ pub struct Authorities {
     followed: Mutex<Revision>,
     /// See `digest_in_use`.
     in_use: Mutex<String>,
+    /// See `follow_token_keys`.
+    token_keys: OnceLock<Subscription>,
 }
 
 /// The authorities at one moment: they change when they are rotated.
@@ -60,6 +65,7 @@ impl Authorities {
             in_use: Mutex::new(renewal::digest(signers.api.cert_pem())),
             now: Mutex::new(Arc::new(signers)),
             followed: Mutex::default(),
+            token_keys: OnceLock::new(),
         };
         authorities.write_kubeconfig()?;
         Ok(authorities)
@@ -98,6 +104,28 @@ impl Authorities {
             *followed = revision;
         }
         Ok(())
+    }
+
+    /// Keeps the keys of ServiceAccount tokens in line with the rotation. They change while the step is applied, because nodes
+    /// request new tokens as soon as they hear of it.
+    pub fn follow_token_keys(&self, store: &Store, issuer: Arc<TokenIssuer>) {
+        let (followed_store, followed) = (store.clone(), Mutex::new(0));
+        let update = Arc::new(move || {
+            let mut followed = followed.lock().unwrap_or_else(PoisonError::into_inner);
+            let snapshot = followed_store.snapshot();
+            let revision = Rotation::revision(&snapshot);
+            if std::mem::replace(&mut *followed, revision) != revision
+                && let Some(rotation) = Rotation::of(&snapshot)
+                && let Some((signing, others)) = rotation.token_keys()
+                && let Err(error) = issuer.set_keys(signing, &others)
+            {
+                tracing::error!(%error, "failed to load the keys of ServiceAccount tokens");
+            }
+        });
+        let interest = Interest::resource(CONFIGURATION);
+        self.token_keys
+            .get_or_init(|| store.subscribe(&interest, update.clone()));
+        update();
     }
 
     fn adopt(&self, rotation: &Rotation) -> Result<()> {

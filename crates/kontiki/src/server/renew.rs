@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::authority::Authorities;
 use crate::config::ServerConfig;
 use crate::files;
+use crate::pki::ClockSteps;
 
 const PERIOD: Duration = Duration::from_secs(6 * 3600);
 /// After a failure.
@@ -39,15 +40,26 @@ pub async fn run(
         &Interest::resource(CONFIGURATION),
         Arc::new(move || waker.notify_one()),
     );
-    loop {
-        // At once at the start: a step of a rotation may have been cut off, or taken while this replica was away.
-        let renewed = renew(&config, &authorities, &cert, &consensus, &api, &tokens);
-        if let Err(error) = renewed {
-            tracing::error!("certificates cannot be renewed: {error:#}");
-            sleep(RETRY).await;
-            continue;
+    let mut clock_steps = ClockSteps::of_system();
+    let renewing = async {
+        loop {
+            // At once at the start: a step of a rotation may have been cut off, or taken while this replica was away.
+            let renewed = renew(&config, &authorities, &cert, &consensus, &api, &tokens);
+            if let Err(error) = renewed {
+                tracing::error!("certificates cannot be renewed: {error:#}");
+                sleep(RETRY).await;
+                continue;
+            }
+            tokio::select! {
+                _ = timeout(PERIOD, changed.notified()) => {}
+                () = clock_steps.next() => {}
+            }
         }
-        let _ = timeout(PERIOD, changed.notified()).await;
+    };
+    // In one task, because both write the kubeconfig.
+    tokio::select! {
+        () = renewing => {}
+        () = authorities.keep_up(&consensus) => {}
     }
 }
 

@@ -2,9 +2,13 @@
 //!
 //! A token is a Secret in `kube-system`: role, end, and the SHA-256 of its secret, never the secret.
 
+mod names;
+mod renew;
+mod rotate;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -12,11 +16,10 @@ use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_api::kinds::by_resource;
-use kontiki_api::meta::{AUTHORITIES, names};
-use kontiki_apiserver::relay::{GATEWAY_PREFIX, GATEWAYS};
+use kontiki_api::meta::names::dns1123_subdomain;
+use kontiki_apiserver::revocation::{OpenConnections, Record};
 use kontiki_apiserver::{
-    Answer, ApiServer, Context, DeleteOptions, GetOptions, ListOptions, PatchType, Target, User,
-    WriteOptions,
+    Answer, ApiServer, Context, DeleteOptions, GetOptions, ListOptions, Target, User, WriteOptions,
 };
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::{Consensus, Member};
@@ -28,10 +31,11 @@ use kontiki_rpc::{
 use serde_json::{Value, json};
 use sha2::Digest as _;
 
-use super::{Authorities, Rotation, rotation};
+use self::names::ValidToken;
+use super::{Authorities, Rotation};
 use crate::config::ServerConfig;
 use crate::join::Token;
-use crate::pki::{self, ADMIN_GROUP, NODE_GROUP, Subject};
+use crate::pki::{self, ADMIN_GROUP, Subject};
 use crate::renewal;
 
 const NAMESPACE: &str = "kube-system";
@@ -40,7 +44,6 @@ const SECRET_PREFIX: &str = "join-token-";
 const TOKENS: u64 = 1000;
 /// A gateway that has not asked for this long has stopped, or asks another replica.
 const GATEWAY_SILENCE_MS: u64 = 30_000;
-const NODE_PREFIX: &str = "system:node:";
 
 /// Decides on joining.
 pub struct Joins {
@@ -64,7 +67,8 @@ struct Heard {
 
 impl Heard {
     fn is_recent(&self, now_unix_ms: u64) -> bool {
-        self.unix_ms + GATEWAY_SILENCE_MS > now_unix_ms
+        // Also in the other direction, because the clock may have been set back.
+        self.unix_ms.abs_diff(now_unix_ms) < GATEWAY_SILENCE_MS
     }
 }
 
@@ -100,7 +104,7 @@ impl Joins {
     }
 
     /// The token with this id, if it is valid for `role` and its secret is right.
-    async fn admit(&self, text: &str, role: Role) -> Result<(), Status> {
+    async fn admit(&self, text: &str, role: Role) -> Result<ValidToken, Status> {
         let refused = || {
             Status::new(
                 Reason::Unauthorized,
@@ -113,45 +117,42 @@ impl Joins {
             .api
             .get(&context(), &target, &GetOptions::default())
             .await;
-        let stored = match stored {
-            Ok(answer) => value(answer),
+        let (stored, created) = match stored {
+            Ok(Answer::Object(object)) => (object.value(), object.created),
+            Ok(Answer::Rendered(_)) => return Err(refused()),
             Err(status) if status.reason == Reason::NotFound => return Err(refused()),
             Err(status) => return Err(status),
         };
         let info = info(&stored).ok_or_else(refused)?;
-        let live = info
-            .expires_unix_s
-            .is_none_or(|end| end > self.now_unix_s());
         let hash = field(&stored, "hash").unwrap_or_default();
-        if info.role == role && live && same(&hash, &hash_of(&token.secret)) {
-            Ok(())
-        } else {
-            Err(refused())
+        if info.role != role || !same(&hash, &hash_of(&token.secret)) {
+            return Err(refused());
         }
+        let now = self.now_unix_s();
+        if let Some(end) = info.expires_unix_s.filter(|end| *end <= now) {
+            let (end, now) = (pki::date(end), pki::date(now));
+            let why = format!(
+                "the join token expired at {end} (the replica's clock shows {now}); create a new one with `kontiki token create`"
+            );
+            return Err(Status::new(Reason::Unauthorized, why));
+        }
+        let id = token.id;
+        Ok(ValidToken { id, created })
     }
 
     async fn node(&self, request: JoinNode) -> Result<ClientIdentity, Status> {
-        self.admit(&request.token, Role::Node).await?;
+        let token = self.admit(&request.token, Role::Node).await?;
         let name = &request.node_name;
         let bad = |why: String| Status::bad_request(format!("node name \"{name}\": {why}"));
-        if let Some(why) = names::dns1123_subdomain(name).into_iter().next() {
+        if let Some(why) = dns1123_subdomain(name).into_iter().next() {
             return Err(bad(why));
         }
-        // A live node keeps its name: a token admits machines, it does not replace them. Heartbeats would not tell, since most
-        // replicas hear none of a node; the store is up to date, the token was just read from it.
-        let stored = self.consensus.store().snapshot().find("nodes", "", name);
-        if stored.is_some_and(|node| is_alive(&node.value())) {
-            return Err(Status::new(
-                Reason::Conflict,
-                format!("a node \"{name}\" is alive; choose another name or stop that node first"),
-            ));
-        }
-        self.signed(&request.csr_pem, &Subject::node(name))
+        self.claim_node_name(&request, &token).await
     }
 
     async fn gateway(&self, request: JoinGateway) -> Result<ClientIdentity, Status> {
-        self.admit(&request.token, Role::Gateway).await?;
-        let why_not = names::dns1123_subdomain(&request.name).into_iter().next();
+        let token = self.admit(&request.token, Role::Gateway).await?;
+        let why_not = dns1123_subdomain(&request.name).into_iter().next();
         if let Some(why) = why_not {
             let name = &request.name;
             return Err(Status::bad_request(format!(
@@ -162,71 +163,21 @@ impl Joins {
             check_host(host, &self.service_ip)
                 .map_err(|why| Status::bad_request(format!("host \"{host}\": {why}")))?;
         }
+        let snapshot = self.consensus.store().snapshot();
         let subject = Subject::remote_gateway(&request.name, request.hosts);
-        self.signed(&request.csr_pem, &subject)
+        token.check_newer_than(Record::find(&snapshot, &subject.name).as_deref())?;
+        self.signed(&request.csr_pem, &subject.issued_at(snapshot.revision()))
     }
 
-    /// The connection's certificate was verified when it was opened, which may be long ago.
-    async fn renewed(&self, request: Renew) -> Result<ClientIdentity, Status> {
-        let bad = |error: anyhow::Error| Status::bad_request(format!("{error:#}"));
-        if !self.is_client(&request.cert_der) {
-            let why = "the certificate is not of this cluster, or out of date";
-            return Err(Status::new(Reason::Unauthorized, why));
-        }
-        let subject = Subject::of_client(&request.cert_der).map_err(bad)?;
-        let renewable = [NODE_GROUP, GATEWAYS, ADMIN_GROUP];
-        if !subject
-            .groups
-            .iter()
-            .any(|group| renewable.contains(&group.as_str()))
-        {
-            let why = "users get certificates by a CertificateSigningRequest";
-            return Err(Status::new(Reason::Forbidden, why));
-        }
-        if !request.csr_pem.is_empty() {
-            return self.signed(&request.csr_pem, &subject);
-        }
-        let ca_pem = self.authorities.now().api.cert_pem().to_owned();
-        let follows = request.ca_digest == renewal::digest(&ca_pem)
-            && pki::is_signed_by(&request.cert_der, &ca_pem).map_err(bad)?;
-        if let Some(name) = subject.name.strip_prefix(GATEWAY_PREFIX) {
-            let unix_ms = self.api.options().clock.unix_ms();
-            let followed = follows.then_some(request.ca_digest);
-            let mut gateways = self.gateways.lock().unwrap_or_else(PoisonError::into_inner);
-            gateways.retain(|_, heard| heard.is_recent(unix_ms));
-            gateways.insert(name.to_owned(), Heard { unix_ms, followed });
-        } else if let Some(name) = subject.name.strip_prefix(NODE_PREFIX)
-            && follows
-        {
-            self.note_node(name, &request.ca_digest).await?;
-        }
-        Ok(self.identity(String::new()))
-    }
-
-    /// Notes which authorities a node follows, in its own object: no replica's memory is asked for it.
-    async fn note_node(&self, name: &str, ca_digest: &str) -> Result<(), Status> {
-        let kind = by_resource("nodes").ok_or_else(|| Status::internal("a kind is missing"))?;
-        let target = Target {
-            kind: kind.clone(),
-            namespace: String::new(),
-            name: name.into(),
-            subresource: None,
-        };
-        let patch = json!({ "metadata": { "annotations": { AUTHORITIES: ca_digest } } });
-        let options = WriteOptions::default();
-        let (context, patch) = (context(), patch.into());
-        let patched = self
-            .api
-            .patch(&context, &target, PatchType::Merge, patch, &options);
-        patched.await.map(|_| ())
+    fn gateways(&self) -> MutexGuard<'_, BTreeMap<String, Heard>> {
+        self.gateways.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Signs a certificate request, and returns it with everything else that the joining machine needs.
     fn signed(&self, csr_pem: &str, subject: &Subject) -> Result<ClientIdentity, Status> {
         let signers = self.authorities.now();
         let signed = signers.api.sign_request(csr_pem, subject);
-        let pem = signed.map_err(|error| Status::bad_request(format!("{error:#}")))?;
-        Ok(self.identity(pem))
+        Ok(self.identity(signed.map_err(bad_request)?))
     }
 
     fn identity(&self, certificate_pem: String) -> ClientIdentity {
@@ -358,7 +309,7 @@ impl JoinAuthority for Joins {
         let ca_digest = self.authorities.digest_in_use();
         let now_ms = self.api.options().clock.unix_ms();
         let ends = self.authorities.ends();
-        let gateways = self.gateways.lock().unwrap_or_else(PoisonError::into_inner);
+        let gateways = self.gateways();
         let behind = gateways.iter().filter(|(_, heard)| {
             heard.is_recent(now_ms) && heard.followed.as_ref() != Some(&ca_digest)
         });
@@ -384,11 +335,11 @@ impl JoinAuthority for Joins {
     }
 
     fn rotate(&self) -> BoxFuture<'_, Result<String, Status>> {
-        async move {
-            let step = rotation::advance(&self.consensus, &self.authorities.files()).await?;
-            Ok(step.as_str().to_owned())
-        }
-        .boxed()
+        async move { Ok(self.advance_rotation().await?.as_str().to_owned()) }.boxed()
+    }
+
+    fn connections(&self) -> OpenConnections {
+        self.authorities.clients.connections()
     }
 
     fn is_client(&self, cert_der: &[u8]) -> bool {
@@ -439,7 +390,7 @@ fn check_host(host: &str, service_ip: &str) -> Result<(), String> {
     if host == "kubernetes" || host.starts_with("kubernetes.") {
         return Err("is a name of the replicas".to_owned());
     }
-    match names::dns1123_subdomain(host).into_iter().next() {
+    match dns1123_subdomain(host).into_iter().next() {
         Some(why) => Err(why),
         None => Ok(()),
     }
@@ -468,11 +419,8 @@ fn target(resource: &str, name: &str) -> Result<Target, Status> {
     })
 }
 
-fn value(answer: Answer) -> Value {
-    match answer {
-        Answer::Object(object) => object.value(),
-        Answer::Rendered(value) => value,
-    }
+fn bad_request(error: anyhow::Error) -> Status {
+    Status::bad_request(format!("{error:#}"))
 }
 
 fn field(secret: &Value, key: &str) -> Option<String> {

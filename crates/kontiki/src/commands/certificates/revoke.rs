@@ -1,0 +1,161 @@
+//! `kontiki certificates revoke` and `kontiki certificates revocations`.
+
+use anyhow::{Context as _, Result, bail};
+use kontiki_api::meta::names;
+use kontiki_apiserver::relay::GATEWAY_PREFIX;
+use kontiki_apiserver::revocation::NODE_PREFIX;
+use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
+use kontiki_proto::cluster::{ListRevocationsRequest, RevokeRequest};
+use serde_json::json;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+
+use super::KeyChange;
+use crate::client::{self, Bearer};
+use crate::kubeconfig::Which;
+use crate::output;
+use crate::pki::{self, Subject};
+
+/// The kinds of holders of client certificates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Holder {
+    /// A node, by the name of its Node object
+    Node,
+    /// A gateway, by its --name
+    Gateway,
+    /// A user, by the common name of the certificate; that of administrators' kubeconfigs is kubernetes-admin
+    User,
+}
+
+impl Holder {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::Gateway => "gateway",
+            Self::User => "user",
+        }
+    }
+
+    /// The prefix of the common name in this holder's certificates.
+    const fn prefix(self) -> &'static str {
+        match self {
+            Self::Node => NODE_PREFIX,
+            Self::Gateway => GATEWAY_PREFIX,
+            Self::User => "",
+        }
+    }
+
+    fn split(common_name: &str) -> (Self, &str) {
+        [Self::Node, Self::Gateway]
+            .into_iter()
+            .find_map(|holder| Some((holder, common_name.strip_prefix(holder.prefix())?)))
+            .unwrap_or((Self::User, common_name))
+    }
+}
+
+/// Revokes the certificates of a holder, and says what remains to be done.
+pub async fn revoke(which: &Which, holder: Holder, name: &str) -> Result<()> {
+    let kind = holder.as_str();
+    if holder != Holder::User
+        && let Some(why) = names::dns1123_subdomain(name).into_iter().next()
+    {
+        bail!("invalid {kind} name {name:?}: {why}");
+    }
+    if name.starts_with("system:serviceaccount:") {
+        bail!("ServiceAccounts have tokens, not certificates; delete the account to end them");
+    }
+    let common_name = format!("{}{name}", holder.prefix());
+    let keep_own_key = own_name(which)?.is_some_and(|own| own == common_name);
+    if keep_own_key {
+        // Copies of this kubeconfig have the same key.
+        super::renew(which, KeyChange::Required)
+            .await
+            .context("failed to give this kubeconfig a new key; nothing was revoked")?;
+    }
+    let request = RevokeRequest {
+        name: common_name,
+        keep_own_key,
+    };
+    let response = service(which).await?.revoke(request).await;
+    let response = response.map_err(refused)?.into_inner();
+
+    println!("Revoked all certificates of {kind} {name:?} that were issued until now.");
+    for replica in &response.unconfirmed_replicas {
+        println!("Warning: {replica}.");
+    }
+    if keep_own_key {
+        println!("This kubeconfig has a new key and keeps working.");
+    }
+    if holder == Holder::Node {
+        println!("To end the tokens of its pods too, run `kubectl delete node {name}`.");
+    }
+    match (holder, response.join_token_id.as_str()) {
+        (Holder::User, _) => {}
+        (_, "") => println!(
+            "If it may still have a valid join token, delete that: see `kontiki token list`."
+        ),
+        (_, id) => {
+            println!("If its join token is still valid, delete that: `kontiki token delete {id}`.")
+        }
+    }
+    Ok(())
+}
+
+/// Prints the latest revocation of each name.
+pub async fn list(which: &Which, as_json: bool) -> Result<()> {
+    let mut service = service(which).await?;
+    let response = service.list_revocations(ListRevocationsRequest {}).await;
+    let revocations = response.map_err(refused)?.into_inner().revocations;
+    let rows = revocations.iter().map(|it| (Holder::split(&it.name), it));
+    if as_json {
+        let objects = rows.map(|((holder, name), it)| {
+            json!({
+                "kind": holder.as_str(),
+                "name": name,
+                "revokedUnixS": it.revoked_unix_s,
+                "revokedBy": it.revoked_by,
+            })
+        });
+        output::json(&objects.collect());
+        return Ok(());
+    }
+    let rows: Vec<_> = rows
+        .map(|((holder, name), it)| {
+            vec![
+                holder.as_str().to_owned(),
+                name.to_owned(),
+                pki::date(it.revoked_unix_s),
+                it.revoked_by.clone(),
+            ]
+        })
+        .collect();
+    output::table(&["KIND", "NAME", "REVOKED", "BY"], &rows);
+    Ok(())
+}
+
+/// The common name in the kubeconfig's own certificate.
+fn own_name(which: &Which) -> Result<Option<String>> {
+    let Some(pair) = which.access()?.identity else {
+        return Ok(None);
+    };
+    Ok(Some(
+        Subject::of_client(&pki::first_der(&pair.cert_pem)?)?.name,
+    ))
+}
+
+async fn service(
+    which: &Which,
+) -> Result<RevocationServiceClient<InterceptedService<Channel, Bearer>>> {
+    let access = which.access()?;
+    let (bearer, channel) = (Bearer::of(&access)?, client::channel(&access).await?);
+    Ok(RevocationServiceClient::with_interceptor(channel, bearer))
+}
+
+fn refused(status: tonic::Status) -> anyhow::Error {
+    if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
+        return anyhow::anyhow!(
+            "this replica cannot revoke certificates; upgrade the cluster first"
+        );
+    }
+    client::refused(status)
+}

@@ -1,0 +1,153 @@
+//! Joins again when the certificate of a node or gateway can no longer be renewed.
+//!
+//! A certificate that is out of date is replaced with any valid token. One that the cluster refuses is only replaced with a
+//! token that this machine has not used yet. Otherwise, two machines with one name would take it from each other.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use kontiki_proto::cluster::RenewCertificateRequest;
+use kontiki_proto::cluster::join_service_client::JoinServiceClient;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+
+use super::{Machine, Refusal, Token, note_token, used_token};
+use crate::client;
+use crate::config::{AgentConfig, GatewayConfig, JoinConfig};
+use crate::pki::{self, Subject};
+use crate::renewal::{Kept, Trusted};
+
+/// How often the token file is read.
+const POLL: Duration = Duration::from_secs(2);
+/// Pause after a failure that may pass.
+const RETRY: Duration = Duration::from_secs(5);
+/// Pause before a refused token is tried again. Replicas block an address after 20 wrong tokens in a minute.
+const RETRY_REFUSED: Duration = Duration::from_secs(60);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Replaces the certificate of a machine with the help of its join token.
+pub struct Rejoin {
+    machine: Machine,
+    join: JoinConfig,
+    /// The token at the last check.
+    checked: Option<String>,
+    /// When the last attempt, which failed, is repeated with the same token.
+    retry_at: Option<Instant>,
+}
+
+impl Rejoin {
+    /// For a node; `None` if it is not configured to join.
+    pub fn node(config: &AgentConfig) -> Option<Self> {
+        Some(Self::new(Machine::node(config), config.join.clone()?))
+    }
+
+    /// For a gateway; `None` if it is not configured to join.
+    pub fn gateway(config: &GatewayConfig) -> Option<Self> {
+        let machine = Machine::Gateway(config.clone());
+        Some(Self::new(machine, config.join.clone()?))
+    }
+
+    fn new(machine: Machine, join: JoinConfig) -> Self {
+        Self {
+            machine,
+            join,
+            checked: None,
+            retry_at: None,
+        }
+    }
+
+    /// Waits until the token changes, or a failed attempt is due again.
+    pub async fn due(&self) {
+        while self.join.token().ok() == self.checked
+            && self.retry_at.is_none_or(|at| Instant::now() < at)
+        {
+            sleep(POLL).await;
+        }
+    }
+
+    /// Joins again if that is necessary and possible. Returns whether the files have been replaced. Failures are logged.
+    pub async fn if_needed(&mut self, kept: &Kept) -> bool {
+        let text = self.join.token().ok();
+        if text == self.checked && self.retry_at.is_some_and(|at| Instant::now() < at) {
+            return false;
+        }
+        (self.checked, self.retry_at) = (text.clone(), None);
+        // The token file may be deleted after the first join.
+        let Some(text) = text.filter(|text| !text.is_empty()) else {
+            return false;
+        };
+        let attempt = timeout(ATTEMPT_TIMEOUT, self.attempt(kept, &text)).await;
+        match attempt.context("no answer in time").flatten() {
+            Ok(has_joined) => has_joined,
+            Err(error) => {
+                tracing::warn!("failed to join again: {error:#}");
+                let is_final = Refusal::code_of(&error).is_some_and(|code| {
+                    matches!(code, Code::Unauthenticated | Code::PermissionDenied)
+                });
+                let pause = if is_final || Token::parse(&text).is_err() {
+                    RETRY_REFUSED
+                } else {
+                    RETRY
+                };
+                self.retry_at = Some(Instant::now() + pause);
+                false
+            }
+        }
+    }
+
+    async fn attempt(&mut self, kept: &Kept, text: &str) -> Result<bool> {
+        let token = Token::parse(text)?;
+        let trusted = kept.load()?.context("the certificate is missing")?;
+        let is_new_token = used_token(&kept.dir).is_none_or(|id| id != token.id);
+        let der = pki::first_der(&trusted.pair.cert_pem)?;
+        let (has, wants) = (Subject::of_client(&der)?, self.machine.subject());
+
+        if let Err(problem) = pki::check_dates(&trusted.pair.cert_pem) {
+            tracing::info!("joining again, because the certificate {problem}");
+            // By its key, the replicas recognize a node whose object still says that it is alive.
+            if matches!(self.machine, Machine::Node { .. }) && has.name == wants.name {
+                let key_pem = Some(trusted.pair.key_pem.as_str());
+                match self.machine.join(&kept.dir, &self.join, key_pem).await {
+                    Err(error)
+                        if is_new_token
+                            && Refusal::code_of(&error) == Some(Code::PermissionDenied) => {}
+                    joined => return joined.map(|_| true),
+                }
+            }
+        } else if !is_new_token {
+            return Ok(false);
+        } else if has.name != wants.name || !has.missing_hosts(&wants.hosts).is_empty() {
+            tracing::info!("joining again, because the certificate has other names");
+        } else {
+            match self.is_accepted(&trusted).await {
+                Some(true) => return note_token(&kept.dir, &token).map(|()| false),
+                None if is_issued_by(&der, &trusted.ca_pem, &token) => {
+                    self.retry_at = Some(Instant::now() + RETRY);
+                    return Ok(false);
+                }
+                _ => tracing::info!("joining again, because the cluster refuses the certificate"),
+            }
+        }
+        self.machine.join(&kept.dir, &self.join, None).await?;
+        Ok(true)
+    }
+
+    /// Whether the cluster accepts the certificate; `None` if no replica answers, which includes a failed handshake.
+    async fn is_accepted(&self, trusted: &Trusted) -> Option<bool> {
+        let channel = client::replica(&self.join.endpoint, &trusted.ca_pem, &trusted.pair);
+        let mut client = JoinServiceClient::new(channel.await.ok()?);
+        let answer = client.renew_certificate(RenewCertificateRequest::default());
+        match answer.await {
+            Ok(_) => Some(true),
+            Err(status) => (status.code() == Code::Unauthenticated).then_some(false),
+        }
+    }
+}
+
+/// Whether the authority that a token pins has signed a certificate. If not, this machine has missed a rotation.
+fn is_issued_by(cert_der: &[u8], ca_pem: &str, token: &Token) -> bool {
+    pki::each_pem(ca_pem).any(|ca| {
+        pki::digest_of_pem(ca).is_ok_and(|digest| digest == token.ca_digest)
+            && pki::is_signed_by(cert_der, ca).unwrap_or(false)
+    })
+}
