@@ -53,6 +53,15 @@ pub type Cluster = ClusterServiceClient<InterceptedService<Channel, Bearer>>;
 #[derive(Clone)]
 pub struct Bearer(Option<MetadataValue<Ascii>>);
 
+impl Bearer {
+    /// The token of a kubeconfig.
+    pub fn of(access: &Access) -> Result<Self> {
+        let shown = |token: &String| format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
+        let shown = access.token.as_ref().map(shown).transpose();
+        Ok(Self(shown.context("the kubeconfig's token is malformed")?))
+    }
+}
+
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(shown) = &self.0 {
@@ -66,9 +75,7 @@ impl Interceptor for Bearer {
 
 /// Opens a channel to the administrative service.
 pub async fn cluster(access: &Access) -> Result<Cluster> {
-    let shown = |token: &String| format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
-    let shown = access.token.as_ref().map(shown).transpose();
-    let shown = Bearer(shown.context("the kubeconfig's token is malformed")?);
+    let shown = Bearer::of(access)?;
     let channel = channel(access).await?;
     Ok(ClusterServiceClient::with_interceptor(channel, shown))
 }

@@ -110,7 +110,11 @@ impl Which {
 
     /// What it takes to reach the cluster.
     pub fn access(&self) -> Result<Access> {
-        Config::read(&self.files())?.access(self.context.as_deref())
+        let access = Config::read(&self.files())?.access(self.context.as_deref())?;
+        if let Some(pair) = &access.identity {
+            crate::pki::check_kubeconfig_dates(&pair.cert_pem)?;
+        }
+        Ok(access)
     }
 
     /// The context's namespace.
@@ -152,16 +156,18 @@ pub fn read(path: &Path) -> Result<Access> {
 
 /// Replaces a renewed certificate and the authorities in kubeconfig files, and leaves everything else in them unchanged.
 pub fn replace(paths: &[PathBuf], old: &Access, ca_pem: &str, cert_pem: &str) -> Result<()> {
+    let old_cert = old.identity.as_ref().map_or("", |pair| &pair.cert_pem);
+    replace_data(paths, &[(&old.ca_pem, ca_pem), (old_cert, cert_pem)])
+}
+
+/// Replaces the contents of `*-data` fields, each given as its old and its new text.
+pub fn replace_data(paths: &[PathBuf], changes: &[(&str, &str)]) -> Result<()> {
     let before: Vec<String> = paths
         .iter()
         .map(|it| files::read(it))
         .collect::<Result<_>>()?;
     let mut after = before.clone();
-    let old_cert = old
-        .identity
-        .as_ref()
-        .map_or("", |pair| pair.cert_pem.as_str());
-    for (old, new) in [(old.ca_pem.as_str(), ca_pem), (old_cert, cert_pem)] {
+    for (old, new) in changes {
         let (old, new) = (STANDARD.encode(old), STANDARD.encode(new));
         if old.is_empty() || !after.iter().any(|text| text.contains(&old)) {
             let paths: Vec<String> = paths.iter().map(|it| it.display().to_string()).collect();

@@ -97,7 +97,16 @@ fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
         let content = files::read(&of_replica.join(name))?;
         files::write_private(&layout.pki().join(name), content.as_bytes())?;
     }
-    Ok(())
+    // After a revocation of the administrator, only a replica can issue a certificate that works.
+    let revision = |pair: &pki::Pair| pki::issued_revision(&pki::first_der(&pair.cert_pem).ok()?);
+    let admin = |dir: &std::path::Path| pki::Pair::load(dir, "admin").ok().flatten();
+    let own = admin(&layout.pki()).and_then(|own| revision(&own));
+    match admin(&of_replica) {
+        Some(theirs) if revision(&theirs).unwrap_or(0) > own.unwrap_or(0) => {
+            theirs.save(&layout.pki(), "admin")
+        }
+        _ => Ok(()),
+    }
 }
 
 fn server_config(layout: &Layout, settings: &Settings, idx: u32, tokens: PathBuf) -> ServerConfig {
