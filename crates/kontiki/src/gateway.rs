@@ -16,8 +16,8 @@ use kontiki_rpc::remote::{Identity, Remote};
 
 use crate::config::GatewayConfig;
 use crate::join;
-use crate::pki::{self, Subject};
-use crate::renewal::{Kept, Signer, Trusted};
+use crate::pki;
+use crate::renewal::{GatewayRepair, Kept, Signer, Trusted, supersedes};
 use crate::server::listen::Port;
 use crate::serving::{places, told_to_end};
 
@@ -41,7 +41,6 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     };
     let identity = identity(&kept)?;
     show_end(&identity.cert_pem)?;
-    warn_of_missing_hosts(&config, &identity);
     let cert = tls::ServerCert::from_pem(&identity.cert_pem, &identity.key_pem)?;
     let clients = ClientCerts::under(&identity.ca_pem)?;
     let shown = identity.cert_pem.clone();
@@ -49,10 +48,13 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     // Gateways begin at different replicas.
     let first = SystemRandom.below(servers.len() as u64) as usize;
     let remote = Arc::new(Remote::new(&servers, identity, first));
+    let (repair, connections) = (GatewayRepair::new(&config), clients.connections());
     let renewal = spawn(
         TaskKind::Housekeeping,
-        renew(kept, remote.clone(), cert, shown, clients),
+        renew(kept, remote.clone(), cert, shown, clients, repair),
     );
+    let revocations = relay::follow_revocations(remote.clone(), connections.clone());
+    let revocations = spawn(TaskKind::Housekeeping, revocations);
     let router = relay::router(remote as Arc<dyn Replicas>);
     let listener = port.listen()?;
     tracing::info!(name = config.name, listen = %config.listen, ?servers, "serving");
@@ -61,8 +63,10 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
         end.await;
         tracing::info!("stopping");
     };
-    kontiki_gateway::serve(listener, tls, router.into(), places()?, Box::pin(shutdown)).await;
+    let faces = kontiki_gateway::Faces::from(router).tracking(connections);
+    kontiki_gateway::serve(listener, tls, faces, places()?, Box::pin(shutdown)).await;
     renewal.abort();
+    revocations.abort();
     Ok(())
 }
 
@@ -81,22 +85,6 @@ fn shown(trusted: Trusted) -> Identity {
         ca_pem: trusted.ca_pem,
         cert_pem: trusted.pair.cert_pem,
         key_pem: trusted.pair.key_pem,
-    }
-}
-
-/// A host that was added after the join is not in the certificate, and clients that use it would refuse it.
-fn warn_of_missing_hosts(config: &GatewayConfig, identity: &Identity) {
-    let der = pki::first_der(&identity.cert_pem);
-    let Ok(subject) = der.and_then(|der| Subject::of_client(&der)) else {
-        return;
-    };
-    for host in &config.hosts {
-        if !subject.hosts.contains(host) {
-            tracing::warn!(
-                host,
-                "is not in the gateway's certificate; remove pki/gateway.* and join again"
-            );
-        }
     }
 }
 
@@ -135,8 +123,10 @@ async fn renew(
     cert: Arc<tls::ServerCert>,
     mut shown: String,
     clients: ClientCerts,
+    mut repair: GatewayRepair,
 ) {
     loop {
+        repair.run(&kept, &remote).await;
         if let Err(error) = renew_once(&kept, &remote, &cert, &mut shown, &clients).await {
             tracing::warn!("the certificate cannot be renewed: {error:#}");
         }
@@ -152,8 +142,7 @@ async fn renew_once(
     clients: &ClientCerts,
 ) -> Result<()> {
     let apply = |trusted: &Trusted| {
-        // As replicas do: clients may not know the newest authority yet.
-        if pki::is_outdated(shown_cert, &trusted.ca_pem)? {
+        if supersedes(trusted, shown_cert)? {
             cert.renew(&trusted.pair.cert_pem, &trusted.pair.key_pem)?;
             shown_cert.clone_from(&trusted.pair.cert_pem);
         }

@@ -112,6 +112,7 @@ impl Replica {
             },
         );
         renew::show_to_extensions(&authorities, &api)?;
+        authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
         let rest = rest(&config, &consensus, &api);
         let control = Threads::start("kontiki-control")?;
         let manager = control.run(|| {
@@ -121,6 +122,7 @@ impl Replica {
         })?;
         let joins = authority::Joins::new(&config, &consensus, &api, authorities.clone());
         let faces = both_faces(rest, &consensus, &dispatcher, &api, joins);
+        let faces = faces.tracking(authorities.clients.connections());
 
         let shown = authorities.gateway_pair(&config)?;
         let cert = tls::ServerCert::from_pem(&shown.cert_pem, &shown.key_pem)?;
@@ -345,7 +347,10 @@ fn manager_options(
                 api_endpoints: api_endpoints(&consensus.members(), pod_listen),
                 root_ca_pem,
                 front_proxy_ca_pem: signers.front_proxy.cert_pem().to_owned(),
-                signer: Some(signers.api.clone()),
+                signer: Some(Arc::new(pki::RevisionSigner {
+                    authority: signers.api.clone(),
+                    store: consensus.store().clone(),
+                })),
                 ..settings.clone()
             }
         }),

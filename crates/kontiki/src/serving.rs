@@ -19,7 +19,7 @@ pub struct JoinArgs {
     /// Join token; all users of this machine can read it in the list of processes
     #[arg(long, requires = "join", conflicts_with = "token_file")]
     token: Option<String>,
-    /// File that holds the join token, which is read at the first start only
+    /// File that holds the join token, for the first start, and to replace a certificate that no longer works
     #[arg(long, requires = "join")]
     token_file: Option<PathBuf>,
 }

@@ -111,6 +111,7 @@ pub async fn run(args: Args) -> Result<()> {
         config.data_dir.join("pki"),
         config.servers.clone(),
         node.tls.clone(),
+        join::Rejoin::node(&config),
     );
     let keeping = spawn(TaskKind::Housekeeping, keep);
     let ended = Agent::run(node, stopping()?).await;
