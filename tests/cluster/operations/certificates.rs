@@ -1,4 +1,9 @@
-//! New authorities in the place of the old ones.
+//! Rotation of the authorities. The submodules test tokens, revocations and wrong dates.
+
+mod dates;
+mod machines;
+mod revocation;
+mod tokens;
 
 use kontiki::https::Client;
 use kontiki::kubeconfig::{self, Access};

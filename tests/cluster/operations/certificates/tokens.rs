@@ -1,0 +1,75 @@
+//! What a rotation does to ServiceAccount tokens, join tokens and open connections.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki::https::Client;
+use kontiki::kubeconfig::Access;
+use kontiki_tests::LocalCluster;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use super::machines::{admin, get, is_accepted, join_token};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_ends_all_tokens_and_connections_of_the_old_keys() {
+    let cluster = LocalCluster::up(1, 0);
+    let kubectl = cluster.kubectl();
+    kubectl
+        .run(&["create", "serviceaccount", "ci"])
+        .await
+        .unwrap();
+    let secret = json!({
+        "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
+        "metadata": {"name": "ci", "annotations": {"kubernetes.io/service-account.name": "ci"}},
+    });
+    kubectl.apply(&secret.to_string()).await.unwrap();
+    let tokens = async || {
+        let secret = kubectl.json(&["get", "secret", "ci"]).await.unwrap();
+        let stored = STANDARD.decode(secret["data"]["token"].as_str().unwrap());
+        let bound = kubectl.run(&["create", "token", "ci"]).await.unwrap();
+        [
+            bound.trim().to_owned(),
+            String::from_utf8(stored.unwrap()).unwrap(),
+        ]
+    };
+    let accepted = async |tokens: &[String; 2]| {
+        let [bound, stored] = tokens.clone().map(|token| Access {
+            identity: None,
+            token: Some(token),
+            ..admin(&cluster)
+        });
+        [is_accepted(&bound).await, is_accepted(&stored).await]
+    };
+    let n_keys = async || {
+        let (_, jwks) = get(&admin(&cluster), "/openid/v1/jwks").await.unwrap();
+        let jwks: Value = serde_json::from_str(&jwks).unwrap();
+        jwks["keys"].as_array().unwrap().len()
+    };
+    let (old, leaked) = (tokens().await, admin(&cluster));
+    join_token(&cluster, "server");
+
+    cluster.must(&["certificates", "rotate"]);
+    let new = tokens().await;
+    cluster.signal("server-1", Signal::SIGKILL).await;
+    cluster.up_again();
+    assert_eq!(n_keys().await, 2);
+    assert_eq!(accepted(&old).await, [true; 2]);
+    assert_eq!(accepted(&new).await, [true; 2]);
+    let mut connection = Client::new(leaked).unwrap().connect().await.unwrap();
+    let mut watch = connection
+        .stream("/api/v1/namespaces?watch=1")
+        .await
+        .unwrap();
+
+    cluster.must(&["certificates", "rotate", "--retire"]);
+    assert_eq!(n_keys().await, 1);
+    assert_eq!(accepted(&old).await, [false; 2]);
+    assert_eq!(accepted(&new).await, [true; 2]);
+    assert_eq!(cluster.must(&["token", "list", "--json"]).trim(), "[]");
+    let end = async { while let Ok(Some(_)) = watch.next_line().await {} };
+    tokio::time::timeout(Duration::from_secs(30), end)
+        .await
+        .unwrap();
+}
