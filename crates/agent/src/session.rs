@@ -28,7 +28,7 @@ use self::link::{End, Link, Server};
 use crate::config::AgentConfig;
 use crate::node::{ClusterSettings, Node};
 use crate::pods::Pods;
-use crate::{Error, Loop, node_status, services, tunnel};
+use crate::{Error, Loop, node_status, services, tokens, tunnel};
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// Statuses and events that arrive within this time are sent together. A pod's status does not wait if no other was sent for so
@@ -258,7 +258,7 @@ impl Work<'_> {
         if touched.services
             && let Some(digest) = services::authorities(&self.node)
         {
-            self.config.tls.publish(&digest);
+            tokens::follow_authorities(&self.node, &self.pods, &self.config.tls, digest);
         }
         if touched.services || touched.nodes || touched.pods {
             self.network_changed.notify_one();

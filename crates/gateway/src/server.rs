@@ -19,6 +19,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kontiki_apiserver::authn::PeerCert;
+use kontiki_apiserver::revocation::TrackedIo;
 use kontiki_base::guarded_io::GuardedIo;
 use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, HANDSHAKE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION,
@@ -189,10 +190,15 @@ async fn serve_connection(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
     let _ = stream.set_nodelay(true);
     let local = stream.local_addr();
     let _registration = local.map(|local| shared.state.connections.register(local, peer));
-    let handshake = shared.acceptor.accept(stream);
-    let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
-        tracing::debug!(%peer, "TLS handshake failed");
-        return;
+    let handshake = shared.acceptor.accept(TrackedIo::new(stream));
+    let mut stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake.into_fallible()).await
+    {
+        Ok(Ok(stream)) => stream,
+        Ok(Err((error, stream))) => {
+            tracing::debug!(%peer, %error, "TLS handshake failed");
+            return Box::pin(crate::tls::linger(stream)).await;
+        }
+        Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
     };
     let certs = stream.get_ref().1.peer_certificates();
     let cert = certs
@@ -202,6 +208,9 @@ async fn serve_connection(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
         return;
     };
     let (faces, draining) = (shared.faces.clone(), shared.draining.clone());
+    if let Some(cert) = &cert {
+        stream.get_mut().0.track(&faces.connections, cert.clone());
+    }
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(peer));

@@ -51,7 +51,16 @@ pub type Cluster = ClusterServiceClient<InterceptedService<Channel, Bearer>>;
 
 /// Shows a kubeconfig's token, if it has one, with each call.
 #[derive(Clone)]
-pub struct Bearer(Option<MetadataValue<Ascii>>);
+pub struct Bearer(pub Option<MetadataValue<Ascii>>);
+
+impl Bearer {
+    /// The token of a kubeconfig.
+    pub fn of(access: &Access) -> Result<Self> {
+        let shown = |token: &String| format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
+        let shown = access.token.as_ref().map(shown).transpose();
+        Ok(Self(shown.context("the kubeconfig's token is malformed")?))
+    }
+}
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
@@ -66,16 +75,9 @@ impl Interceptor for Bearer {
 
 /// Opens a channel to the administrative service.
 pub async fn cluster(access: &Access) -> Result<Cluster> {
-    let shown = Bearer(bearer(access)?);
+    let shown = Bearer::of(access)?;
     let channel = channel(access).await?;
     Ok(ClusterServiceClient::with_interceptor(channel, shown))
-}
-
-/// The `authorization` header for a kubeconfig's token, if it has one.
-pub fn bearer(access: &Access) -> Result<Option<MetadataValue<Ascii>>> {
-    let header = |token: &String| format!("Bearer {token}").parse();
-    let header = access.token.as_ref().map(header).transpose();
-    header.context("the kubeconfig's token is malformed")
 }
 
 /// A refused call, in one line.

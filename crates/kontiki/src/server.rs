@@ -123,6 +123,7 @@ impl Replica {
             },
         );
         renew::show_to_extensions(&authorities, &api)?;
+        authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
         let rest = rest(&config, &consensus, &contact, &api);
         let control = Threads::start("kontiki-control")?;
         let manager = control.run(|| {
@@ -140,6 +141,7 @@ impl Replica {
             &api,
             joins,
         );
+        let faces = faces.tracking(authorities.clients.connections());
 
         let shown = authorities.gateway_pair(&config)?;
         let cert = tls::ServerCert::from_pem(&shown.cert_pem, &shown.key_pem)?;
@@ -384,7 +386,10 @@ fn manager_options(
                 api_endpoints: directory::api_endpoints(&consensus, pod_listen),
                 root_ca_pem,
                 front_proxy_ca_pem: signers.front_proxy.cert_pem().to_owned(),
-                signer: Some(signers.api.clone()),
+                signer: Some(Arc::new(pki::RevisionSigner {
+                    authority: signers.api.clone(),
+                    store: consensus.store().clone(),
+                })),
                 ..settings.clone()
             }
         }),

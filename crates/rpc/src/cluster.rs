@@ -3,6 +3,7 @@
 mod certificates;
 mod encryption;
 pub mod free_space;
+pub mod revocations;
 
 use std::collections::HashMap;
 use std::convert::Infallible;

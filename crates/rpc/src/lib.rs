@@ -33,9 +33,11 @@ use kontiki_consensus::{Consensus, Contact};
 use kontiki_proto::api::object_service_server::ObjectServiceServer;
 use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
+use kontiki_proto::cluster::revocation_service_server::RevocationServiceServer;
 use tokio::sync::watch::Receiver;
 use tonic::service::Routes;
 
+pub use cluster::revocations::has_outdated_replica;
 pub use cluster::{free_space, running_voters};
 pub use codes::refined;
 pub use error::to_tonic;
@@ -71,7 +73,11 @@ pub fn routes(
     let join = JoinServiceServer::new(join::Service::new(authority, auditor, clock))
         .max_decoding_message_size(OPEN_MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
+    let revocations = cluster::revocations::Service::new(Face::new(api.clone()), consensus.clone());
+    let revocations =
+        RevocationServiceServer::new(revocations).max_decoding_message_size(OPEN_MESSAGE_BYTES);
     let routes = object_routes(api).add_service(cluster).add_service(join);
+    let routes = routes.add_service(revocations);
     let health = health::service(contact).max_decoding_message_size(OPEN_MESSAGE_BYTES);
     reflected(routes.add_service(health))
 }
@@ -91,6 +97,7 @@ const PUBLIC: &[&str] = &[
     "kontiki.cluster.v1.ClusterService",
     "kontiki.cluster.v1.JoinService",
     "kontiki.cluster.v1.ReplicaService",
+    "kontiki.cluster.v1.RevocationService",
     "kontiki.node.v1.NodeService",
     "grpc.health.v1.Health",
 ];

@@ -19,7 +19,7 @@ impl Which {
     /// As `serving_access`, with the list of replicas if it was asked for and sent.
     pub async fn serving_replica(&self) -> Result<(Access, Option<WatchReplicasResponse>)> {
         let config = Config::read(&self.files())?;
-        let access = config.access(self.context.as_deref())?;
+        let access = self.access()?;
         let listed = config.replicas(self.context.as_deref())?;
         // The context of a single replica is chosen to talk to just that one.
         let is_single = config
@@ -31,7 +31,7 @@ impl Which {
         let mut configured = listed.unwrap_or_default();
         configured.push(access.endpoint().to_owned());
         let mut picker =
-            ReplicaPicker::new(configured).with_authorization(client::bearer(&access)?);
+            ReplicaPicker::new(configured).with_authorization(client::Bearer::of(&access)?.0);
         if let Some(file) = cache_file(&access) {
             picker = picker.with_file(file);
         }
