@@ -29,6 +29,11 @@ pub async fn channel(access: &Access) -> Result<Channel> {
         .with_context(|| access.silence())
 }
 
+/// As `channel`, to another `host:port`.
+pub async fn channel_to(access: &Access, endpoint: String) -> Result<Channel> {
+    channel(&access.at(&endpoint)).await
+}
+
 /// A name that the certificates of all replicas carry.
 pub const SERVER_NAME: &str = "kubernetes";
 

@@ -44,10 +44,10 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let clients = ClientCerts::under(&identity.ca_pem)?;
     let shown = identity.cert_pem.clone();
     let tls = Arc::new(tls::server_config(cert.clone(), clients.clone())?);
-    let remote = Arc::new(Remote::new(picker, identity));
+    let remote = Arc::new(Remote::new(picker.clone(), identity));
     let (report, unavailable) = watch::channel(false);
     let following = spawn(TaskKind::Housekeeping, remote.clone().follow(report));
-    let (repair, connections) = (GatewayRepair::new(&config), clients.connections());
+    let (repair, connections) = (GatewayRepair::new(&config, picker), clients.connections());
     let renewal = spawn(
         TaskKind::Housekeeping,
         renew(kept, remote.clone(), cert, shown, clients, repair),

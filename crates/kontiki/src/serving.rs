@@ -47,7 +47,7 @@ pub fn begin() -> Result<()> {
     setrlimit(Resource::RLIMIT_NOFILE, most, most).context("cannot open more files")
 }
 
-/// The picker of an agent or a gateway, which remembers the members in its data directory.
+/// The picker of an agent, a gateway or a joining replica, which remembers the members in its data directory.
 pub fn replica_picker(configured: &[String], data_dir: &Path) -> Arc<ReplicaPicker> {
     Arc::new(ReplicaPicker::new(configured.to_vec()).with_file(data_dir.join("replicas.json")))
 }

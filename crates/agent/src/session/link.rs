@@ -276,7 +276,10 @@ async fn open(endpoint: Endpoint) -> Result<Channel, End> {
 }
 
 fn broken(status: tonic::Status) -> End {
-    End::Broken(format!("{:?}: {}", status.code(), status.message()))
+    // An error of the transport, such as a refused certificate, only names its cause in its source.
+    let why =
+        std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), describe);
+    End::Broken(format!("{:?}: {why}", status.code()))
 }
 
 /// The moment of the next heartbeat: a period with a tenth taken off or added.

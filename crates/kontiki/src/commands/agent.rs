@@ -110,7 +110,7 @@ pub async fn run(args: Args) -> Result<()> {
         config.data_dir.join("pki"),
         node.replicas.clone(),
         node.tls.clone(),
-        join::Rejoin::node(&config),
+        join::Rejoin::node(&config, node.replicas.clone()),
     );
     let keeping = spawn(TaskKind::Housekeeping, keep);
     let ended = Agent::run(node, stopping()?).await;

@@ -3,15 +3,17 @@
 //! A certificate that is out of date is replaced with any valid token. One that the cluster refuses is only replaced with a
 //! token that this machine has not used yet. Otherwise, two machines with one name would take it from each other.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use kontiki_failover::ReplicaPicker;
 use kontiki_proto::cluster::RenewCertificateRequest;
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-use super::{Machine, Refusal, Token, note_token, used_token};
+use super::{Machine, Refusal, Token, note_token, pinned, used_token};
 use crate::client;
 use crate::config::{AgentConfig, GatewayConfig, JoinConfig};
 use crate::pki::{self, Subject};
@@ -28,7 +30,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Replaces the certificate of a machine with the help of its join token.
 pub struct Rejoin {
     machine: Machine,
+    /// Its endpoint is replaced by that of a replica that answers.
     join: JoinConfig,
+    picker: Arc<ReplicaPicker>,
     /// The token at the last check.
     checked: Option<String>,
     /// When the last attempt, which failed, is repeated with the same token.
@@ -37,20 +41,25 @@ pub struct Rejoin {
 
 impl Rejoin {
     /// For a node; `None` if it is not configured to join.
-    pub fn node(config: &AgentConfig) -> Option<Self> {
-        Some(Self::new(Machine::node(config), config.join.clone()?))
+    pub fn node(config: &AgentConfig, picker: Arc<ReplicaPicker>) -> Option<Self> {
+        Some(Self::new(
+            Machine::node(config),
+            config.join.clone()?,
+            picker,
+        ))
     }
 
     /// For a gateway; `None` if it is not configured to join.
-    pub fn gateway(config: &GatewayConfig) -> Option<Self> {
+    pub fn gateway(config: &GatewayConfig, picker: Arc<ReplicaPicker>) -> Option<Self> {
         let machine = Machine::Gateway(config.clone());
-        Some(Self::new(machine, config.join.clone()?))
+        Some(Self::new(machine, config.join.clone()?, picker))
     }
 
-    fn new(machine: Machine, join: JoinConfig) -> Self {
+    fn new(machine: Machine, join: JoinConfig, picker: Arc<ReplicaPicker>) -> Self {
         Self {
             machine,
             join,
+            picker,
             checked: None,
             retry_at: None,
         }
@@ -101,8 +110,17 @@ impl Rejoin {
         let is_new_token = used_token(&kept.dir).is_none_or(|id| id != token.id);
         let der = pki::first_der(&trusted.pair.cert_pem)?;
         let (has, wants) = (Subject::of_client(&der)?, self.machine.subject());
+        let dates = pki::check_dates(&trusted.pair.cert_pem);
+        if dates.is_ok() && !is_new_token {
+            return Ok(false);
+        }
+        let dial = |endpoint: String| {
+            let token = &token;
+            async move { pinned::channel(&endpoint, token).await }
+        };
+        self.join.endpoint = self.picker.connect(dial).await?.endpoint;
 
-        if let Err(problem) = pki::check_dates(&trusted.pair.cert_pem) {
+        if let Err(problem) = dates {
             tracing::info!("joining again, because the certificate {problem}");
             // By its key, the replicas recognize a node whose object still says that it is alive.
             if matches!(self.machine, Machine::Node { .. }) && has.name == wants.name {
@@ -114,8 +132,6 @@ impl Rejoin {
                     joined => return joined.map(|_| true),
                 }
             }
-        } else if !is_new_token {
-            return Ok(false);
         } else if has.name != wants.name || !has.missing_hosts(&wants.hosts).is_empty() {
             tracing::info!("joining again, because the certificate has other names");
         } else {

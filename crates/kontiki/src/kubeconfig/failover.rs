@@ -36,10 +36,7 @@ impl Which {
             picker = picker.with_file(file);
         }
         picker.prefer(access.endpoint());
-        let dial = |endpoint: String| {
-            let access = access.at(&endpoint);
-            async move { client::channel(&access).await }
-        };
+        let dial = |endpoint| client::channel_to(&access, endpoint);
         match picker.connect(dial).await {
             Ok(connection) => Ok((
                 access.at(&connection.endpoint),

@@ -1,6 +1,9 @@
 //! Repairs a gateway's certificate when an ordinary renewal cannot: it lacks a host, is out of date, or is refused.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, Result};
+use kontiki_failover::ReplicaPicker;
 use kontiki_proto::cluster::RenewCertificateRequest;
 
 use super::{Kept, Signer, digest};
@@ -18,10 +21,10 @@ pub struct GatewayRepair {
 
 impl GatewayRepair {
     /// For the gateway with this configuration.
-    pub fn new(config: &GatewayConfig) -> Self {
+    pub fn new(config: &GatewayConfig, picker: Arc<ReplicaPicker>) -> Self {
         Self {
             config: config.clone(),
-            rejoin: Rejoin::gateway(config),
+            rejoin: Rejoin::gateway(config, picker),
             requested_hosts: Vec::new(),
         }
     }

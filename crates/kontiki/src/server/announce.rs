@@ -3,37 +3,42 @@
 //! The replica checks each step itself before it asks for the next. So its own log says what is wrong, and a cluster of an
 //! earlier version, which would promote anybody, does not lose its quorum to a replica that it cannot reach.
 
-use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_consensus::Consensus;
 use kontiki_consensus::transport::Peer;
+use kontiki_failover::ReplicaPicker;
+use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
 use kontiki_proto::cluster::{AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest};
 use tokio::time::timeout;
 
 use super::identity::Identity;
-use crate::client::Cluster;
+use crate::client::{Bearer, Cluster};
 use crate::config::ServerConfig;
+use crate::serving::replica_picker;
 use crate::{client, files, kubeconfig};
 
 /// Lies in the data directory once the cluster gave this replica a vote.
 const HAD_VOTE: &str = "had-vote";
-/// The API endpoints of the members at the time of the join, one per line.
-const JOIN_ENDPOINTS: &str = "join-endpoints";
-/// Time-out for connecting to one replica and getting its status.
+/// Time-out for the status of one replica.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time-out of a whole attempt. It is longer than the server's own limit for a call.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// Keeps the members that a join was answered with, in case the replica that answered goes away.
-pub fn save_endpoints(data_dir: &Path, members: &[Member]) -> Result<()> {
-    let endpoints: Vec<&str> = members.iter().map(|it| it.api_endpoint.as_str()).collect();
-    let path = data_dir.join(JOIN_ENDPOINTS);
-    files::write_private(&path, endpoints.join("\n").as_bytes())
+pub fn save_endpoints(config: &ServerConfig, members: &[Member]) {
+    let endpoints: Vec<String> = members.iter().map(|it| it.api_endpoint.clone()).collect();
+    picker(config).learn(&endpoints);
+}
+
+fn picker(config: &ServerConfig) -> Arc<ReplicaPicker> {
+    let configured: Vec<String> = config.join.iter().map(|it| it.endpoint.clone()).collect();
+    replica_picker(&configured, &config.data_dir)
 }
 
 /// Asks until this replica is a voter.
@@ -41,9 +46,9 @@ pub async fn run(config: ServerConfig, identity: Identity, consensus: Consensus)
     if !needs_vote(&config, &identity) {
         return;
     }
-    let mut backoff = RETRY;
+    let (picker, mut backoff) = (picker(&config), RETRY);
     loop {
-        let attempt = timeout(ATTEMPT_TIMEOUT, become_voter(&config, &consensus)).await;
+        let attempt = timeout(ATTEMPT_TIMEOUT, become_voter(&config, &consensus, &picker)).await;
         match attempt.unwrap_or_else(|_| Err(anyhow!("the cluster did not answer in time"))) {
             Ok(()) => break,
             Err(error) => tracing::warn!("this replica has no vote yet: {error:#}"),
@@ -61,9 +66,13 @@ fn needs_vote(config: &ServerConfig, identity: &Identity) -> bool {
     identity.joined && !config.data_dir.join(HAD_VOTE).exists()
 }
 
-async fn become_voter(config: &ServerConfig, consensus: &Consensus) -> Result<()> {
+async fn become_voter(
+    config: &ServerConfig,
+    consensus: &Consensus,
+    picker: &ReplicaPicker,
+) -> Result<()> {
     let id = consensus.id();
-    let (mut cluster, members) = connect(config).await?;
+    let (mut cluster, members) = connect(config, picker).await?;
     let listed = members.iter().find(|member| member.id == id);
     if listed.is_some_and(|member| member.voter) {
         return Ok(());
@@ -96,50 +105,31 @@ async fn become_voter(config: &ServerConfig, consensus: &Consensus) -> Result<()
     promoted.map(|_| ()).map_err(client::refused)
 }
 
-/// Connects to the first replica that has a leader, and returns the members that it lists.
-async fn connect(config: &ServerConfig) -> Result<(Cluster, Vec<Member>)> {
-    let mut access = kubeconfig::read(&config.data_dir.join("kubeconfig"))?;
-    let mut failures = Vec::new();
-    for endpoint in endpoints(config) {
-        access.server = format!("https://{endpoint}");
-        let asking = async {
-            let mut cluster = client::cluster(&access).await?;
-            let status = cluster.get_status(GetStatusRequest {}).await;
-            let members = status.map_err(client::refused)?.into_inner().members;
-            if !members.iter().any(|member| member.leader && !member.away) {
-                bail!("it has no leader");
-            }
-            Ok((cluster, members))
-        };
-        let answer = timeout(STATUS_TIMEOUT, asking).await.context("no answer");
-        match answer.and_then(|answer| answer) {
-            Ok(connected) => return Ok(connected),
-            Err(error) => failures.push(format!("{endpoint}: {error:#}")),
+/// Connects to a replica that has a leader, and returns the members that it lists.
+async fn connect(config: &ServerConfig, picker: &ReplicaPicker) -> Result<(Cluster, Vec<Member>)> {
+    let access = kubeconfig::read(&config.data_dir.join("kubeconfig"))?;
+    let dial = |endpoint: String| client::channel_to(&access, endpoint);
+    let connection = picker.connect(dial).await?;
+    let mut cluster =
+        ClusterServiceClient::with_interceptor(connection.channel, Bearer::of(&access)?);
+    let status = timeout(STATUS_TIMEOUT, cluster.get_status(GetStatusRequest {})).await;
+    let members = status
+        .ok()
+        .and_then(Result::ok)
+        .map(|it| it.into_inner().members);
+    // A replica of an earlier version accepts connections even without a leader.
+    match members.filter(|all| all.iter().any(|member| member.leader && !member.away)) {
+        Some(members) => Ok((cluster, members)),
+        None => {
+            picker.report_failure(&connection.endpoint);
+            bail!("the replica at {} has no leader", connection.endpoint)
         }
     }
-    if failures.is_empty() {
-        bail!("the config no longer says which cluster to join");
-    }
-    bail!("no replica can add it: {}", failures.join("; "))
-}
-
-/// The endpoint of `[join]`, then those of the other members.
-fn endpoints(config: &ServerConfig) -> Vec<String> {
-    // An earlier version did not write the file.
-    let saved = files::read(&config.data_dir.join(JOIN_ENDPOINTS)).unwrap_or_default();
-    let configured = config.join.as_ref().map(|join| join.endpoint.as_str());
-    let others = saved.lines().filter(|line| Some(*line) != configured);
-    configured
-        .into_iter()
-        .chain(others)
-        .map(str::to_owned)
-        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::JoinConfig;
 
     #[test]
     fn a_replica_that_had_its_vote_does_not_ask_again() {
@@ -156,26 +146,5 @@ mod tests {
         assert!(needs_vote(&config, &identity));
         std::fs::write(dir.path().join(HAD_VOTE), "").unwrap();
         assert!(!needs_vote(&config, &identity));
-    }
-
-    #[test]
-    fn every_member_of_the_join_is_tried_once() {
-        let dir = tempfile::tempdir().unwrap();
-        let config = ServerConfig {
-            data_dir: dir.path().to_owned(),
-            join: Some(JoinConfig {
-                endpoint: "b:1".into(),
-                token: String::new(),
-                token_file: None,
-            }),
-            ..ServerConfig::default()
-        };
-        assert_eq!(endpoints(&config), ["b:1"]);
-        let members = ["a:1", "b:1", "c:1"].map(|endpoint| Member {
-            api_endpoint: endpoint.into(),
-            ..Member::default()
-        });
-        save_endpoints(dir.path(), &members).unwrap();
-        assert_eq!(endpoints(&config), ["b:1", "a:1", "c:1"]);
     }
 }

@@ -55,7 +55,7 @@ impl Identity {
         let identity = match &config.join {
             Some(join) => {
                 let answer = join::server(config, join).await?;
-                announce::save_endpoints(&config.data_dir, &answer.members)?;
+                announce::save_endpoints(config, &answer.members);
                 Self {
                     cluster_id: answer.cluster_id,
                     replica_id: answer.id,

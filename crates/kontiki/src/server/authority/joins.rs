@@ -352,7 +352,7 @@ impl JoinAuthority for Joins {
     }
 }
 
-/// Nobody on another machine reaches a replica at a loopback address, and the address that a cluster began with stays.
+/// Nobody on another machine reaches a replica at a loopback address.
 fn check_peers(members: &[Member], joining: &str) -> Result<(), Status> {
     let is_loopback = |endpoint: &str| {
         let address = endpoint.parse::<SocketAddr>();
@@ -361,8 +361,8 @@ fn check_peers(members: &[Member], joining: &str) -> Result<(), Status> {
     let mut members = members.iter();
     match members.find(|member| is_loopback(&member.peer_endpoint)) {
         Some(member) if !is_loopback(joining) => Err(Status::bad_request(format!(
-            "replica {} is at {} for its peers, which no other machine reaches; save a snapshot and restore it with \
-             --advertise-peer",
+            "replica {} is at {} for its peers, which no other machine reaches; set listen, peer-listen, advertise \
+             and advertise-peer on that replica to addresses that others reach, and restart it",
             member.id, member.peer_endpoint
         ))),
         _ => Ok(()),
