@@ -52,6 +52,8 @@ struct Shared {
 #[derive(Default)]
 struct Memory {
     tail: Tail,
+    /// Index of the entry that was last appended to an empty log. The log contains nothing below it.
+    begin: u64,
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<Vote>,
@@ -131,6 +133,11 @@ impl LogStore {
     /// Appends entries. They can be read immediately, and are durable when `done` is called.
     pub fn append(&self, entries: Vec<Entry>, done: Done) {
         let mut memory = self.shared.memory.lock();
+        if memory.last == memory.purged
+            && let Some(first) = entries.first()
+        {
+            memory.begin = first.id.index;
+        }
         for entry in &entries {
             let expected = memory.last.map_or(entry.id.index, |last| last.index + 1);
             assert_eq!(entry.id.index, expected, "a hole in the log");
@@ -147,7 +154,10 @@ impl LogStore {
         let mut memory = self.shared.memory.lock();
         let from = after.map_or(0, |id| id.index + 1);
         memory.tail.truncate(from);
-        memory.last = after.or(memory.purged);
+        // `after` may lie beyond the end of the log, which then stays as it is.
+        if memory.last.is_some_and(|last| last.index >= from) {
+            memory.last = after.max(memory.purged);
+        }
         memory.n_truncations += 1;
         self.writer.send(Request::Truncate(after, done));
     }
@@ -181,7 +191,8 @@ impl LogStore {
                     entries.clear();
                     (bytes, was_missing) = (0, false);
                 }
-                let first = memory.purged.map_or(0, |id| id.index + 1);
+                let after_purged = memory.purged.map_or(0, |id| id.index + 1);
+                let first = after_purged.max(memory.begin);
                 let next = memory.last.map_or(first, |id| id.index + 1);
                 let found = entries.last().map(|entry| entry.id.index + 1);
                 let start = found.unwrap_or(range.start.max(first));
