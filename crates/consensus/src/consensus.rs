@@ -17,6 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use crate::disk::{Disk, files};
 use crate::grpc::{self, Keys};
 use crate::membership::{self, Change};
 use crate::replica::Replica;
@@ -112,7 +113,7 @@ impl Consensus {
             cluster_id: consensus.replica.config.cluster_id.clone(),
             inbound: consensus.inbound(),
         };
-        let stopping = consensus.replica.stopping.subscribe();
+        let stopping = consensus.replica.stopping.subscribe_unordered();
         spawn(
             TaskKind::Listener,
             server.run(listener, Arc::clone(&keys), stopping),
@@ -126,12 +127,22 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Like `start`, but over the given transport. The simulation uses this and delivers messages to `inbound`.
+    /// Like `start`, but over the given transport. The caller delivers messages to `inbound`.
     pub async fn start_with(
         config: Config,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
-        let (replica, readers) = start::replica(config, transport).await?;
+        let disk = files::open(&config)?;
+        Self::start_with_disk(config, transport, disk).await
+    }
+
+    /// Like `start_with`, but on the given disk instead of the data directory. The simulation uses this.
+    pub async fn start_with_disk(
+        config: Config,
+        transport: Arc<dyn Transport>,
+        disk: Disk,
+    ) -> Result<Self, StartError> {
+        let (replica, readers) = start::replica(config, transport, disk).await?;
         Ok(Self {
             replica,
             readers,
@@ -229,7 +240,7 @@ impl Consensus {
 
     /// Who leads, as it changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.replica.leadership.subscribe()
+        self.replica.leadership.subscribe_unordered()
     }
 
     /// Reserves an id for a new replica. Ids are never reused.
@@ -369,7 +380,7 @@ impl Consensus {
             .map_err(|error| refused(&error))?
             .map_err(|error| refused(&error))?;
         // Exported after the snapshot was built: while the snapshot exists, none of the keys that it needs is deleted.
-        let keyring = self.replica.machine.dir.sealer().export();
+        let keyring = self.replica.machine.sealer.export();
         keys.insert(KEYRING.to_owned(), keyring);
         let pieces = archive::pieces(&snapshot, self.cluster_id(), now_unix_ms, keys);
         let pieces = pieces.map(|piece| match piece {

@@ -8,12 +8,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
-use kontiki_base::random::{Random, SystemRandom};
-use kontiki_storage::{Manifest, Receiver, SnapshotDir};
-use openraft::Snapshot;
+use kontiki_storage::Manifest;
 use openraft::raft::StreamAppendResult;
 use serde::Serialize;
 
+use crate::disk::Snapshot;
 use crate::membership::{self, Change};
 use crate::replica::Replica;
 use crate::transport::{Chunk, Inbound, Messages, Request, RequestKind, TransportError};
@@ -58,10 +57,10 @@ impl Inbound for Arc<Replica> {
             let meta = machine::snapshot_meta(&manifest).map_err(refused)?;
             tracing::info!(from, bytes = manifest.size_bytes(), "receiving a snapshot");
             // Keeps the snapshot's keys until the snapshot is installed.
-            let arriving = replica.machine.dir.sealer().arriving(&keyring);
+            let arriving = replica.machine.sealer.arriving(&keyring);
             let _arriving = arriving.map_err(refused)?;
             let snapshot = receive(&replica, manifest, chunks).await?;
-            let snapshot = Snapshot { meta, snapshot };
+            let snapshot = openraft::Snapshot { meta, snapshot };
             let installed = replica.raft.install_full_snapshot(vote, snapshot).await;
             encode(installed.map_err(refused)?)
         }
@@ -152,24 +151,16 @@ async fn receive(
     replica: &Replica,
     manifest: Manifest,
     mut chunks: BoxStream<'static, Result<Chunk, TransportError>>,
-) -> Result<SnapshotDir, TransportError> {
-    let tag = SystemRandom.bits();
-    let mut receiver = Receiver::begin(&replica.machine.dir, manifest, tag).map_err(refused)?;
+) -> Result<Snapshot, TransportError> {
+    let machine::Shared { state, host, .. } = &replica.machine;
+    let mut receiver = state.receive_snapshot(manifest).map_err(refused)?;
     while let Some(chunk) = chunks.next().await {
-        let Chunk {
-            file,
-            offset,
-            data,
-            sum,
-        } = chunk?;
-        let write = move || {
-            let written = receiver.chunk(&file, offset, &data, sum);
-            written.map(|()| receiver)
-        };
-        let written = tokio::task::spawn_blocking(write).await;
+        let chunk = chunk?;
+        let write = move || receiver.write(&chunk).map(|()| receiver);
+        let written = host.blocking(write).await;
         receiver = written.map_err(refused)?.map_err(refused)?;
     }
-    let finished = tokio::task::spawn_blocking(move || receiver.finish()).await;
+    let finished = host.blocking(move || receiver.finish()).await;
     finished.map_err(refused)?.map_err(|error| {
         tracing::warn!(%error, "a received snapshot was refused");
         refused(error)

@@ -1,15 +1,17 @@
-//! openraft's log storage over `kontiki_storage::LogStore`.
+//! openraft's log storage over a `LogStorage`.
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 use kontiki_base::limits;
-use kontiki_storage::{Done, LogStore, StateStore};
+use kontiki_storage::Done;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
 use tokio::sync::oneshot;
 
+use crate::disk::{LogStorage, StateStorage};
 use crate::proposer::BATCH_BYTES;
 use crate::types::{self, Entry, LogId, TypeConfig, Vote};
 
@@ -21,12 +23,12 @@ const _: () = assert!(MESSAGE_BYTES + BATCH_BYTES < limits::RPC_MESSAGE_BYTES);
 
 #[derive(Clone)]
 pub(crate) struct RaftLog {
-    log: LogStore,
-    state: StateStore,
+    log: Arc<dyn LogStorage>,
+    state: Arc<dyn StateStorage>,
 }
 
 impl RaftLog {
-    pub(crate) fn new(log: LogStore, state: StateStore) -> Self {
+    pub(crate) fn new(log: Arc<dyn LogStorage>, state: Arc<dyn StateStorage>) -> Self {
         Self { log, state }
     }
 

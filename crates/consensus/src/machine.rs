@@ -4,21 +4,22 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use kontiki_base::metrics::METRICS;
 use kontiki_state::{Applied, Command, OpResult, Revision, State, Store, Term};
-use kontiki_storage::{DataDir, Meta, SnapshotDir, StateStore};
+use kontiki_storage::{Meta, Sealer, SnapshotDir};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
+use crate::disk::{Disk, Host, Snapshot, StateStorage, files};
 use crate::types::{self, LogId, Membership, SnapshotMeta, TypeConfig};
+use crate::watch;
 
-type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotDir>;
+type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, Snapshot>;
 
 /// How far this replica has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -86,13 +87,14 @@ impl Drop for Waiter {
 /// What the machine shares with the rest of the replica.
 #[derive(Clone)]
 pub(crate) struct Shared {
-    pub dir: DataDir,
+    pub host: Arc<dyn Host>,
+    pub sealer: Sealer,
     pub store: Store,
-    pub state: StateStore,
+    pub state: Arc<dyn StateStorage>,
     pub waiters: Arc<Waiters>,
     pub progress: Arc<watch::Sender<Progress>>,
     pub era: Arc<watch::Sender<Era>>,
-    current: Arc<Mutex<Option<SnapshotDir>>>,
+    current: Arc<Mutex<Option<Snapshot>>>,
     /// Held while a snapshot is built and installed, so that a later snapshot always has the later state.
     building: Arc<Mutex<()>>,
 }
@@ -106,21 +108,18 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// The machine as it was stored.
-    pub(crate) fn open(dir: &DataDir) -> io::Result<(Self, Shared)> {
-        let state = StateStore::open(dir).map_err(io::Error::other)?;
-        let meta = state.meta();
-        let objects = state.objects().map_err(io::Error::other)?;
-        let store = Store::new(State::load(meta.origin, objects).map_err(io::Error::other)?);
-        let current = SnapshotDir::newest(dir).map_err(io::Error::other)?;
+    /// The machine as it was stored. It takes the snapshot out of `disk`, because a snapshot that is held is never deleted.
+    pub(crate) fn open(disk: &mut Disk) -> io::Result<(Self, Shared)> {
+        let meta = disk.state.meta();
         let shared = Shared {
-            dir: dir.clone(),
-            store,
-            state,
+            host: Arc::clone(&disk.host),
+            sealer: disk.sealer.clone(),
+            store: disk.store.clone(),
+            state: Arc::clone(&disk.state),
             waiters: Arc::default(),
             progress: Arc::new(watch::Sender::new(progress(&meta, 0))),
             era: Arc::new(watch::Sender::new(era(&progress(&meta, 0)))),
-            current: Arc::new(Mutex::new(current)),
+            current: Arc::new(Mutex::new(disk.snapshot.take())),
             building: Arc::default(),
         };
         let (applied, membership) = (
@@ -179,7 +178,7 @@ impl Machine {
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotData = SnapshotDir;
+    type SnapshotData = Snapshot;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), io::Error> {
@@ -225,12 +224,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn install_snapshot(
         &mut self,
         _meta: &SnapshotMeta,
-        snapshot: SnapshotDir,
+        snapshot: Snapshot,
     ) -> Result<(), io::Error> {
         let shared = self.shared.clone();
         // On a blocking thread, because it takes long if the state is large.
-        let installed = tokio::task::spawn_blocking(move || shared.install(&snapshot));
-        let meta = installed.await.map_err(io::Error::other)??;
+        let install = move || shared.install(&snapshot);
+        let meta = self.shared.host.blocking(install).await??;
         self.applied = meta.applied.map(types::log_id);
         self.membership = types::stored_membership(&meta.membership)?;
         self.stored_membership = meta.membership.clone();
@@ -250,14 +249,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
 pub(crate) struct Builder(Shared);
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = SnapshotDir;
+    type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
         let shared = self.0.clone();
-        let built = tokio::task::spawn_blocking(move || shared.rebuild_snapshot())
-            .await
-            .map_err(io::Error::other)?;
-        let snapshot = built.map_err(io::Error::other)?;
+        let built = self.0.host.blocking(move || shared.rebuild_snapshot());
+        let snapshot = built.await?.map_err(io::Error::other)?;
         METRICS.snapshots_total.inc();
         snapshot_of(snapshot)
     }
@@ -276,8 +273,8 @@ impl Shared {
 
     /// Replaces the state on disk and in memory by a received snapshot, which from now on is also the one sent to other
     /// replicas. Returns where that state stands.
-    fn install(&self, snapshot: &SnapshotDir) -> io::Result<Meta> {
-        let (meta, objects) = self.state.install(snapshot).map_err(io::Error::other)?;
+    fn install(&self, snapshot: &Snapshot) -> io::Result<Meta> {
+        let (meta, objects) = self.state.install_snapshot(snapshot)?;
         self.make_current(snapshot);
         let state = State::load(meta.origin, objects).map_err(io::Error::other)?;
         self.store.replace(state);
@@ -285,9 +282,9 @@ impl Shared {
     }
 
     /// Makes this the current snapshot. The previous one is deleted as soon as nobody reads it any more.
-    fn make_current(&self, snapshot: &SnapshotDir) {
+    fn make_current(&self, snapshot: &Snapshot) {
         let mut current = self.current.lock();
-        let applied = |dir: &SnapshotDir| dir.manifest().applied;
+        let applied = |snapshot: &Snapshot| snapshot.manifest().applied;
         // A snapshot from another replica may have arrived while this one was being built.
         if current
             .as_ref()
@@ -300,41 +297,38 @@ impl Shared {
         // Deleting the old snapshot takes a while, so release the lock first.
         drop(current);
         if let Some(old) = old
-            && old.path() != snapshot.path()
+            && !Arc::ptr_eq(&old, snapshot)
         {
             old.retire();
         }
     }
 }
 
-/// Distinguishes snapshots that are built at the same time.
-static BUILDS: AtomicU64 = AtomicU64::new(0);
-
 impl Shared {
     /// Builds a snapshot for an archive. It is deleted when it is dropped.
     pub(crate) fn archive(&self) -> io::Result<SnapshotDir> {
-        self.build().map_err(io::Error::other)
+        let snapshot = self.build().map_err(io::Error::other)?;
+        files::directory(&snapshot).cloned()
     }
 
     /// Builds a new snapshot and makes it the current one.
-    pub(crate) fn rebuild_snapshot(&self) -> Result<SnapshotDir, kontiki_storage::Error> {
+    pub(crate) fn rebuild_snapshot(&self) -> Result<Snapshot, kontiki_storage::Error> {
         let _alone = self.building.lock();
         let snapshot = self.build()?;
         self.make_current(&snapshot);
         Ok(snapshot)
     }
 
-    fn build(&self) -> Result<SnapshotDir, kontiki_storage::Error> {
-        let tag = format!("build-{}", BUILDS.fetch_add(1, Ordering::Relaxed));
+    fn build(&self) -> Result<Snapshot, kontiki_storage::Error> {
         let before = self.current.lock().clone();
-        SnapshotDir::build(&self.dir, &self.state, &tag, before.as_ref())
+        self.state.build_snapshot(before.as_ref())
     }
 }
 
-fn snapshot_of(dir: SnapshotDir) -> io::Result<RaftSnapshot> {
-    Ok(Snapshot {
-        meta: snapshot_meta(dir.manifest())?,
-        snapshot: dir,
+fn snapshot_of(snapshot: Snapshot) -> io::Result<RaftSnapshot> {
+    Ok(RaftSnapshot {
+        meta: snapshot_meta(snapshot.manifest())?,
+        snapshot,
     })
 }
 

@@ -62,6 +62,7 @@ pub(crate) async fn follow_leadership(replica: Arc<Replica>) {
             );
         }
         let ended = tokio::select! {
+            biased;
             changed = server.changed() => changed.is_err(),
             changed = era.changed() => changed.is_err(),
         };
@@ -86,7 +87,7 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
         if behind >= FLUSH_ENTRIES || (behind > 0 && bytes - flushed_bytes >= FLUSH_BYTES) {
             flushed_bytes = bytes;
             let state = replica.machine.state.clone();
-            let _ = tokio::task::spawn_blocking(move || state.flush()).await;
+            let _ = replica.machine.host.blocking(move || state.flush()).await;
         }
         if bytes - snapshot_bytes >= SNAPSHOT_BYTES {
             snapshot_bytes = bytes;
@@ -121,7 +122,7 @@ fn look_at_disk(replica: &Replica) {
         );
         std::process::abort();
     }
-    let Ok(free) = kontiki_storage::free_bytes(&replica.config.data_dir) else {
+    let Ok(free) = replica.machine.host.free_bytes() else {
         return;
     };
     let full = replica.disk_full.load(Ordering::Relaxed);
@@ -157,6 +158,5 @@ pub(crate) async fn end_on_failure(replica: Arc<Replica>) {
     if spawn(TaskKind::Housekeeping, async {}).await.is_err() {
         return;
     }
-    tracing::error!(%error, "raft failed; ending the process");
-    std::process::abort();
+    replica.machine.host.abort(&error.to_string());
 }

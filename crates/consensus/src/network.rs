@@ -11,18 +11,20 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use kontiki_storage::{Sealer, SnapshotDir};
+use kontiki_storage::Sealer;
+use openraft::OptionalSend;
+use openraft::alias::SnapshotOf;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, Snapshot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::ReplicaId;
+use crate::disk::Snapshot;
 use crate::transport::{Peer, Request, RequestKind, Transport, TransportError};
 use crate::types::{self, PeerNode, TypeConfig, Vote};
 use unanswered::Unanswered;
@@ -99,7 +101,7 @@ impl Link {
 }
 
 impl RaftNetworkV2<TypeConfig> for Link {
-    type SnapshotData = SnapshotDir;
+    type SnapshotData = Snapshot;
 
     async fn append_entries(
         &mut self,
@@ -180,12 +182,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<
-            openraft::alias::CommittedLeaderIdOf<TypeConfig>,
-            ReplicaId,
-            PeerNode,
-            SnapshotDir,
-        >,
+        snapshot: SnapshotOf<TypeConfig, Snapshot>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -199,6 +196,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let send =
             transport.install_snapshot(&self.peer, vote, keyring, snapshot.snapshot, timeout);
         tokio::select! {
+            biased;
             closed = cancel => Err(closed.into()),
             answer = send => match decode(answer) {
                 Ok(response) => Ok(response),

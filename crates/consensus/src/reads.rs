@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
-use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
 use openraft::ReadPolicy;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::ReadError;
+use crate::random::ThreadRandom;
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind};
 use crate::types;
@@ -48,7 +48,7 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Reader>
             backoff.reset();
         } else {
             dismiss_late(&mut readers, &ReadError::NoLeader);
-            sleep(backoff.next_delay(&SystemRandom)).await;
+            sleep(backoff.next_delay(&ThreadRandom)).await;
         }
     }
 }

@@ -8,20 +8,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::limits;
-use kontiki_base::random::SystemRandom;
 use kontiki_base::trace;
 use kontiki_state::{OpResult, Proposal, Term};
-use kontiki_storage::LogStore;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::disk::LogStorage;
+use crate::disk::files::Files;
 use crate::machine::{self, Progress, Waiter};
 use crate::proposer::{Lanes, Outcome};
+use crate::random::ThreadRandom;
 use crate::transport::{Peer, Transport};
 use crate::types::{PeerNode, Raft};
-use crate::{CallHandler, Config, Lane, Leadership, ProposeError, ReadError, ReplicaId, forward};
+use crate::{
+    CallHandler, Config, Lane, Leadership, ProposeError, ReadError, ReplicaId, forward, watch,
+};
 
 /// Delays between attempts to find a leader that takes a request.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(200));
@@ -30,7 +33,9 @@ pub(crate) struct Replica {
     pub config: Config,
     pub raft: Raft,
     pub machine: machine::Shared,
-    pub log: LogStore,
+    pub log: Arc<dyn LogStorage>,
+    /// The databases whose records are encrypted; `None` on a simulated disk.
+    pub files: Option<Files>,
     pub transport: Arc<dyn Transport>,
     pub lanes: Arc<Lanes>,
     pub forwards: mpsc::Sender<forward::Item>,
@@ -79,7 +84,7 @@ impl Replica {
                 Attempt::Results(results) => return Ok(results),
                 Attempt::Fail(error) => return Err(error),
                 Attempt::Retry => {
-                    self.pause(leader, backoff.next_delay(&SystemRandom)).await;
+                    self.pause(leader, backoff.next_delay(&ThreadRandom)).await;
                 }
             }
         }
@@ -204,6 +209,7 @@ impl Replica {
                 return Ok(Some((term, leader)));
             }
             tokio::select! {
+                biased;
                 _ = leadership.changed() => {}
                 _ = stopping.changed() => {}
                 () = sleep_until(deadline) => return Ok(None),
@@ -243,6 +249,7 @@ impl Replica {
         let mut progress = self.machine.progress.subscribe();
         let mut stopping = self.stopping.subscribe();
         tokio::select! {
+            biased;
             reached = timeout(limit, progress.wait_for(enough)) => match reached {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_)) => Err(ReadError::Stopping),

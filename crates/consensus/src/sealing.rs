@@ -17,6 +17,7 @@ use kontiki_state::{Header, Key, Op, OpResult, Precondition, Proposal, Snapshot}
 use kontiki_storage::{Error, KeyInfo, SnapshotDir, Tally};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use crate::disk::files::Files;
 use crate::replica::Replica;
 use crate::{Lane, ProposeError, ReadError};
 
@@ -45,8 +46,8 @@ pub struct Encryption {
 }
 
 /// Looks after this replica's keys and records until it stops.
-pub(crate) async fn run(replica: Arc<Replica>) {
-    let sealer = replica.machine.dir.sealer().clone();
+pub(crate) async fn run(replica: Arc<Replica>, files: Files) {
+    let sealer = files.dir.sealer();
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -60,7 +61,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             (true, false) => continue,
             // The previous rotation is finished first, so that the keyring stays short.
             (true, true) => sealer.rotate(wanted),
-            (false, _) => settle(&replica).await,
+            (false, _) => settle(&replica, &files).await,
         };
         if let Err(error) = done {
             tracing::error!(%error, "some records on the disk are not encrypted as configured");
@@ -71,10 +72,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 
 /// Rewrites every record on disk that is not encrypted as configured. If new such records appear meanwhile, the next pass
 /// handles them.
-async fn settle(replica: &Arc<Replica>) -> Result<(), Error> {
-    let sealer = replica.machine.dir.sealer();
+async fn settle(replica: &Replica, files: &Files) -> Result<(), Error> {
+    let sealer = files.dir.sealer();
     let epoch = sealer.epoch();
-    let (state, log) = (replica.machine.state.clone(), replica.log.clone());
+    let (state, log) = (files.state.clone(), files.log.clone());
     let mut from = None;
     loop {
         let state = state.clone();
@@ -96,7 +97,7 @@ async fn settle(replica: &Arc<Replica>) -> Result<(), Error> {
         state.tally().map(|_| ())
     })
     .await?;
-    replace_snapshot(replica).await?;
+    replace_snapshot(replica, files).await?;
     if sealer.settle(epoch)? {
         tracing::info!(key = %sealer.keys()[0].id, "all encrypted records use the current key");
     }
@@ -104,12 +105,12 @@ async fn settle(replica: &Arc<Replica>) -> Result<(), Error> {
 }
 
 /// Makes a new snapshot and waits until all others are gone, since they may need old keys.
-async fn replace_snapshot(replica: &Arc<Replica>) -> Result<(), Error> {
+async fn replace_snapshot(replica: &Replica, files: &Files) -> Result<(), Error> {
     let machine = replica.machine.clone();
     blocking(move || machine.rebuild_snapshot().map(drop)).await?;
     loop {
-        let machine = replica.machine.clone();
-        if blocking(move || SnapshotDir::is_alone(&machine.dir)).await? {
+        let dir = files.dir.clone();
+        if blocking(move || SnapshotDir::is_alone(&dir)).await? {
             return Ok(());
         }
         sleep(PERIOD).await;
@@ -161,13 +162,13 @@ pub(crate) async fn rotate(replica: &Replica) -> Result<u64, ProposeError> {
 
 /// How this replica's disk stands.
 pub(crate) async fn status(replica: &Arc<Replica>) -> Result<Encryption, ReadError> {
-    let asked = Arc::clone(replica);
-    let looked = blocking(move || {
-        let (state, log) = (asked.machine.state.tally()?, asked.log.tally()?);
-        Ok((state, log))
+    let files = replica.files.clone();
+    let looked = blocking(move || match files {
+        Some(files) => Ok((files.state.tally()?, files.log.tally()?)),
+        None => Ok(Default::default()),
     });
     let (objects, entries) = looked.await.map_err(|_| ReadError::Stopping)?;
-    let sealer = replica.machine.dir.sealer();
+    let sealer = &replica.machine.sealer;
     Ok(Encryption {
         resources: sealer.resources().to_string(),
         rotation: sealer.rotation(),

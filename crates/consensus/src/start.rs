@@ -5,24 +5,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kontiki_base::random::{Random, SystemRandom};
+use futures::future::BoxFuture;
+use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_storage::{DataDir, Identity, LogStore, Sealer};
 use openraft::SnapshotPolicy;
 use parking_lot::RwLock;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::disk::Disk;
 use crate::log::RaftLog;
 use crate::machine::Machine;
 use crate::network::Network;
 use crate::proposer::{self, Lanes};
+use crate::random::ThreadRandom;
 use crate::replica::Replica;
 use crate::transport::Transport;
 use crate::types::Raft;
 use crate::{
-    Config, Leadership, ReplicaId, StartError, forward, lease_release, machine, maintenance,
-    membership, reads, sealing, succession,
+    Config, Leadership, ReplicaId, StartError, forward, lease_release, maintenance, membership,
+    reads, sealing, succession, watch,
 };
 
 /// A leader that stops waits this long for a successor.
@@ -32,18 +34,30 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// to run out, for their longest wait before an election, and for the election itself.
 const SILENT_LEASES: u64 = 3;
 
-/// Opens everything and starts the replica's tasks.
-pub(crate) async fn replica(
+/// A running replica and the queue of its readers.
+type Started = (Arc<Replica>, mpsc::Sender<reads::Reader>);
+
+/// Starts Raft on an opened disk, and the replica's tasks. The future is boxed, because otherwise every crate that awaits it
+/// would compile all of Raft again.
+pub(crate) fn replica(
     config: Config,
     transport: Arc<dyn Transport>,
-) -> Result<(Arc<Replica>, mpsc::Sender<reads::Reader>), StartError> {
+    disk: Disk,
+) -> BoxFuture<'static, Result<Started, StartError>> {
+    Box::pin(start(config, transport, disk))
+}
+
+async fn start(
+    config: Config,
+    transport: Arc<dyn Transport>,
+    mut disk: Disk,
+) -> Result<Started, StartError> {
     let raft_config = raft_config(&config)?;
-    let Storage {
-        sealer,
-        log,
-        machine,
-        shared,
-    } = open_storage(&config).map_err(|error| StartError::Storage(error.to_string()))?;
+    let (machine, shared) =
+        Machine::open(&mut disk).map_err(|error| StartError::Storage(error.to_string()))?;
+    let Disk {
+        log, sealer, files, ..
+    } = disk;
     let network = Network {
         transport: Arc::clone(&transport),
         sealer,
@@ -61,13 +75,14 @@ pub(crate) async fn replica(
         raft,
         machine: shared,
         log,
+        files,
         transport,
         lanes: Arc::new(Lanes::default()),
         forwards,
         leadership: watch::Sender::new(Leadership::default()),
         calls: RwLock::new(HashMap::new()),
         // Random, so that ids of different replicas, and of one replica before and after a restart, do not collide.
-        next_id: AtomicU64::new(SystemRandom.bits()),
+        next_id: AtomicU64::new(ThreadRandom.bits()),
         stopping: watch::Sender::new(false),
         disk_full: AtomicBool::new(false),
         admitted: AtomicBool::new(false),
@@ -78,36 +93,6 @@ pub(crate) async fn replica(
     replica.admitted.store(may_start, Ordering::Release);
     start_tasks(&replica, waiting_readers, to_forward, broken_connections);
     Ok((replica, readers))
-}
-
-/// What a replica has on disk, opened.
-struct Storage {
-    sealer: Sealer,
-    log: LogStore,
-    machine: Machine,
-    shared: machine::Shared,
-}
-
-fn open_storage(config: &Config) -> Result<Storage, Box<dyn std::error::Error + Send + Sync>> {
-    let identity = Identity {
-        cluster_id: config.cluster_id.clone(),
-        replica_id: config.replica_id,
-    };
-    let sealer = Sealer::open(&config.sealing)?;
-    let dir = DataDir::open(&config.data_dir, &identity)?.sealed_by(sealer.clone());
-    let log = LogStore::open(&dir)?;
-    let (machine, shared) = Machine::open(&dir)?;
-    // Only now, when everything could be read: a new keyring must not replace a missing one that the data needs.
-    sealer.save()?;
-    if log.last().is_none() && shared.state.meta().applied.is_none() {
-        sealer.settle(sealer.epoch())?;
-    }
-    Ok(Storage {
-        sealer,
-        log,
-        machine,
-        shared,
-    })
 }
 
 fn start_tasks(
@@ -129,7 +114,9 @@ fn start_tasks(
         succession::run(own(), broken_connections),
     );
     until_stopped(replica, TaskKind::Peer, lease_release::run(own()));
-    until_stopped(replica, TaskKind::Storage, sealing::run(own()));
+    if let Some(files) = replica.files.clone() {
+        until_stopped(replica, TaskKind::Storage, sealing::run(own(), files));
+    }
     let disk = maintenance::watch_disk(own());
     until_stopped(replica, TaskKind::Housekeeping, disk);
     let housekeeping = maintenance::housekeeping(own());
@@ -147,6 +134,7 @@ pub(crate) fn until_stopped(
     let mut stopping = replica.stopping.subscribe();
     spawn(kind, async move {
         tokio::select! {
+            biased;
             () = task => {}
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }

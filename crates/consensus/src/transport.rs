@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use kontiki_storage::{Manifest, SnapshotDir};
+use kontiki_storage::Manifest;
 
+use crate::disk::Snapshot;
 use crate::{CallError, CallStream, ReplicaId};
 
 /// Another replica and where it is.
@@ -102,7 +103,7 @@ pub trait Transport: Send + Sync + 'static {
         to: &Peer,
         vote: Bytes,
         keyring: Bytes,
-        snapshot: SnapshotDir,
+        snapshot: Snapshot,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 

@@ -25,6 +25,7 @@ openraft::declare_raft_types!(
         NodeId = ReplicaId,
         Node = PeerNode,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, ReplicaId>,
+        AsyncRuntime = crate::runtime::Runtime,
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, crate::machine::Machine>;
@@ -252,8 +253,8 @@ pub(crate) fn members(stored: &Membership) -> Vec<Member> {
     membership.nodes().map(member).collect()
 }
 
-/// Encodes with postcard, for messages between replicas and for storage. The format depends on the order of fields, so all
-/// replicas of a cluster must use compatible versions of openraft.
+/// Encodes with postcard, for messages between replicas and for storage. The format depends on the order of fields, also in
+/// openraft's types. `golden` fails if an update of openraft changes it.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     encode_onto(value, Vec::new())
 }

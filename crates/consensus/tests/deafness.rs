@@ -15,9 +15,9 @@ use common::{Cluster, PATIENCE, key};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
+use kontiki_consensus::disk::Snapshot;
 use kontiki_consensus::transport::{Inbound, Messages, Peer, Request, Transport, TransportError};
 use kontiki_consensus::{CallError, CallStream, Consensus, Member, ReplicaId, Timing};
-use kontiki_storage::SnapshotDir;
 use parking_lot::RwLock;
 use tokio::time::timeout;
 
@@ -117,7 +117,7 @@ impl Transport for Sender {
         _: &Peer,
         _: Bytes,
         _: Bytes,
-        _: SnapshotDir,
+        _: Snapshot,
         _: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         panic!("nobody falls that far behind")

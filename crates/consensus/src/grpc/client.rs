@@ -16,7 +16,6 @@ use hyper_util::rt::TokioIo;
 use kontiki_base::limits;
 use kontiki_base::trace;
 use kontiki_proto::raft as proto;
-use kontiki_storage::SnapshotDir;
 use parking_lot::Mutex;
 use proto::install_snapshot_request::Part;
 use proto::peer_service_client::PeerServiceClient;
@@ -30,6 +29,7 @@ use tonic::{Code, Status};
 
 use super::exchange::Exchange;
 use super::tls::{self, Keys};
+use crate::disk::Snapshot;
 use crate::transport::{Messages, Peer, Request, RequestKind, Transport, TransportError};
 use crate::{CallError, CallStream, ReplicaId};
 
@@ -176,7 +176,7 @@ impl Transport for Client {
         to: &Peer,
         vote: Bytes,
         keyring: Bytes,
-        snapshot: SnapshotDir,
+        snapshot: Snapshot,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let mut client = self.client(to, Traffic::Bulk);

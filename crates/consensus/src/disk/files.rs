@@ -1,0 +1,221 @@
+//! The disk in production: a data directory with the databases of `kontiki-storage`.
+
+use std::any::Any;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_state::{Applied, Object, State, Store};
+use kontiki_storage::{
+    DataDir, Done, Entry, Error, Identity, LogId, LogStore, Manifest, Meta, Receiver, Sealer,
+    SnapshotDir, StateStore, Vote,
+};
+
+use super::{
+    Chunks, Disk, Host, LogStorage, Snapshot, SnapshotReceiver, StateStorage, StoredSnapshot,
+};
+use crate::transport::Chunk;
+use crate::{Config, StartError};
+
+/// Distinguishes snapshots that are built at the same time.
+static BUILDS: AtomicU64 = AtomicU64::new(0);
+
+/// A data directory and its open databases. Cloning is cheap.
+#[derive(Clone)]
+pub(crate) struct Files {
+    pub dir: DataDir,
+    pub log: LogStore,
+    pub state: StateStore,
+}
+
+/// Opens or creates the data directory of a replica.
+pub(crate) fn open(config: &Config) -> Result<Disk, StartError> {
+    let identity = Identity {
+        cluster_id: config.cluster_id.clone(),
+        replica_id: config.replica_id,
+    };
+    let opened = Sealer::open(&config.sealing)
+        .and_then(|sealer| Ok(DataDir::open(&config.data_dir, &identity)?.sealed_by(sealer)));
+    opened
+        .map_err(Into::into)
+        .and_then(load)
+        .map_err(|error| StartError::Storage(error.to_string()))
+}
+
+/// Opens the databases of a data directory and reads all objects.
+pub(crate) fn load(dir: DataDir) -> Result<Disk, Box<dyn std::error::Error + Send + Sync>> {
+    let log = LogStore::open(&dir)?;
+    let state = StateStore::open(&dir)?;
+    let meta = state.meta();
+    let store = Store::new(State::load(meta.origin, state.objects()?)?);
+    let snapshot = SnapshotDir::newest(&dir)?.map(shared);
+    // Only now, when everything could be read: a new keyring must not replace a missing one that the data needs.
+    let sealer = dir.sealer().clone();
+    sealer.save()?;
+    if log.last().is_none() && meta.applied.is_none() {
+        sealer.settle(sealer.epoch())?;
+    }
+    let files = Files { dir, log, state };
+    Ok(Disk {
+        log: Arc::new(files.log.clone()),
+        state: Arc::new(files.clone()),
+        host: Arc::new(files.clone()),
+        store,
+        snapshot,
+        sealer,
+        files: Some(files),
+    })
+}
+
+/// The directory of a snapshot.
+pub(crate) fn directory(snapshot: &Snapshot) -> io::Result<&SnapshotDir> {
+    let snapshot: &dyn Any = &**snapshot;
+    snapshot
+        .downcast_ref()
+        .ok_or_else(|| io::Error::other("the snapshot is not stored in a data directory"))
+}
+
+fn shared(snapshot: SnapshotDir) -> Snapshot {
+    Arc::new(snapshot)
+}
+
+impl LogStorage for LogStore {
+    fn purged(&self) -> Option<LogId> {
+        LogStore::purged(self)
+    }
+
+    fn last(&self) -> Option<LogId> {
+        LogStore::last(self)
+    }
+
+    fn vote(&self) -> Option<Vote> {
+        LogStore::vote(self)
+    }
+
+    fn committed(&self) -> Option<LogId> {
+        LogStore::committed(self)
+    }
+
+    fn entries(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
+        LogStore::entries(self, range, max_bytes)
+    }
+
+    fn bytes_appended(&self) -> u64 {
+        LogStore::bytes_appended(self)
+    }
+
+    fn sync_running_for(&self) -> Option<Duration> {
+        LogStore::sync_running_for(self)
+    }
+
+    fn save_vote(&self, vote: Vote, done: Done) {
+        LogStore::save_vote(self, vote, done);
+    }
+
+    fn save_committed(&self, committed: Option<LogId>) {
+        LogStore::save_committed(self, committed);
+    }
+
+    fn append(&self, entries: Vec<Entry>, done: Done) {
+        LogStore::append(self, entries, done);
+    }
+
+    fn truncate_after(&self, after: Option<LogId>, done: Done) {
+        LogStore::truncate_after(self, after, done);
+    }
+
+    fn purge(&self, upto: LogId, done: Done) {
+        LogStore::purge(self, upto, done);
+    }
+
+    fn close(&self) {
+        LogStore::close(self);
+    }
+}
+
+impl StateStorage for Files {
+    fn meta(&self) -> Meta {
+        self.state.meta()
+    }
+
+    fn apply(&self, applied: &[Applied], meta: Meta) {
+        self.state.apply(applied, meta);
+    }
+
+    fn flush(&self) {
+        self.state.flush();
+    }
+
+    fn needed_from(&self) -> u64 {
+        self.state.needed_from()
+    }
+
+    fn build_snapshot(&self, previous: Option<&Snapshot>) -> Result<Snapshot, Error> {
+        let tag = format!("build-{}", BUILDS.fetch_add(1, Ordering::Relaxed));
+        let previous = previous.and_then(|previous| directory(previous).ok());
+        SnapshotDir::build(&self.dir, &self.state, &tag, previous).map(shared)
+    }
+
+    fn receive_snapshot(&self, manifest: Manifest) -> Result<Box<dyn SnapshotReceiver>, Error> {
+        let receiver = Receiver::begin(&self.dir, manifest, SystemRandom.bits())?;
+        Ok(Box::new(receiver))
+    }
+
+    fn install_snapshot(&self, snapshot: &Snapshot) -> io::Result<(Meta, Vec<Object>)> {
+        self.state
+            .install(directory(snapshot)?)
+            .map_err(io::Error::other)
+    }
+
+    fn close(&self) {
+        self.state.close();
+    }
+}
+
+impl StoredSnapshot for SnapshotDir {
+    fn manifest(&self) -> &Manifest {
+        SnapshotDir::manifest(self)
+    }
+
+    fn chunks(&self) -> Chunks {
+        Chunks(Box::new(SnapshotDir::chunks(self)))
+    }
+
+    fn keep(&self) {
+        SnapshotDir::keep(self);
+    }
+
+    fn retire(&self) {
+        SnapshotDir::retire(self);
+    }
+}
+
+impl SnapshotReceiver for Receiver {
+    fn write(&mut self, chunk: &Chunk) -> Result<(), Error> {
+        self.chunk(&chunk.file, chunk.offset, &chunk.data, chunk.sum)
+    }
+
+    fn finish(self: Box<Self>) -> Result<Snapshot, Error> {
+        Receiver::finish(*self).map(shared)
+    }
+}
+
+impl Host for Files {
+    fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+        tokio::task::spawn_blocking(work).map(drop).boxed()
+    }
+
+    fn free_bytes(&self) -> Result<u64, Error> {
+        kontiki_storage::free_bytes(self.dir.root())
+    }
+
+    fn abort(&self, reason: &str) {
+        tracing::error!(error = reason, "raft failed; ending the process");
+        std::process::abort();
+    }
+}
