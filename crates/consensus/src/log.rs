@@ -143,3 +143,6 @@ async fn durable(ask: impl FnOnce(Done)) -> io::Result<()> {
         .await
         .map_err(|_| io::Error::other("the log is closed"))
 }
+
+#[cfg(test)]
+mod suite;
