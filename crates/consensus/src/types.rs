@@ -288,6 +288,9 @@ fn invalid(error: postcard::Error) -> io::Error {
 }
 
 #[cfg(test)]
+mod golden;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
