@@ -155,9 +155,7 @@ fn engines_are_named_by_their_owner_only() {
         let name = package["name"].as_str().unwrap();
         for (engine, owner) in OWNED {
             assert!(
-                name == *owner
-                    || name == "kontiki-sim"
-                    || dependencies(&package).all(|dependency| dependency != *engine),
+                name == *owner || dependencies(&package).all(|dependency| dependency != *engine),
                 "{name} names {engine}, which belongs to {owner}"
             );
         }

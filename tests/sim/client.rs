@@ -6,20 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_state::{Command, Header, Key, Object, Op, OpResult, Precondition, Proposal, Revision};
-use openraft::ReadPolicy;
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::errors::{ClientWriteError, RaftError};
+use kontiki_consensus::{Lane, Leadership, ProposeError};
+use kontiki_state::{
+    Header, Key, Object, Op, OpResult, Precondition, Proposal, Revision, Snapshot,
+};
 use tokio::time::Instant;
 
 use crate::bug::Bug;
 use crate::history::{Conflict, Governed, Listed, Over, Read, Told, Watched, Write, content};
+use crate::life::Running;
 use crate::machine::RESOURCE;
-use crate::types::{Data, Id};
-use crate::world::World;
+use crate::world::{Id, World};
 
 const KEYS: u64 = 3;
 const TIMEOUT: Duration = Duration::from_millis(1500);
+/// One write in so many waits until the replica itself gives up.
+const PATIENT_ONE_IN: u64 = 100;
 /// Events in one piece of a watch.
 const PIECE: usize = 5;
 
@@ -47,22 +49,24 @@ async fn pause(world: &World, longest_ms: u64) {
     tokio::time::sleep(Duration::from_millis(world.below(longest_ms))).await;
 }
 
+/// The state of a replica after a read barrier; `None` if it does not answer in time.
+pub async fn read_linearizably(world: &World, replica: Id) -> Option<Snapshot> {
+    let Running {
+        life, consensus, ..
+    } = world.running(replica)?;
+    let barrier = tokio::time::timeout(TIMEOUT, consensus.read_barrier());
+    life.until_over(barrier).await?.ok()?.ok()?;
+    Some(consensus.store().snapshot())
+}
+
 async fn read(world: &World, replica: Id, key: Key) {
-    let (Some(raft), Some(machine)) = (world.raft(replica), world.machine(replica)) else {
-        return;
+    let asked = world.history.now();
+    let snapshot = if world.has(Bug::ReadsWithoutBarrier) {
+        world.store(replica).map(|store| store.snapshot())
+    } else {
+        read_linearizably(world, replica).await
     };
-    let (asked, life) = (world.history.now(), world.life(replica));
-    if !world.has(Bug::ReadsWithoutBarrier) {
-        let barrier = raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        if !matches!(tokio::time::timeout(TIMEOUT, barrier).await, Ok(Ok(_))) {
-            return;
-        }
-    }
-    // A process that has ended answers nobody.
-    if world.life(replica) != life {
-        return;
-    }
-    let snapshot = machine.replica.lock().store.snapshot();
+    let Some(snapshot) = snapshot else { return };
     let object = snapshot.get(&key);
     let read = Read {
         replica,
@@ -109,11 +113,11 @@ fn update(object: &Object, unique: &str) -> Op {
 }
 
 async fn write(world: &World, replica: Id, key: Key, unique: String) {
-    let Some(machine) = world.machine(replica) else {
+    let Some(store) = world.store(replica) else {
         return;
     };
     // What this replica has may be old: preconditions must hold all the same.
-    let stored = machine.replica.lock().store.snapshot().get(&key);
+    let stored = store.snapshot().get(&key);
     if world.below(4) == 0 {
         pause(world, 300).await;
     }
@@ -163,7 +167,7 @@ async fn write(world: &World, replica: Id, key: Key, unique: String) {
         },
         Answer::NotProposed => Told::Refused,
         Answer::Nothing if world.has(Bug::TimeoutIsSuccess) => {
-            let newest = machine.replica.lock().store.revision();
+            let newest = store.revision();
             Told::Done(world.history.now(), newest + 1)
         }
         Answer::Nothing if world.has(Bug::TimeoutIsFailure) => Told::Refused,
@@ -199,10 +203,10 @@ async fn retry_blindly(world: &World, op: Op) {
 
 /// Two keys that are written together or not at all.
 async fn transact(world: &World, replica: Id, unique: String) {
-    let Some(machine) = world.machine(replica) else {
+    let Some(store) = world.store(replica) else {
         return;
     };
-    let snapshot = machine.replica.lock().store.snapshot();
+    let snapshot = store.snapshot();
     let op = |name: &str| {
         let (key, unique) = (
             Key::new(RESOURCE, "pairs", name),
@@ -262,23 +266,33 @@ pub enum Answer {
     Nothing,
 }
 
-/// Proposes at a replica, which must lead.
+/// Proposes at a replica, which forwards the proposal unless it leads.
 pub async fn propose(world: &World, replica: Id, proposal: Proposal) -> Answer {
-    let Some(raft) = world.raft(replica) else {
+    let Some(running) = world.running(replica) else {
         return Answer::NotProposed;
     };
-    if world.refuses(replica) {
-        return Answer::NotProposed;
+    let patience = (!world.one_in(PATIENT_ONE_IN)).then_some(TIMEOUT);
+    match commit(&running, proposal, Lane::User, patience).await {
+        Some(Ok(results)) => Answer::Results(results),
+        Some(Err(ProposeError::Unknown)) | None => Answer::Nothing,
+        Some(Err(_)) => Answer::NotProposed,
     }
-    let command = Command::Batch {
-        proposals: vec![proposal],
-    };
-    let proposed = raft.client_write(Data(command.encode()));
-    match tokio::time::timeout(TIMEOUT, proposed).await {
-        Ok(Ok(answer)) => Answer::Results(OpResult::decode_all(&answer.data.0).unwrap()),
-        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Answer::NotProposed,
-        Ok(Err(_)) | Err(_) => Answer::Nothing,
+}
+
+/// Proposes, and gives up after `patience` if there is one. Returns `None` if the replica crashes meanwhile.
+pub async fn commit(
+    replica: &Running,
+    proposal: Proposal,
+    lane: Lane,
+    patience: Option<Duration>,
+) -> Option<Result<Vec<OpResult>, ProposeError>> {
+    let proposing = replica.consensus.propose(proposal, lane);
+    let proposing = tokio::time::timeout(patience.unwrap_or(Duration::MAX), proposing);
+    let answer = replica.life.until_over(proposing).await?;
+    if answer == Ok(Err(ProposeError::DiskFull)) {
+        replica.life.world.count(|outcome| outcome.refused += 1);
     }
+    Some(answer.unwrap_or(Err(ProposeError::Unknown)))
 }
 
 /// What a leader does by itself: computes for a while, then has whoever leads then write it.
@@ -286,14 +300,13 @@ pub async fn govern(world: Arc<World>, replica: Id, until: Instant) {
     let mut n = 0;
     while Instant::now() < until {
         pause(&world, 200).await;
-        let Some(raft) = world.raft(replica) else {
+        let Some(running) = world.running(replica) else {
             continue;
         };
-        let metrics = raft.server_metrics().borrow_watched().clone();
-        if metrics.current_leader != Some(replica) {
+        let Leadership { term, leader, .. } = *running.consensus.leadership().borrow();
+        if leader != Some(replica) {
             continue;
         }
-        let term = metrics.vote.leader_id.term;
         pause(&world, 600).await;
         n += 1;
         let unique = format!("term-{term}-{replica}-{n}");
@@ -340,11 +353,9 @@ pub async fn watch(world: Arc<World>, until: Instant) {
     while Instant::now() < until {
         pause(&world, 250).await;
         let replica = world.any_replica();
-        let Some(machine) = world.machine(replica) else {
+        let Some(store) = world.store(replica) else {
             continue;
         };
-        let machine = machine.replica.lock();
-        let store = &machine.store;
         let from = match after {
             // A replica that lags is waited for.
             Some(after) if after > store.revision() => continue,
@@ -392,11 +403,11 @@ pub async fn watch(world: Arc<World>, until: Instant) {
 pub async fn list(world: Arc<World>, until: Instant) {
     while Instant::now() < until {
         pause(&world, 600).await;
-        let Some(machine) = world.machine(world.any_replica()) else {
+        let Some(store) = world.store(world.any_replica()) else {
             continue;
         };
-        let first = machine.replica.lock().store.snapshot();
-        let page = |snapshot: &kontiki_state::Snapshot, second: bool| -> BTreeMap<Key, Revision> {
+        let first = store.snapshot();
+        let page = |snapshot: &Snapshot, second: bool| -> BTreeMap<Key, Revision> {
             let objects = snapshot.list(RESOURCE, None, None);
             let half = objects.filter(|object| (&*object.key.namespace > "default") == second);
             half.map(|object| (object.key.clone(), object.revision))
@@ -405,7 +416,7 @@ pub async fn list(world: Arc<World>, until: Instant) {
         let mut found = page(&first, false);
         pause(&world, 300).await;
         let second = match world.has(Bug::PagesOfTwoRevisions) {
-            true => machine.replica.lock().store.snapshot(),
+            true => store.snapshot(),
             false => first.clone(),
         };
         found.extend(page(&second, true));

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::invariants::agreement;
 use crate::machine::RESOURCE;
-use crate::types::Id;
+use crate::world::Id;
 
 /// Who wrote what, when it was asked, and what came back. `asked` and `told` count on the history's own clock.
 #[derive(Debug, Clone)]

@@ -1,8 +1,8 @@
-//! Seeded simulation of the control plane: Raft and `kontiki-state` over a disk, a network and a schedule of faults that all
-//! follow from one number.
+//! Seeded simulation of the control plane: the product's `kontiki-consensus` and `kontiki-state` over a disk, a network and
+//! a schedule of faults that all follow from one number.
 //!
 //! Time is tokio's paused clock on one thread, so that a simulated minute takes well under a second. Replicas crash at
-//! persist points (before and after each durable write), stand still, and are replaced by new ones. Disks are slow, full or
+//! persist points (before and after each durable write), stand still, stop, hand over, and are replaced by new ones. Disks are slow, full or
 //! fail, and keep half a record. Messages are dropped, delayed, reordered and duplicated, replicas are cut off from one another
 //! in one direction or both, and wall clocks are set. Every other seed has clients that read and write, the others the product's
 //! controllers, scheduler and dispatcher, nodes that end or fall silent, and a user (`plane`). What clients were told, what
@@ -12,7 +12,7 @@
 //! A seed that fails is printed with the command that replays it; `KONTIKI_SIM_BUG=NAME` adds a known bug to that, and without
 //! a seed tells which invariants find it (`all` takes them all). `KONTIKI_SIM_SEEDS=100000` takes more seeds than the suite.
 //!
-//! Deliberately absent: RocksDB and gRPC; `tests/cluster` kills those for real.
+//! Deliberately absent: RocksDB, encryption at rest and gRPC; `tests/cluster` kills those for real.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
@@ -21,13 +21,12 @@ mod client;
 mod disk;
 mod history;
 mod invariants;
+mod life;
 mod machine;
 mod network;
 mod panics;
 mod plane;
-mod runtime;
-mod types;
-mod watch;
+mod wire;
 mod world;
 
 use std::collections::BTreeMap;
@@ -60,7 +59,9 @@ fn play<T>(seed: u64, story: impl Future<Output = T>) -> T {
         .start_paused(true)
         .build()
         .unwrap();
-    let story = AssertUnwindSafe(|| runtime.block_on(types::seeded(seed, story)));
+    // Not the seed itself, from which the world draws: the two must not draw the same numbers.
+    kontiki_consensus::seed_this_thread(!seed);
+    let story = AssertUnwindSafe(|| runtime.block_on(story));
     let played = std::panic::catch_unwind(story);
     // Not while a panic is under way: the product's tasks would take that for one of theirs, and end the process.
     drop(runtime);

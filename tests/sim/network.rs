@@ -1,196 +1,278 @@
-//! A network that drops, delays, reorders and duplicates, and that cuts replicas off from one another.
+//! The replicas' `Transport`: a network that drops, delays, reorders and duplicates, and that cuts replicas off from one another.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::OptionalSend;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::impls::EmptyNode;
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+use bytes::Bytes;
+use futures::future::{BoxFuture, pending};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _};
+use kontiki_consensus::disk::Snapshot;
+use kontiki_consensus::transport::{
+    Chunk, Inbound, Messages, Peer, Request, RequestKind, Transport, TransportError,
 };
+use kontiki_consensus::{CallError, CallStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::bug::Bug;
-use crate::disk::Image;
-use crate::types::{Id, Raft, Snapshot, TypeConfig, Vote};
-use crate::world::World;
+use crate::life::{Life, Running};
+use crate::wire;
+use crate::world::{Delivery, Id, spawn};
 
-type RpcError = RPCError<TypeConfig>;
+/// Time-out for opening a stream.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// A connection that carries nothing for this long is given up.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between two attempts to get a message of a stream through a partition.
+const RETRANSMIT: Duration = Duration::from_millis(50);
 
-/// The way from one life of a replica to the others.
+/// The connections from one life of a replica to the others.
 #[derive(Clone)]
-pub struct Network {
-    pub world: Arc<World>,
-    pub from: Id,
-    pub life: u64,
-}
+pub struct Network(pub Life);
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Link;
-
-    async fn new_client(&mut self, target: Id, _node: &EmptyNode) -> Link {
-        Link {
-            network: self.clone(),
-            to: target,
-            replicates: true,
-            is_broken: false,
+impl Network {
+    /// The running replica with an id. A life that has ended reaches nobody, and waits here for ever.
+    async fn find(&self, to: Id) -> Result<Running, TransportError> {
+        if self.0.is_over() {
+            return pending().await;
         }
+        let world = &self.0.world;
+        if let Some(receiver) = world.running(to) {
+            return Ok(receiver);
+        }
+        sleep(Duration::from_millis(1 + world.below(8))).await;
+        Err(TransportError::NotSent("nobody listens".to_owned()))
     }
 
-    async fn new_heartbeat_client(&mut self, target: Id, node: &EmptyNode) -> Link {
-        Link {
-            replicates: false,
-            ..self.new_client(target, node).await
-        }
-    }
-}
-
-/// The way to one peer.
-pub struct Link {
-    network: Network,
-    to: Id,
-    /// Entries go by a connection, heartbeats and votes each by themselves.
-    replicates: bool,
-    /// An answer did not come, and the connection is to be made anew.
-    is_broken: bool,
-}
-
-impl Link {
-    /// One message and its answer, each with the faults of the moment.
-    async fn exchange<A, F>(
-        &self,
-        timeout: Duration,
-        deliver: impl Fn(Raft) -> F,
-    ) -> Result<A, RpcError>
-    where
-        A: Send + 'static,
-        F: Future<Output = Option<A>> + Send + 'static,
-    {
-        let world = &self.network.world;
-        let exchange = async {
-            let target = world
-                .deliver(self.network.from, self.network.life, self.to)
-                .await?;
-            if world.duplicates() {
-                crate::world::spawn({
-                    let (again, delay) = (deliver(target.clone()), world.below(50));
-                    async move {
-                        tokio::time::sleep(Duration::from_millis(delay)).await;
-                        again.await;
-                    }
-                });
+    /// Sends one message and waits for its answer, each with the faults of the moment. The message may still arrive after the
+    /// sender has given up.
+    async fn exchange<A: Send + 'static>(
+        self,
+        to: Id,
+        limit: Duration,
+        handle: impl FnOnce(Arc<dyn Inbound>) -> BoxFuture<'static, A> + Send + 'static,
+    ) -> Result<A, TransportError> {
+        let Running {
+            life: receiver,
+            consensus,
+            ..
+        } = self.find(to).await?;
+        let (mut caller, answered) = oneshot::channel();
+        spawn(async move {
+            let (sender, world) = (&self.0, &self.0.world);
+            let mut delivery = world.deliver(sender, &receiver).await;
+            if delivery == Delivery::Arrived {
+                let answer = tokio::select! {
+                    biased;
+                    answer = receiver.until_over(handle(consensus.inbound())) => answer,
+                    () = caller.closed() => None,
+                };
+                let Some(answer) = answer else { return };
+                delivery = world.deliver(&receiver, sender).await;
+                if delivery == Delivery::Arrived {
+                    let _ = caller.send(answer);
+                    return;
+                }
             }
-            let answer = deliver(target).await?;
-            world
-                .deliver(self.to, world.life(self.to), self.network.from)
-                .await?;
-            Some(answer)
-        };
-        match tokio::time::timeout(timeout, exchange).await {
-            Ok(Some(answer)) => Ok(answer),
-            Ok(None) | Err(_) => Err(lost()),
-        }
-    }
-}
-
-fn lost() -> RpcError {
-    Unreachable::new(&std::io::Error::other("lost")).into()
-}
-
-impl Link {
-    /// Whoever is not heard cannot agree to a connection.
-    fn cannot_connect(&self) -> bool {
-        self.network.world.is_cut(self.to, self.network.from)
-    }
-
-    /// A voter's answer; with a bug also that of one who was not reached.
-    fn count_unheard(
-        &self,
-        answer: Result<VoteResponse<TypeConfig>, RpcError>,
-        asked: &VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        match answer {
-            Err(_) if self.network.world.has(Bug::VoteCountedUnheard) => {
-                Ok(VoteResponse::new(asked.vote, asked.last_log_id, true))
+            // The sender notices a broken connection at once, and a partition only by its time-out.
+            if delivery == Delivery::Blocked {
+                caller.closed().await;
             }
-            answer => answer,
-        }
-    }
-}
-
-impl RaftNetworkV2<TypeConfig> for Link {
-    type SnapshotData = Image;
-
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let answer = match self.is_broken && self.cannot_connect() {
-            true => Err(lost()),
-            false => {
-                self.exchange(option.hard_ttl(), |raft| {
-                    let rpc = rpc.clone();
-                    async move { raft.append_entries(rpc).await.ok() }
-                })
-                .await
-            }
-        };
-        self.is_broken = self.replicates && answer.is_err();
-        match answer {
-            Err(_) if self.network.world.has(Bug::AppendAcknowledgedUnheard) => {
-                Ok(AppendEntriesResponse::Success)
-            }
-            answer => answer,
-        }
-    }
-
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let answer = self
-            .exchange(option.hard_ttl(), |raft| {
-                let rpc = rpc.clone();
-                async move { raft.vote(rpc).await.ok() }
-            })
-            .await;
-        self.count_unheard(answer, &rpc)
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let answer = self
-            .exchange(option.hard_ttl(), |raft| {
-                let rpc = rpc.clone();
-                async move { raft.pre_vote(rpc).await.ok() }
-            })
-            .await;
-        self.count_unheard(answer, &rpc)
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: Snapshot,
-        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        const TIMEOUT: Duration = Duration::from_secs(5);
-        let send = self.exchange(TIMEOUT, |raft| {
-            let snapshot = snapshot.clone();
-            async move { raft.install_full_snapshot(vote, snapshot).await.ok() }
         });
-        tokio::select! {
-            biased;
-            closed = cancel => Err(closed.into()),
-            answer = send => answer.map_err(|error| Unreachable::new(&error).into()),
+        match timeout(limit, answered).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(_)) | Err(_) => Err(lost()),
         }
+    }
+
+    /// Sends a request a second time, a little later, and ignores the answer.
+    fn repeat(&self, to: Id, request: Request, limit: Duration) {
+        let (network, from) = (self.clone(), self.0.id);
+        spawn(async move {
+            sleep(Duration::from_millis(network.0.world.below(50))).await;
+            let handle = move |inbound: Arc<dyn Inbound>| inbound.request(from, request);
+            let _ = network.exchange(to, limit, handle).await;
+        });
+    }
+
+    /// Opens a connection, which needs both directions.
+    async fn connect(&self, to: Id) -> Result<Running, TransportError> {
+        let receiver = self.find(to).await?;
+        let handshake = async {
+            carry(&self.0, &receiver.life).await?;
+            carry(&receiver.life, &self.0).await
+        };
+        match timeout(CONNECT_TIMEOUT, handshake).await {
+            Ok(Ok(())) => Ok(receiver),
+            Ok(Err(_)) | Err(_) => Err(TransportError::NotSent("no connection".to_owned())),
+        }
+    }
+
+    /// Carries the messages of a stream in both directions, until either side closes it or the connection breaks.
+    async fn pump(
+        self,
+        receiver: Running,
+        mut requests: BoxStream<'static, Bytes>,
+        answered: mpsc::UnboundedSender<Result<Bytes, TransportError>>,
+    ) {
+        let (arrived, incoming) = mpsc::unbounded_channel();
+        let incoming = UnboundedReceiverStream::new(incoming).boxed();
+        let inbound = receiver.consensus.inbound();
+        let mut answers = inbound.append_stream(self.0.id, incoming);
+        let forward = async {
+            while let Some(request) = requests.next().await {
+                carry(&self.0, &receiver.life).await?;
+                let _ = arrived.send(Ok(request));
+            }
+            // The receiver ends the stream once it has answered everything.
+            drop(arrived);
+            pending().await
+        };
+        let backward = async {
+            while let Some(answer) = answers.next().await {
+                carry(&receiver.life, &self.0).await?;
+                let _ = answered.send(answer);
+            }
+            Ok(())
+        };
+        let ended = tokio::select! {
+            biased;
+            () = answered.closed() => Ok(()),
+            () = receiver.life.ended.cancelled() => Err(lost()),
+            ended = forward => ended,
+            ended = backward => ended,
+        };
+        if let Err(error) = ended {
+            let _ = answered.send(Err(error));
+        }
+    }
+}
+
+/// Carries one message of a connection. As in TCP, a partition holds it back until the connection is given up.
+async fn carry(from: &Life, to: &Life) -> Result<(), TransportError> {
+    let carrying = async {
+        loop {
+            match from.world.deliver(from, to).await {
+                Delivery::Arrived => return Ok(()),
+                Delivery::Dropped => return Err(lost()),
+                Delivery::Blocked => sleep(RETRANSMIT).await,
+            }
+        }
+    };
+    let carried = timeout(KEEPALIVE_TIMEOUT, carrying).await;
+    carried.unwrap_or_else(|_| Err(lost()))
+}
+
+fn lost() -> TransportError {
+    TransportError::Lost("the message or its answer was lost".to_owned())
+}
+
+/// A stream that acknowledges a few requests which nobody received, and then breaks.
+fn forged_acknowledgements(requests: BoxStream<'static, Bytes>) -> Messages {
+    let acknowledge = |request: Bytes| async move {
+        sleep(Duration::from_millis(1)).await;
+        Ok(wire::entries_acknowledged(&request))
+    };
+    let forged = requests.take(3).then(acknowledge);
+    forged.chain(stream::iter([Err(lost())])).boxed()
+}
+
+impl Transport for Network {
+    fn request(
+        &self,
+        to: &Peer,
+        request: Request,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let (world, from) = (&self.0.world, self.0.id);
+        let is_vote = matches!(request.kind, RequestKind::Vote | RequestKind::PreVote);
+        // A transport delivers at most once, which forwarded proposals rely on. Raft itself must tolerate more.
+        let may_repeat = is_vote || request.kind == RequestKind::Append;
+        if may_repeat && world.duplicates() {
+            self.repeat(to.id, request.clone(), limit);
+        }
+        if request.kind == RequestKind::Propose {
+            world.count(|outcome| outcome.forwarded += 1);
+        }
+        let forged = (is_vote && world.has(Bug::VoteCountedUnheard))
+            .then(|| wire::vote_granted(&request.payload));
+        let handle = move |inbound: Arc<dyn Inbound>| inbound.request(from, request);
+        let exchange = self.clone().exchange(to.id, limit, handle);
+        exchange
+            .map(|answer| answer.flatten().or_else(|error| forged.ok_or(error)))
+            .boxed()
+    }
+
+    fn append_stream(
+        &self,
+        to: &Peer,
+        requests: BoxStream<'static, Bytes>,
+    ) -> BoxFuture<'static, Result<Messages, TransportError>> {
+        let (network, to) = (self.clone(), to.id);
+        async move {
+            let receiver = match network.connect(to).await {
+                Err(_) if network.0.world.has(Bug::AppendAcknowledgedUnheard) => {
+                    return Ok(forged_acknowledgements(requests));
+                }
+                connected => connected?,
+            };
+            let (answered, answers) = mpsc::unbounded_channel();
+            spawn(network.pump(receiver, requests, answered));
+            Ok(UnboundedReceiverStream::new(answers).boxed())
+        }
+        .boxed()
+    }
+
+    /// Leaves out the keyring, because simulated disks are not encrypted.
+    fn install_snapshot(
+        &self,
+        to: &Peer,
+        vote: Bytes,
+        _keyring: Bytes,
+        snapshot: Snapshot,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let from = self.0.id;
+        let handle = move |inbound: Arc<dyn Inbound>| {
+            let chunks = snapshot.chunks().map(|chunk| {
+                let (file, offset, data) = chunk.unwrap();
+                Ok(Chunk {
+                    file,
+                    offset,
+                    data: data.into(),
+                    sum: 0,
+                })
+            });
+            let (manifest, chunks) = (snapshot.manifest().clone(), stream::iter(chunks).boxed());
+            inbound.install_snapshot(from, vote, Bytes::new(), manifest, chunks)
+        };
+        let limit = limit.min(KEEPALIVE_TIMEOUT);
+        let exchange = self.clone().exchange(to.id, limit, handle);
+        exchange.map(Result::flatten).boxed()
+    }
+
+    fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool> {
+        let (life, to) = (self.0.clone(), to.id);
+        async move {
+            sleep(Duration::from_millis(life.world.below(8))).await;
+            life.world.refuses_connections(to, life.id)
+        }
+        .boxed()
+    }
+
+    fn call(
+        &self,
+        to: &Peer,
+        method: &'static str,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
+        let from = self.0.id;
+        let handle = move |inbound: Arc<dyn Inbound>| inbound.call(from, method.into(), payload);
+        let exchange = self.clone().exchange(to.id, KEEPALIVE_TIMEOUT, handle);
+        exchange
+            .map(|answer| answer.map_err(|error| CallError::Unreachable(error.to_string()))?)
+            .boxed()
     }
 }

@@ -25,9 +25,8 @@ use kontiki_state::{OpResult, Proposal, Snapshot};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::client::{Answer, propose};
-use crate::types::Id;
-use crate::world::World;
+use crate::client::{Answer, propose, read_linearizably};
+use crate::world::{Id, World};
 
 /// Machines.
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -153,25 +152,12 @@ fn beginnings() -> Vec<Write> {
     ]
 }
 
-/// Reads where it was sent, as everybody does by default.
-pub async fn read(world: &World, replica: Id) -> Option<Snapshot> {
-    let (raft, machine, life) = (
-        world.raft(replica)?,
-        world.machine(replica)?,
-        world.life(replica),
-    );
-    let barrier = raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
-    let done = tokio::time::timeout(Duration::from_millis(1500), barrier).await;
-    let answered = matches!(done, Ok(Ok(_))) && world.life(replica) == life;
-    answered.then(|| machine.replica.lock().store.snapshot())
-}
-
 /// Sees to it that some writes are made, wherever the leader is.
 async fn insist(world: &World, writes: impl Fn(&Snapshot) -> Vec<Write>) {
     loop {
         tokio::time::sleep(Duration::from_millis(20 + world.below(50))).await;
         let replica = world.leader().unwrap_or_else(|| world.any_replica());
-        let Some(snapshot) = read(world, replica).await else {
+        let Some(snapshot) = read_linearizably(world, replica).await else {
             continue;
         };
         let ops = ops(
@@ -258,9 +244,7 @@ fn delete(snapshot: &Snapshot, nth: usize) -> Vec<Write> {
 /// The state of a replica that runs.
 fn newest(world: &World) -> Option<Snapshot> {
     let mut replicas = world.replicas().into_iter();
-    let machine = replicas.find_map(|id| world.machine(id))?;
-    let snapshot = machine.replica.lock().store.snapshot();
-    Some(snapshot)
+    Some(replicas.find_map(|id| world.store(id))?.snapshot())
 }
 
 /// Whether a pod has ended. One that its node refused stays until somebody cleans up, and has a successor.

@@ -8,20 +8,19 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_base::random::{Random as _, SeededRandom};
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::impls::EmptyNode;
+use kontiki_state::Store;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::bug::Bug;
 use crate::client;
-use crate::disk::{Disk, Durable, Image};
+use crate::disk::Durable;
 use crate::history::{History, Told};
 use crate::invariants::{INVARIANTS, agreement, convergence};
-use crate::machine::{Machine, Replica};
-use crate::network::Network;
-use crate::types::{Id, Raft};
+use crate::life::{Life, Running, member};
 use crate::{panics, plane};
 
 mod deafness;
@@ -30,6 +29,8 @@ mod faults;
 mod members;
 mod outcome;
 
+pub use faults::Delivery;
+pub use kontiki_consensus::ReplicaId as Id;
 pub use outcome::Outcome;
 
 use faults::Weather;
@@ -62,9 +63,11 @@ struct Seat {
     is_taken: bool,
     durable: Arc<Mutex<Durable>>,
     life: u64,
-    running: Option<(Raft, Machine)>,
-    /// Raft handles of past lives: kept, so that none ends in good order.
-    dead: Vec<Raft>,
+    /// Ends the present life, also while it is starting.
+    ended: CancellationToken,
+    running: Option<Running>,
+    /// The last life ended while its machine stayed up, so that connections to it are refused.
+    refuses_connections: bool,
 }
 
 /// Everything that a seed decides.
@@ -96,10 +99,13 @@ pub struct World {
     outcome: Mutex<Outcome>,
 }
 
-/// Starts a task of the simulation, with its own branch of the seed's randomness.
-pub fn spawn<F: Future<Output = ()> + Send + 'static>(future: F) {
-    use openraft_rt::AsyncRuntime as _;
-    drop(crate::types::Runtime::spawn(future));
+/// Starts a task of the simulation.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a panic must end the run, not the process"
+)]
+pub fn spawn<F: Future<Output = ()> + Send + 'static>(future: F) -> JoinHandle<()> {
+    tokio::spawn(future)
 }
 
 /// Starts a client; answers when it is done.
@@ -178,10 +184,9 @@ impl World {
         for id in 1..=n_replicas {
             world.start(id).await;
         }
-        let members: BTreeMap<Id, EmptyNode> = (1..=n_replicas)
-            .map(|id| (id, EmptyNode::default()))
-            .collect();
-        world.raft(1).unwrap().initialize(members).await.unwrap();
+        let members = (1..=n_replicas).map(member).collect();
+        let first = world.running(1).unwrap().consensus;
+        first.bootstrap(members).await.unwrap();
         // Faults begin with a cluster: one that was never made has nothing to lose.
         world.agree().await;
         world
@@ -260,6 +265,16 @@ impl World {
         self.bug == Some(bug)
     }
 
+    /// Whether this run has any bug.
+    pub fn has_any_bug(&self) -> bool {
+        self.bug.is_some()
+    }
+
+    /// Counts something that happened.
+    pub fn count(&self, count: impl FnOnce(&mut Outcome)) {
+        count(&mut self.outcome.lock());
+    }
+
     /// Adds something that happened, and when, to the trace.
     pub fn trace(&self, what: impl Hash) {
         let mut hasher = Fnv(self.outcome.lock().trace);
@@ -287,8 +302,8 @@ impl World {
 
     /// Who leads, as the first replica that knows of a leader says.
     pub fn leader(&self) -> Option<Id> {
-        let mut rafts = self.replicas().into_iter().filter_map(|id| self.raft(id));
-        rafts.find_map(|raft| raft.server_metrics().borrow_watched().current_leader)
+        let known = |id| self.running(id)?.consensus.leadership().borrow().leader;
+        self.replicas().into_iter().find_map(known)
     }
 
     /// A number below `bound` from the seed.
@@ -301,26 +316,19 @@ impl World {
         self.seats.lock()[&id].life
     }
 
-    /// The running Raft of a replica.
-    pub fn raft(&self, id: Id) -> Option<Raft> {
-        self.seats.lock()[&id]
-            .running
-            .as_ref()
-            .map(|(raft, _)| raft.clone())
+    /// A replica, if it has started and not crashed since.
+    pub fn running(&self, id: Id) -> Option<Running> {
+        self.seats.lock()[&id].running.clone()
     }
 
-    /// The running state of a replica.
-    pub fn machine(&self, id: Id) -> Option<Machine> {
-        self.seats.lock()[&id]
-            .running
-            .as_ref()
-            .map(|(_, machine)| machine.clone())
+    /// Whether a replica has started and not crashed since.
+    fn is_running(&self, id: Id) -> bool {
+        self.seats.lock()[&id].running.is_some()
     }
 
-    /// The newest state of a running replica.
-    pub fn machine_image(&self, id: Id) -> Option<Image> {
-        self.machine(id)
-            .map(|machine| machine.replica.lock().image())
+    /// The store of a running replica.
+    pub fn store(&self, id: Id) -> Option<Store> {
+        Some(self.running(id)?.consensus.store().clone())
     }
 
     async fn start(self: &Arc<Self>, id: Id) {
@@ -328,47 +336,24 @@ impl World {
             let mut seats = self.seats.lock();
             let seat = seats.get_mut(&id).unwrap();
             seat.life += 1;
-            (seat.life, seat.durable.clone())
+            seat.ended = CancellationToken::new();
+            let life = Life {
+                world: self.clone(),
+                id,
+                number: seat.life,
+                ended: seat.ended.clone(),
+            };
+            (life, seat.durable.clone())
         };
-        let replica = Replica::load(&durable.lock().machine);
-        let disk = Disk::open(self.clone(), id, life, durable);
-        let machine = Machine {
-            replica: Arc::new(Mutex::new(replica)),
-            disk: disk.clone(),
-        };
-        let network = Network {
-            world: self.clone(),
-            from: id,
-            life,
-        };
-        let config = openraft::Config {
-            cluster_name: "simulation".into(),
-            heartbeat_interval: 50,
-            election_timeout_min: 200,
-            election_timeout_max: LEASE.as_millis() as u64,
-            quorum_loss_probe_interval: Some(3 * LEASE.as_millis() as u64),
-            enable_pre_vote: Some(true),
-            enable_leader_restore: Some(false),
-            snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(30),
-            max_in_snapshot_log_to_keep: 10,
-            ..openraft::Config::default()
-        };
-        let config = Arc::new(config.validate().unwrap());
-        let raft = Raft::new(id, config, network, disk, machine.clone())
-            .await
-            .unwrap();
-        let mut seats = self.seats.lock();
-        let seat = seats.get_mut(&id).unwrap();
-        // It may have crashed while it started.
-        if seat.life == life {
-            seat.running = Some((raft, machine));
-        } else {
-            seat.dead.push(raft);
+        if let Some(running) = life.start(durable).await {
+            let mut seats = self.seats.lock();
+            let seat = seats.get_mut(&id).unwrap();
+            (seat.running, seat.refuses_connections) = (Some(running), false);
         }
     }
 
     async fn finish(&self) -> Outcome {
-        let last = |id| self.machine(id).unwrap().replica.lock().store.snapshot();
+        let last = |id| self.store(id).unwrap().snapshot();
         let last: Vec<_> = self.replicas().into_iter().map(last).collect();
         let mut outcome = self.outcome.lock().clone();
         self.history.look(|seen| {
@@ -389,6 +374,10 @@ impl World {
             outcome.containers = seen.containers.len() as u64;
             outcome.revision = last[0].revision();
         });
+        // The replicas refer to the world, so neither would ever be freed.
+        for seat in self.seats.lock().values_mut() {
+            seat.running = None;
+        }
         outcome
     }
 }

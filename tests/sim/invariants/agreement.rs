@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_state::{Revision, Snapshot};
 
 use crate::history::{Change, Seen};
-use crate::types::Id;
+use crate::world::Id;
 
 /// Compares a state with that of whoever was there first.
 pub fn same_hash(seen: &mut Seen, id: Id, index: u64, hash: u64) {

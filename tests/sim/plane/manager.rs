@@ -11,8 +11,7 @@ use kontiki_dispatcher::Dispatcher;
 
 use super::WallClock;
 use super::local::{LOOK, Local};
-use crate::types::Id;
-use crate::world::World;
+use crate::world::{Id, World};
 
 /// The controllers that this plane has work for.
 const RUNNING: &[&str] = &[
@@ -49,11 +48,11 @@ pub async fn run(world: Arc<World>, id: Id) {
             ask: Arc::new(|_| std::future::ready(Err("nobody answers".to_owned())).boxed()),
             only: Some(RUNNING),
         };
-        let leadership = local.leadership();
+        let leadership = local.consensus().leadership();
         let running = kontiki_controller_manager::run(local.clone(), leadership, options);
         tokio::select! {
             biased;
-            () = local.follow() => {}
+            () = local.until_over() => {}
             () = running => {}
         }
     }

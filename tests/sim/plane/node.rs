@@ -26,8 +26,7 @@ use super::local::Front;
 use super::{CPU_MILLI, NODES, WallClock};
 use crate::bug::Bug;
 use crate::history::{Container, History};
-use crate::types::Id;
-use crate::world::World;
+use crate::world::{Id, World};
 
 /// One message in so many is the last of its session, while there are faults.
 const BREAKS_ONE_IN: u64 = 30;

@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_state::{Key, OpResult, Proposal};
-use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::{World, spawn};
+use super::{Id, World, spawn};
 use crate::client::{Answer, create, propose};
 use crate::machine::RESOURCE;
-use crate::types::Id;
 
 /// Between two writes.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -45,8 +43,8 @@ impl World {
     /// A replica that leads, as it says itself, though the first one may not know.
     fn another_leader(&self, first: Id) -> Option<Id> {
         let leads = |id: &Id| {
-            let raft = self.raft(*id);
-            raft.is_some_and(|raft| raft.server_metrics().borrow_watched().state.is_leader())
+            let running = self.running(*id);
+            running.is_some_and(|it| it.consensus.leadership().borrow().is_leader)
         };
         let mut others = self.replicas().into_iter().filter(|id| *id != first);
         others.find(leads)

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::World;
-use crate::types::Id;
+use super::{Id, World};
 
 /// One durable write in so many fails.
 const ERROR_ONE_IN: u64 = 400;
@@ -48,17 +47,19 @@ impl World {
         self.outcome.lock().full_disks += 1;
     }
 
-    /// Whether a leader takes no proposals, so that the reserve is left to what it must write.
-    pub fn refuses(&self, leader: Id) -> bool {
-        let refuses = self.full.lock().contains_key(&leader);
-        self.outcome.lock().refused += u64::from(refuses);
-        refuses
+    /// The free space that a replica sees on its disk. The reserve of a full disk is too small to count.
+    pub fn free_bytes(&self, id: Id) -> u64 {
+        if self.full.lock().contains_key(&id) {
+            0
+        } else {
+            1 << 40
+        }
     }
 
     /// Whether the next write of a replica fails: for want of room, or because the disk is broken.
     pub fn write_fails(&self, id: Id) -> bool {
         // Whoever starts it waits for it.
-        if self.raft(id).is_none() {
+        if !self.is_running(id) {
             return false;
         }
         let has_room = match self.full.lock().get_mut(&id) {

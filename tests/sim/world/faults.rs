@@ -4,14 +4,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::World;
+use super::{Id, World, spawn};
 use crate::invariants::convergence;
-use crate::types::{Id, Raft};
+use crate::life::{Life, Running};
 
 const HOUR_MS: u64 = 3_600_000;
+/// How long an operator waits for a transfer of leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The fate of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivery {
+    Arrived,
+    /// Its connection broke, or the process at either end has ended.
+    Dropped,
+    /// A partition is in its way.
+    Blocked,
+}
 
 /// How often something goes wrong.
 #[derive(Debug, Clone, Copy)]
@@ -61,47 +72,70 @@ impl World {
 
     /// Ends a life: nothing that is not durable is left, and nothing of it reaches anybody.
     pub fn crash(&self, id: Id) {
-        let mut seats = self.seats.lock();
-        let seat = seats.get_mut(&id).unwrap();
-        seat.life += 1;
-        if let Some((raft, _)) = seat.running.take() {
-            seat.dead.push(raft);
-            self.outcome.lock().crashes += 1;
+        let running = {
+            let mut seats = self.seats.lock();
+            let seat = seats.get_mut(&id).unwrap();
+            seat.life += 1;
+            seat.ended.cancel();
+            // Otherwise the whole machine is gone, and the others only notice its silence.
+            seat.refuses_connections = self.below(2) == 0;
+            seat.running.take()
+        };
+        let Some(running) = running else { return };
+        self.outcome.lock().crashes += 1;
+        // Its disk and network are dead already. This only ends its tasks, which would cost time.
+        spawn(async move { running.consensus.shutdown().await });
+        for other in self.replicas() {
+            if self.refuses_connections(id, other)
+                && let Some(other) = self.running(other)
+            {
+                other.consensus.inbound().disconnected(id);
+            }
         }
     }
 
+    /// Whether `observer` can tell that the process of a replica has ended.
+    pub fn refuses_connections(&self, id: Id, observer: Id) -> bool {
+        let is_reachable = !self.is_cut(observer, id) && !self.is_cut(id, observer);
+        is_reachable && self.seats.lock()[&id].refuses_connections
+    }
+
     /// Whether the life of a replica ends here; true also when it ended before.
-    pub fn crash_point(&self, id: Id, life: u64, is_vote: bool) -> bool {
-        if self.life(id) != life {
+    pub fn crash_point(&self, life: &Life, is_vote: bool) -> bool {
+        if life.is_over() {
             return true;
         }
         let one_in = match is_vote {
             true => self.weather.vote_crash_one_in,
             false => self.weather.crash_one_in,
         };
-        if self.raft(id).is_none() || !self.one_in(one_in) {
+        if !self.is_running(life.id) || !self.one_in(one_in) {
             return false;
         }
-        self.crash(id);
+        self.crash(life.id);
         true
     }
 
-    /// The receiver of a message after its way, or none when it does not arrive.
-    pub async fn deliver(&self, from: Id, life: u64, to: Id) -> Option<Raft> {
-        self.stalled(from).await;
+    /// Takes as long as a message from one life to another does, and decides whether it arrives.
+    pub async fn deliver(&self, from: &Life, to: &Life) -> Delivery {
+        self.stalled(from.id).await;
         // What was sent arrives, even if its sender has died meanwhile.
-        if self.life(from) != life {
-            return None;
+        if from.is_over() {
+            return Delivery::Dropped;
         }
-        self.stalled(to).await;
+        self.stalled(to.id).await;
         let delay = self.below(8) + if self.one_in(25) { self.below(150) } else { 0 };
         tokio::time::sleep(Duration::from_millis(delay)).await;
-        let cut = self.is_cut(from, to);
-        if self.one_in(self.weather.drop_one_in) {
+        if self.is_cut(from.id, to.id) {
+            Delivery::Blocked
+        } else if to.is_over() {
+            Delivery::Dropped
+        } else if self.one_in(self.weather.drop_one_in) {
             self.outcome.lock().dropped += 1;
-            return None;
+            Delivery::Dropped
+        } else {
+            Delivery::Arrived
         }
-        if cut { None } else { self.raft(to) }
     }
 
     /// Whether a message arrives twice.
@@ -117,7 +151,7 @@ impl World {
         while Instant::now() < until {
             let lull_ms = 200 + self.below(self.weather.lull_ms);
             tokio::time::sleep(Duration::from_millis(lull_ms)).await;
-            match self.below(9) {
+            match self.below(11) {
                 0 => self.crash(self.any_replica()),
                 1 | 2 => {
                     *self.cut.lock() = self.partition();
@@ -128,6 +162,8 @@ impl World {
                 5 => self.slow_the_disks(),
                 6 => self.fill_disks(),
                 7 => self.set_a_clock(),
+                8 => self.stop_a_replica().await,
+                9 => self.transfer_leadership(),
                 // The power is gone.
                 _ => self.replicas().into_iter().for_each(|id| self.crash(id)),
             }
@@ -144,6 +180,34 @@ impl World {
         let still = replicas.filter(|id| (*id != leader) == others);
         self.stalls.lock().extend(still.map(|id| (id, until)));
         self.outcome.lock().stalls += 1;
+    }
+
+    /// A replica is asked to stop. If it leads, it hands over first.
+    async fn stop_a_replica(&self) {
+        let Some(Running {
+            life, consensus, ..
+        }) = self.running(self.any_replica())
+        else {
+            return;
+        };
+        if life.until_over(consensus.shutdown()).await.is_some() {
+            self.crash(life.id);
+            self.outcome.lock().stops += 1;
+        }
+    }
+
+    /// Somebody asks any replica to make any replica the leader.
+    fn transfer_leadership(self: &Arc<Self>) {
+        let (asked, to) = (self.running(self.any_replica()), self.any_replica());
+        let (world, Some(asked)) = (self.clone(), asked) else {
+            return;
+        };
+        spawn(async move {
+            let transfer = asked.consensus.transfer_leader(Some(to));
+            if let Ok(Ok(_)) = tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await {
+                world.outcome.lock().transfers += 1;
+            }
+        });
     }
 
     /// The leader dies, and the next one's clock is set forward as soon as it leads.
@@ -206,7 +270,7 @@ impl World {
 
     async fn restart_the_dead(self: &Arc<Self>) {
         for id in self.replicas() {
-            if self.raft(id).is_none() {
+            if !self.is_running(id) {
                 tokio::time::sleep(Duration::from_millis(self.below(300))).await;
                 self.start(id).await;
             }
@@ -226,14 +290,14 @@ impl World {
     /// Waits until all replicas follow one leader and have applied the same index.
     pub(super) async fn agree(&self) {
         let agreed = || {
-            let applied = |id| Some(self.machine(id)?.replica.lock().applied?.index);
+            let applied = |id| self.running(id)?.applied_index();
             let applied: BTreeSet<_> = self.replicas().into_iter().map(applied).collect();
             applied.len() == 1 && !applied.contains(&None) && self.leader().is_some()
         };
-        let metrics = |id| Some((id, self.raft(id)?.metrics().borrow_watched().clone()));
+        let status = |id| Some(self.running(id)?.consensus.status());
         let explain = || {
-            let metrics = self.replicas().into_iter().map(metrics);
-            format!("{:#?}", metrics.collect::<Vec<_>>())
+            let statuses = self.replicas().into_iter().map(status);
+            format!("{:#?}", statuses.collect::<Vec<_>>())
         };
         convergence::until("replicas do not agree", agreed, explain).await;
     }

@@ -1,0 +1,62 @@
+//! As much of the replicas' encoding as the simulation needs to read log entries and to forge answers for known bugs.
+//!
+//! These bytes never change, because replicas of different versions work together.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki_state::Command;
+use kontiki_storage::{Entry, LogId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// A term, the replica that was voted for, and whether a quorum has granted the vote.
+type Vote = (u64, Option<u64>, bool);
+
+/// The payload of a log entry.
+#[derive(Serialize, Deserialize)]
+enum Payload {
+    Blank,
+    Command(Bytes),
+    /// The sets of voters, and the name and both addresses of each member.
+    Membership(Vec<Vec<u64>>, BTreeMap<u64, [String; 3]>),
+}
+
+pub fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_stdvec(value).unwrap().into()
+}
+
+/// Decodes the beginning of `bytes`.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
+    postcard::from_bytes(bytes).unwrap()
+}
+
+/// The command in an entry; `None` for Raft's own entries.
+pub fn command(entry: &Entry) -> Option<Command> {
+    match decode(&entry.payload) {
+        Payload::Command(bytes) => Some(Command::decode(&bytes).unwrap()),
+        Payload::Blank | Payload::Membership(..) => None,
+    }
+}
+
+/// The payload of an entry with a command.
+pub fn payload(command: &Command) -> Bytes {
+    encode(&Payload::Command(command.encode().into()))
+}
+
+/// The payload of an entry that does nothing.
+pub fn blank() -> Bytes {
+    encode(&Payload::Blank)
+}
+
+/// The answer that grants a request for a vote.
+pub fn vote_granted(request: &[u8]) -> Bytes {
+    let (vote, last): (Vote, Option<LogId>) = decode(request);
+    encode(&(vote, true, last))
+}
+
+/// The answer in a replication stream that acknowledges all entries of a request.
+pub fn entries_acknowledged(request: &[u8]) -> Bytes {
+    let (_, previous, entries): (Vote, Option<LogId>, Vec<(LogId, Payload)>) = decode(request);
+    encode(&Ok::<_, ()>(entries.last().map(|(id, _)| *id).or(previous)))
+}
