@@ -32,19 +32,19 @@ macro_rules! bugs {
 bugs! {
     LogNotSynced "log-not-synced" 6 ["agreement" "acknowledged" "openraft"]
         "Entries are acknowledged before they are on the disk.",
-    VoteNotSynced "vote-not-synced" 216 ["agreement" "acknowledged" "openraft"]
+    VoteNotSynced "vote-not-synced" 0 ["votes" "agreement" "acknowledged" "openraft"]
         "A vote is given before it is on the disk.",
-    VoteForgotten "vote-forgotten" 2 ["agreement" "acknowledged" "openraft"]
+    VoteForgotten "vote-forgotten" 2 ["votes" "agreement" "acknowledged" "openraft"]
         "A restarted replica does not know how it voted.",
     LogCutShort "log-cut-short" 8 ["agreement" "acknowledged" "openraft"]
         "The end of the log is gone after a crash, and nobody minds.",
-    WipedReplicaReturns "wiped-replica-returns" 8 ["agreement" "acknowledged" "openraft"]
+    WipedReplicaReturns "wiped-replica-returns" 8 ["votes" "agreement" "acknowledged" "openraft"]
         "A replica that lost its disk returns under its old id.",
     TornRecordTrusted "torn-record-trusted" 0 ["agreement"]
         "The beginning of a record is taken for the record.",
     FailedWriteRepeated "failed-write-repeated" 0 ["disk_errors"]
         "After a failed write the next one succeeds, and all is told as done.",
-    PurgedTooEarly "purged-too-early" 10 ["agreement" "openraft" "world"]
+    PurgedTooEarly "purged-too-early" 10 ["agreement" "openraft" "life" "disk"]
         "The log is purged though the state on the disk still needs it.",
     AppliedTooFar "applied-too-far" 0 ["agreement"]
         "The state on the disk says that it is further than it is.",
@@ -82,7 +82,7 @@ bugs! {
         "A watch resumes with an event that it sent.",
     WatchIgnoresLostHistory "watch-ignores-lost-history" 40 ["watches"]
         "A watch goes on though its place in the history is gone.",
-    RoomGivenTwice "room-given-twice" 375 ["capacity"]
+    RoomGivenTwice "room-given-twice" 1 ["capacity"]
         "A binding without answer frees its room, and then takes effect.",
     SessionWithoutBarrier "session-without-barrier" 7 ["identity" "adoption"]
         "A node begins with whatever its replica has.",

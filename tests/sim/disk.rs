@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kontiki_consensus::disk::{Disk, Host, StateStorage};
+use kontiki_consensus::disk::{Disk, Host, LogStorage as _, StateStorage};
 use kontiki_storage::Error;
 use parking_lot::Mutex;
 
 use crate::bug::Bug;
+use crate::invariants::votes;
 use crate::life::Life;
 use crate::world::spawn;
 use log::{Log, Records};
@@ -41,6 +42,10 @@ pub fn open(life: &Life, durable: Arc<Mutex<Durable>>) -> (Disk, Arc<dyn StateSt
         }
     }
     let log = Arc::new(Log::open(life, &durable));
+    let term = log.vote().map_or(0, |vote| vote.term);
+    world
+        .history
+        .look(|seen| votes::recovered(seen, life.id, term));
     let newest = snapshot::newest(life, &durable);
     let state = Arc::new(StoredState::open(life, durable, log.clone()));
     let (host, store) = (Arc::new(life.clone()), state.store.clone());

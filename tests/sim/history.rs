@@ -139,6 +139,8 @@ pub struct Seen {
     pub applied_at: BTreeMap<Revision, Duration>,
     pub away: Vec<Away>,
     pub snapshots: u64,
+    /// The highest term in which each replica has granted a vote.
+    pub granted: BTreeMap<Id, u64>,
     /// Lives of replicas in which a write failed.
     pub failed: BTreeSet<(Id, u64)>,
 }

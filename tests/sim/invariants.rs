@@ -18,6 +18,7 @@ pub mod preconditions;
 pub mod reads;
 pub mod recovery;
 pub mod unknown;
+pub mod votes;
 pub mod watches;
 
 use crate::history::Seen;
@@ -25,7 +26,7 @@ use crate::history::Seen;
 /// Panics where what was seen breaks the invariant.
 type Check = fn(&Seen);
 
-/// Checked at the end; `agreement` and `disk_errors` are in between, `convergence` once the faults are over. What breaks one is
+/// Checked at the end; `agreement`, `disk_errors` and `votes` are in between, `convergence` once the faults are over. What breaks one is
 /// told with the name of its file.
 pub const INVARIANTS: &[Check] = &[
     acknowledged::check,

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::bug::Bug;
+use crate::invariants::votes;
 use crate::life::{Life, Running};
 use crate::wire;
 use crate::world::{Delivery, Id, spawn};
@@ -198,11 +199,19 @@ impl Transport for Network {
         }
         let forged = (is_vote && world.has(Bug::VoteCountedUnheard))
             .then(|| wire::vote_granted(&request.payload));
+        let (world, kind, to) = (world.clone(), request.kind, to.id);
         let handle = move |inbound: Arc<dyn Inbound>| inbound.request(from, request);
-        let exchange = self.clone().exchange(to.id, limit, handle);
-        exchange
-            .map(|answer| answer.flatten().or_else(|error| forged.ok_or(error)))
-            .boxed()
+        let exchange = self.clone().exchange(to, limit, handle);
+        async move {
+            let answer = exchange.await.flatten();
+            if kind == RequestKind::Vote
+                && let Some(term) = answer.as_deref().ok().and_then(wire::granted_term)
+            {
+                world.history.note(|seen| votes::granted(seen, to, term));
+            }
+            answer.or_else(|error| forged.ok_or(error))
+        }
+        .boxed()
     }
 
     fn append_stream(

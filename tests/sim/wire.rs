@@ -49,6 +49,12 @@ pub fn blank() -> Bytes {
     encode(&Payload::Blank)
 }
 
+/// The term of the vote that an answer grants; `None` if it refuses the vote.
+pub fn granted_term(answer: &[u8]) -> Option<u64> {
+    let ((term, ..), is_granted): (Vote, bool) = decode(answer);
+    is_granted.then_some(term)
+}
+
 /// The answer that grants a request for a vote.
 pub fn vote_granted(request: &[u8]) -> Bytes {
     let (vote, last): (Vote, Option<LogId>) = decode(request);

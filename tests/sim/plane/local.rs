@@ -17,10 +17,12 @@ use tokio::sync::watch;
 use crate::bug::Bug;
 use crate::client::commit;
 use crate::life::Running;
-use crate::world::{Id, World};
+use crate::world::{Id, World, spawn};
 
 /// One proposal in so many has no answer in time.
 const UNHEARD_ONE_IN: u64 = 8;
+/// Longest delay of such a proposal.
+const UNHEARD_DELAY_MS: u64 = 300;
 /// How often the simulation looks whether a replica has started, or whether the run is over.
 pub const LOOK: Duration = Duration::from_millis(50);
 
@@ -74,11 +76,20 @@ impl Local {
         if world.is_over() {
             return pending().await;
         }
-        // Now and then nobody hears of what is done a moment later.
-        let patience = world
-            .one_in(UNHEARD_ONE_IN)
-            .then(|| Duration::from_millis(world.below(15)));
-        match commit(&self.0, proposal, lane, patience).await {
+        let answer = if world.one_in(UNHEARD_ONE_IN) {
+            // The caller gives up, and the proposal arrives all the same, perhaps after later ones.
+            let (replica, delay) = (self.0.clone(), world.below(UNHEARD_DELAY_MS));
+            spawn(async move {
+                tokio::time::sleep(Duration::from_millis(delay)).await;
+                commit(&replica, proposal, lane, None).await;
+            });
+            let patience = tokio::time::sleep(Duration::from_millis(world.below(15)));
+            let given_up = self.0.life.until_over(patience).await;
+            given_up.map(|()| Err(ProposeError::Unknown))
+        } else {
+            commit(&self.0, proposal, lane, None).await
+        };
+        match answer {
             None => pending().await,
             Some(Err(ProposeError::Unknown)) if world.has(Bug::RoomGivenTwice) => {
                 Err(ProposeError::NoLeader)
