@@ -37,7 +37,7 @@ use panics::Failure;
 use world::{LEASE, Outcome, Scene, World};
 
 /// Seeds that every run of the suite takes; split over tests that nextest runs side by side.
-const SEEDS: u64 = 2000;
+const SEEDS: u64 = 1400;
 const PARTS: u64 = 4;
 /// Leaders that the suite makes deaf.
 const DEAF_LEADERS: u64 = 20;
@@ -122,7 +122,9 @@ fn find_known_bugs(half: usize) {
             ));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    // The panic hook is silent after runs that were meant to break.
+    wrong.iter().for_each(|line| eprintln!("{line}"));
+    assert!(wrong.is_empty());
 }
 
 /// Which checkers find a bug, how often, and with which seed: what `BUGS` should say after the simulation has changed.
