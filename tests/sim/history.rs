@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::invariants::agreement;
 use crate::machine::RESOURCE;
-use crate::types::Id;
+use crate::world::Id;
 
 /// Who wrote what, when it was asked, and what came back. `asked` and `told` count on the history's own clock.
 #[derive(Debug, Clone)]
@@ -139,6 +139,8 @@ pub struct Seen {
     pub applied_at: BTreeMap<Revision, Duration>,
     pub away: Vec<Away>,
     pub snapshots: u64,
+    /// The highest term in which each replica has granted a vote.
+    pub granted: BTreeMap<Id, u64>,
     /// Lives of replicas in which a write failed.
     pub failed: BTreeSet<(Id, u64)>,
 }

@@ -51,7 +51,7 @@ pub(super) fn serve(replica: &Arc<Replica>, direct: Arc<dyn Transport>, instance
 
 fn health(replica: &Replica, instance: u64) -> Health {
     // Measured anew: replicas that share a disk must not hand leadership to one that has not noticed yet.
-    let free_bytes = kontiki_storage::free_bytes(&replica.config.data_dir).ok();
+    let free_bytes = replica.machine.host.free_bytes().ok();
     let applied = replica.machine.progress.borrow().next_index;
     let logged = replica.log.last().map_or(0, |id| id.index);
     Health {

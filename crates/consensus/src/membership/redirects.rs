@@ -11,9 +11,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, TryFutureExt as _};
-use kontiki_storage::SnapshotDir;
 use parking_lot::RwLock;
 
+use crate::disk::Snapshot;
 use crate::transport::{Messages, Peer, Request, Transport, TransportError};
 use crate::{CallError, CallStream, ReplicaId};
 
@@ -85,7 +85,7 @@ impl Transport for Redirects {
         to: &Peer,
         vote: Bytes,
         keyring: Bytes,
-        snapshot: SnapshotDir,
+        snapshot: Snapshot,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let moved = self.resolve(to);

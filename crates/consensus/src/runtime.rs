@@ -1,23 +1,21 @@
-//! openraft's async runtime for the simulation: tokio's, with all randomness from the seed.
-//!
-//! `DeterministicRng` seeds what openraft draws; `Fair` below it replaces the one part of tokio that draws by itself.
+//! openraft's async runtime: tokio's, except for the two parts that draw random numbers which no seed can reach.
 
 use std::time::Duration;
 
-use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt::{AsyncRuntime, OptionalSend};
+use kontiki_base::random::Random as _;
+use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 
-use crate::watch::FairWatch;
+use crate::random::ThreadRandom;
+use crate::watch::OrderedWatch;
 
-/// Same seed, same run.
-pub type Runtime = DeterministicRng<Fair>;
-
-/// tokio's runtime with a watch channel that draws no random numbers.
+/// tokio's runtime with this crate's `random` and `watch`.
 #[derive(Debug)]
-pub struct Fair(TokioRuntime);
+pub(crate) struct Runtime(TokioRuntime);
 
-impl AsyncRuntime for Fair {
+impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -25,9 +23,9 @@ impl AsyncRuntime for Fair {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+    type ThreadLocalRng = SmallRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = FairWatch;
+    type Watch = OrderedWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
@@ -66,7 +64,7 @@ impl AsyncRuntime for Fair {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        TokioRuntime::thread_rng()
+        SmallRng::seed_from_u64(ThreadRandom.bits())
     }
 
     fn new(threads: usize) -> Self {
