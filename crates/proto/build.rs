@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files: Vec<PathBuf> = [
         "api/v1/object",
         "api/v1/gateway",
+        "cluster/v1/backup",
         "cluster/v1/cluster",
         "node/v1/node",
         "raft/v1/raft",

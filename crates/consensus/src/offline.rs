@@ -7,7 +7,7 @@ use kontiki_state::{Command, Origin, Revision, State};
 use kontiki_storage::archive::{self, Restore};
 use kontiki_storage::{DataDir, Identity, LogStore, Meta, Sealer, Sealing, StateStore};
 
-pub use kontiki_storage::archive::{Keys, Summary, status};
+pub use kontiki_storage::archive::{Keys, Summary, header, status};
 pub use kontiki_storage::{Error, LogId};
 
 use crate::types::{self, Membership, Payload, PeerNode};

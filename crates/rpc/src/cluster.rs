@@ -1,5 +1,6 @@
 //! `kontiki.cluster.v1.ClusterService`: administration of the control plane, only for `system:masters`.
 
+pub mod backups;
 mod certificates;
 mod encryption;
 

@@ -34,6 +34,7 @@ use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
 use tonic::service::Routes;
 
+pub use cluster::backups::service as backup_service;
 pub use codes::refined;
 pub use error::to_tonic;
 pub use gateway::service as gateway_service;
@@ -76,9 +77,10 @@ fn object_routes(api: ApiServer) -> Routes {
 }
 
 /// Services that reflection names: those of the public port.
-const PUBLIC: [&str; 6] = [
+const PUBLIC: [&str; 7] = [
     "kontiki.api.v1.ObjectService",
     "kontiki.api.v1.GatewayService",
+    "kontiki.cluster.v1.BackupService",
     "kontiki.cluster.v1.ClusterService",
     "kontiki.cluster.v1.JoinService",
     "kontiki.node.v1.NodeService",

@@ -126,6 +126,12 @@ pub fn status(path: &Path) -> Result<Summary, Error> {
     Ok(summary(&header, &manifest))
 }
 
+/// Reads what the start of an archive says, without verifying the rest.
+pub fn header(path: &Path) -> Result<(Summary, Keys), Error> {
+    let (header, manifest) = Reader::open(path)?.header()?;
+    Ok((summary(&header, &manifest), header.keys))
+}
+
 /// Restores an archive into an empty directory, which becomes the data directory of the only replica of a new cluster. Also
 /// returns the archive's keys, without which the replica cannot read encrypted records. `membership` encodes a membership of
 /// this replica alone, effective since the given entry.
