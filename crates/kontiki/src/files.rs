@@ -7,9 +7,26 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// Reads a text file.
+/// Reads a text file, without the byte order mark that some editors put at its start.
 pub fn read(path: &Path) -> Result<String> {
-    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    let text = read_verbatim(path)?;
+    Ok(match text.strip_prefix('\u{feff}') {
+        Some(rest) => rest.to_owned(),
+        None => text,
+    })
+}
+
+/// Reads a text file whose content is passed on as it is.
+pub fn read_verbatim(path: &Path) -> Result<String> {
+    let failed = || format!("cannot read {}", path.display());
+    let bytes = fs::read(path).with_context(failed)?;
+    let text = String::from_utf8(bytes).ok();
+    text.context("it is not UTF-8 text").with_context(failed)
+}
+
+/// A YAML error with its position, but without the surrounding lines of the file, which may hold secrets.
+pub fn yaml_error(error: serde_saphyr::Error) -> anyhow::Error {
+    anyhow::anyhow!("{}", error.without_snippet())
 }
 
 /// Makes a directory of mode 0700 with its parents.
@@ -52,6 +69,24 @@ pub fn default_data_dir() -> PathBuf {
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn a_byte_order_mark_is_skipped_and_utf16_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "\u{feff}a").unwrap();
+        assert_eq!(read(file.path()).unwrap(), "a");
+        fs::write(&file, b"\xff\xfea\0").unwrap();
+        let error = format!("{:#}", read(file.path()).unwrap_err());
+        assert!(error.ends_with("not UTF-8 text"), "{error}");
+    }
+
+    #[test]
+    fn yaml_errors_name_the_line_but_do_not_quote_it() {
+        let parsed = serde_saphyr::from_str::<serde_json::Value>("a: canary\nb: canary: x\n");
+        let error = yaml_error(parsed.unwrap_err()).to_string();
+        assert!(error.contains("line 2"), "{error}");
+        assert!(!error.contains("canary"), "{error}");
+    }
 
     #[test]
     fn private_files_are_private_and_replaced_whole() {

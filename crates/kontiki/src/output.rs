@@ -1,18 +1,74 @@
-//! The output of commands: progress with durations, tables, JSON.
+//! The output of commands: progress with durations, tables, JSON. Everything that this crate prints or logs passes through
+//! this file, which escapes control characters, so that text from the cluster cannot drive a terminal.
 
-use std::fmt;
-use std::io::Write as _;
+use std::fmt::{self, Write as _};
+use std::io::{IsTerminal as _, Write};
 use std::time::Duration;
 
-/// `std`'s macro panics if the output has been closed (`kontiki status | head -1`); this one ignores that.
+// These macros replace those of `std` in this crate. They also ignore a closed output (`kontiki status | head -1`), where
+// those of `std` panic.
 macro_rules! println {
     () => { $crate::output::say(format_args!("\n")) };
     ($($text:tt)*) => { $crate::output::say(format_args!("{}\n", format_args!($($text)*))) };
 }
+macro_rules! print {
+    ($($text:tt)*) => { $crate::output::say(format_args!($($text)*)) };
+}
+macro_rules! eprintln {
+    ($($text:tt)*) => { $crate::output::write_stderr_line(&format!($($text)*)) };
+}
 
-/// Prints, for who reads it.
+/// Prints to standard output.
 pub fn say(text: fmt::Arguments<'_>) {
-    let _ = std::io::stdout().write_fmt(text);
+    let _ = std::io::stdout().write_all(printable(&text.to_string()).as_bytes());
+}
+
+/// Prints one line to standard error.
+pub fn write_stderr_line(text: &str) {
+    let _ = std::io::stderr().write_all((single_line(text) + "\n").as_bytes());
+}
+
+/// Prints a document that another program will read. It is escaped only for a terminal, because escapes would change its data.
+pub fn document(text: &str) {
+    if std::io::stdout().is_terminal() {
+        print!("{text}");
+    } else {
+        let _ = std::io::stdout().write_all(text.as_bytes());
+    }
+}
+
+/// Standard error as the destination of a log. Each write is one event and becomes one line.
+pub struct LogWriter;
+
+impl Write for LogWriter {
+    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
+        write_stderr_line(String::from_utf8_lossy(event).trim_end_matches('\n'));
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Escapes control characters, except for line feeds and tabs. The escapes are JSON's, so JSON keeps its meaning.
+pub fn printable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        // Unicode's line separators and bidirectional overrides make text appear in another place than where it is.
+        let moves_text = matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if moves_text || (c.is_control() && c != '\n' && c != '\t') {
+            let _ = write!(escaped, "\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+/// Like [`printable`], and also escapes line feeds and tabs, so that the text cannot pose as further lines or columns.
+pub fn single_line(text: &str) -> String {
+    printable(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
 /// Prints the steps of a long command, each with the time that it took.
@@ -84,7 +140,9 @@ impl Drop for Steps {
 
 /// Says on standard error why a command failed, in one line.
 pub fn complain(error: &anyhow::Error) {
-    eprintln!("kontiki: {}", format!("{error:#}").replace('\n', " "));
+    // A parser's message may quote a value of a config file.
+    let message = crate::redact::credentials(&format!("{error:#}"));
+    eprintln!("kontiki: {}", message.replace('\n', " "));
 }
 
 /// `1.2 s`.
@@ -94,6 +152,8 @@ pub fn seconds(duration: Duration) -> String {
 
 /// Prints rows under headers, columns aligned as kubectl's.
 pub fn table(headers: &[&str], rows: &[Vec<String>]) {
+    let escape = |row: &Vec<String>| row.iter().map(|cell| single_line(cell)).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(escape).collect();
     let width = |idx: usize| {
         let cells = rows.iter().filter_map(|row| row.get(idx)).map(String::len);
         cells.chain([headers[idx].len()]).max().unwrap_or_default()
@@ -107,7 +167,7 @@ pub fn table(headers: &[&str], rows: &[Vec<String>]) {
         println!("{}", padded.collect::<Vec<_>>().join("   ").trim_end());
     };
     line(headers.to_vec());
-    for row in rows {
+    for row in &rows {
         line(row.iter().map(String::as_str).collect());
     }
 }
@@ -115,4 +175,27 @@ pub fn table(headers: &[&str], rows: &[Vec<String>]) {
 /// Prints a value as indented JSON.
 pub fn json(value: &serde_json::Value) {
     println!("{value:#}");
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const HOSTILE: &str = "a\u{1b}]0;title\u{7}\r\u{9b}2J\u{7f}\u{202e}ü\n\tb";
+
+    #[test]
+    fn control_characters_are_escaped() {
+        let escaped = r"a\u001b]0;title\u0007\u000d\u009b2J\u007f\u202eü";
+        assert_eq!(printable(HOSTILE), format!("{escaped}\n\tb"));
+        assert_eq!(single_line(HOSTILE), format!(r"{escaped}\n\tb"));
+    }
+
+    #[test]
+    fn escaped_json_has_the_same_value() {
+        let value = json!({HOSTILE: [HOSTILE, "\\\u{9b}"]});
+        let printed = printable(&format!("{value:#}"));
+        assert_eq!(serde_json::from_str::<Value>(&printed).unwrap(), value);
+    }
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::difference::{Difference, between};
 use crate::objects::{Objects, Resource};
+use crate::secrets;
 
 /// Tries while the oldest revision moves on under the questions.
 const TRIES: usize = 3;
@@ -260,23 +261,10 @@ impl Version {
         let mut found = between(&older.content(), &self.content());
         // kubectl's note of what it applied repeats the rest.
         found.retain(|it| !it.path.contains("last-applied-configuration"));
-        if self.object["kind"] == "Secret" {
-            let secret = |it: &&mut Difference| it.path.starts_with("data");
-            found.iter_mut().filter(secret).for_each(hide);
+        if secrets::is_secret(&self.object) {
+            secrets::mask_differences(&mut found);
         }
         found
-    }
-}
-
-/// Shows that a secret value changed, not what it is.
-fn hide(difference: &mut Difference) {
-    for (side, shown) in [
-        (&mut difference.old, "(before)"),
-        (&mut difference.new, "(after)"),
-    ] {
-        if side.is_some() {
-            *side = Some(shown.into());
-        }
     }
 }
 

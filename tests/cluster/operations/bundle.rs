@@ -29,6 +29,12 @@ async fn a_debug_bundle_tells_no_secret() {
         "debug",
         "--data-dir",
         dir.to_str().unwrap(),
+        "--file",
+        cluster.kubeconfig().to_str().unwrap(),
+        "--file",
+        cluster.layout.admin_token().to_str().unwrap(),
+        "--file",
+        cluster.layout.pki().join("tokens.csv").to_str().unwrap(),
         "--output",
         path,
     ]);
@@ -39,7 +45,9 @@ async fn a_debug_bundle_tells_no_secret() {
     let mut texts = BTreeMap::new();
     read_all(&bundle, &bundle, &mut texts);
     let admin_token = std::fs::read_to_string(cluster.layout.admin_token()).unwrap();
-    for secret in [CANARY, "PRIVATE KEY", admin_token.trim()] {
+    let kubeconfig = std::fs::read_to_string(cluster.kubeconfig()).unwrap();
+    let (_, admin_key) = kubeconfig.split_once("client-key-data: ").unwrap();
+    for secret in [CANARY, "PRIVATE KEY", admin_token.trim(), &admin_key[..100]] {
         let tells = texts.iter().find(|(_, text)| text.contains(secret));
         assert_eq!(tells.map(|(name, _)| name), None, "tells {secret}");
     }
@@ -48,6 +56,7 @@ async fn a_debug_bundle_tells_no_secret() {
         "replicas/1/metrics.txt",
         "objects/pods.json",
         "files/logs/server-1.log",
+        "files/cluster/kubeconfig",
     ] {
         let text = texts.get(name);
         let names = texts.keys();

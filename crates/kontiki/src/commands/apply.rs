@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::plan::manifests::{self, Index, planned};
 use crate::kubeconfig::Which;
 use crate::objects::Objects;
+use crate::secrets;
 
 /// How often an object is retried if its status changes in the meantime.
 const ATTEMPTS: usize = 20;
@@ -81,7 +82,7 @@ async fn one(
         if answer.code == 409 && known.is_some() {
             continue; // somebody wrote in between: perhaps only its status
         }
-        let applied = answer.json()?;
+        let applied = secrets::mask_error(answer.json(), &manifest)?;
         return Ok(match current {
             None => "created",
             Some(current) if planned(&current) == planned(&applied) => "unchanged",

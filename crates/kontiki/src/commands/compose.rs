@@ -19,6 +19,7 @@ mod project;
 mod service;
 mod units;
 
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ use serde_json::Value;
 
 use crate::kubeconfig::Which;
 use crate::objects::Objects;
+use crate::{output, secrets};
 
 /// Run a Compose file on the cluster.
 #[derive(Debug, clap::Args)]
@@ -72,15 +74,23 @@ enum Action {
         volumes: bool,
     },
     /// Print the objects without changing anything
-    Convert,
+    Convert {
+        /// Print the values of Secrets on a terminal too; a file or pipe always gets them
+        #[arg(long)]
+        show_secrets: bool,
+    },
 }
 
 /// Runs the chosen action.
 pub async fn run(args: Args) -> Result<()> {
     let mut project = read(&args)?;
     let (wait, timeout, volumes) = match args.action {
-        Action::Convert => {
-            print!("{}", manifest(&project)?);
+        Action::Convert { show_secrets } => {
+            // Redirected output is going to be applied, and masked values would overwrite the real ones.
+            if !show_secrets && std::io::stdout().is_terminal() {
+                project.shared = project.shared.iter().map(secrets::masked).collect();
+            }
+            output::document(&manifest(&project)?);
             return Ok(());
         }
         Action::Up {

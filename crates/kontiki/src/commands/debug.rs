@@ -2,8 +2,6 @@
 //! support. Objects are reduced to the fields listed here, and texts that look like keys are removed, so that it contains no
 //! secrets.
 
-mod redact;
-
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,14 +15,15 @@ use serde_json::{Map, Value, json};
 use crate::https::Client;
 use crate::kubeconfig::{Access, Which};
 use crate::local::layout::Layout;
-use crate::output::Steps;
-use crate::{client, files};
-use redact::redact;
+use crate::output::{self, Steps};
+use crate::{client, files, redact};
 
 /// Longest wait for one answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of each log. Only its end is included.
 const LOG_BYTES: u64 = 8 << 20;
+/// A file with more invalid characters than this is binary.
+const UNREADABLE_CHARS: usize = 4;
 /// The maximum number of objects of each kind.
 const OBJECTS: usize = 5000;
 /// The kinds whose objects are included.
@@ -91,8 +90,8 @@ pub async fn run(args: Args) -> Result<()> {
         paths.extend(local(&Layout::new(dir)));
     }
     for path in &paths {
-        match tail(path) {
-            Ok(text) => bundle.add(&name(path), redact(&text)),
+        match redacted(path) {
+            Ok(text) => bundle.add(&name(path), &text),
             Err(error) => bundle.problem(&path.display().to_string(), &error),
         }
     }
@@ -119,17 +118,19 @@ struct Bundle {
 }
 
 impl Bundle {
-    fn add(&mut self, name: &str, content: String) {
-        self.files.push((name.to_owned(), content));
+    fn add(&mut self, name: &str, content: &str) {
+        self.files
+            .push((name.to_owned(), output::printable(content)));
     }
 
     fn problem(&mut self, what: &str, error: &anyhow::Error) {
-        self.problems.push(redact(&format!("{what}: {error:#}")));
+        self.problems
+            .push(redact::text(&format!("{what}: {error:#}")));
     }
 
     fn take(&mut self, name: &str, content: Result<String>) {
         match content {
-            Ok(content) => self.add(name, content),
+            Ok(content) => self.add(name, &content),
             Err(error) => self.problem(name, &error),
         }
     }
@@ -137,7 +138,7 @@ impl Bundle {
     async fn cluster(&mut self, access: &Access) {
         let members = match in_time(status(access)).await {
             Ok((members, text)) => {
-                self.add("cluster/status.txt", text);
+                self.add("cluster/status.txt", &text);
                 members
             }
             Err(error) => {
@@ -164,7 +165,7 @@ impl Bundle {
     fn pack(mut self) -> Result<Vec<u8>> {
         if !self.problems.is_empty() {
             let text = self.problems.join("\n");
-            self.add("problems.txt", text);
+            self.add("problems.txt", &text);
         }
         let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         for (name, content) in &self.files {
@@ -211,7 +212,7 @@ async fn objects(access: &Access, path: &str) -> Result<String> {
     let items = list["items"].as_array().map_or(&[][..], Vec::as_slice);
     let slim: Vec<Value> = items.iter().map(slim).collect();
     let left = list["metadata"]["remainingItemCount"].clone();
-    Ok(redact(&format!(
+    Ok(redact::text(&format!(
         "{:#}",
         json!({ "items": slim, "left": left })
     )))
@@ -248,12 +249,29 @@ fn name(path: &Path) -> String {
     parts.display().to_string()
 }
 
+/// The end of a text file, without credentials.
+fn redacted(path: &Path) -> Result<String> {
+    let text = tail(path)?;
+    // A crash may leave zeros in a log. Other binary data cannot be searched for credentials.
+    let n_unreadable = text.matches(char::REPLACEMENT_CHARACTER).count();
+    if n_unreadable > UNREADABLE_CHARS || text.matches('\0').count() > text.len() / 4 {
+        bail!("left out, because it is not UTF-8 text");
+    }
+    let text = text.replace('\0', "").replace("\r\n", "\n");
+    redact::file(&text).context("left out, because it holds a Secret")
+}
+
 fn tail(path: &Path) -> Result<String> {
     let mut file = std::fs::File::open(path).with_context(|| "cannot be read")?;
     let size = file.metadata()?.len();
     file.seek(SeekFrom::Start(size.saturating_sub(LOG_BYTES)))?;
     let mut bytes = Vec::new();
     file.take(LOG_BYTES).read_to_end(&mut bytes)?;
+    if size > LOG_BYTES {
+        // The first line is incomplete, so a credential in it may have lost its name.
+        let first_line = memchr::memchr(b'\n', &bytes).map_or(bytes.len(), |end| end + 1);
+        bytes.drain(..first_line);
+    }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -273,6 +291,16 @@ mod tests {
         assert_eq!(slim["/metadata/name"], "p");
         assert_eq!(slim["/status"]["phase"], "Running");
         assert!(!slim.to_string().contains("canary"), "{slim}");
+    }
+
+    #[test]
+    fn binary_files_are_left_out() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for content in [&b"\xff\xfet\0o\0k\0e\0n\0"[..], &[0x90; 32]] {
+            std::fs::write(&file, content).unwrap();
+            let error = redacted(file.path()).unwrap_err().to_string();
+            assert!(error.contains("not UTF-8"), "{error}");
+        }
     }
 
     #[test]

@@ -37,7 +37,9 @@ pub async fn run(args: Args) -> Result<()> {
     } else {
         let (lines, pod) = workload::of(&mut objects, &subject).await?;
         if !args.json {
-            lines.iter().for_each(|line| println!("{line}"));
+            lines
+                .iter()
+                .for_each(|line| println!("{}", output::single_line(line)));
         }
         let Some(pod) = pod else {
             if args.json {
@@ -56,8 +58,10 @@ pub async fn run(args: Args) -> Result<()> {
         output::json(&to_json(&pod, &troubles, &report));
         return Ok(());
     }
-    println!("{}", state(&pod));
-    troubles.iter().for_each(|line| println!("  {line}"));
+    println!("{}", output::single_line(&state(&pod)));
+    troubles
+        .iter()
+        .for_each(|line| println!("  {}", output::single_line(line)));
     if let Some((plugin, reason)) = &report.everywhere {
         println!("\nNo node will do: {reason} ({plugin})");
     }

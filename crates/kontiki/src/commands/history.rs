@@ -5,8 +5,8 @@ use serde_json::json;
 
 use crate::kubeconfig::Which;
 use crate::objects::Objects;
-use crate::output;
 use crate::versions::{Change, History, Subject};
+use crate::{output, secrets};
 
 /// Changed fields that a line names.
 const NAMED: usize = 3;
@@ -19,6 +19,9 @@ pub struct Args {
     /// Print JSON, with the objects
     #[arg(long)]
     json: bool,
+    /// Include the values of a Secret in the JSON
+    #[arg(long, requires = "json")]
+    show_secrets: bool,
 }
 
 /// Selects an object
@@ -64,8 +67,13 @@ pub async fn run(args: Args) -> Result<()> {
     if args.json {
         let versions = history.versions.iter().map(|version| {
             let (by, at) = version.author();
+            let object = if args.show_secrets {
+                version.object.clone()
+            } else {
+                secrets::masked(&version.object)
+            };
             json!({"revision": version.revision, "change": word(version.change), "by": by, "time": at,
-                "object": version.object})
+                "object": object})
         });
         output::json(&json!({"since": history.since, "versions": versions.collect::<Vec<_>>()}));
         return Ok(());

@@ -118,9 +118,9 @@ fn print(changes: &[Change], forecast: &Forecast) {
             What::Nothing => ("=", "  unchanged"),
             What::Refused(_) => ("!", "  refused"),
         };
-        println!("{mark} {}{note}", change.title);
+        println!("{mark} {}{note}", output::single_line(&change.title));
         if let What::Refused(why) = &change.what {
-            println!("    {why}");
+            println!("    {}", output::single_line(why));
         }
         for difference in &change.differences {
             println!("    {difference}");

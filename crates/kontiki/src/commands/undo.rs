@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::history::Of;
 use crate::objects::MANAGER;
+use crate::secrets;
 use crate::versions::{Change, Version};
 
 /// Make an object what it was before its last change, or at a revision.
@@ -60,7 +61,7 @@ pub async fn run(args: Args) -> Result<()> {
             )
         }
     };
-    let written = answer.json()?;
+    let written = secrets::mask_error(answer.json(), &wanted.object)?;
     let (kind, name) = (&subject.resource.plural, &subject.name);
     match written["metadata"]["resourceVersion"].as_str() {
         Some(revision) if !args.dry_run => {

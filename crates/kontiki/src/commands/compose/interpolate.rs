@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use super::keys::Notes;
@@ -18,9 +18,10 @@ pub fn file(value: &mut Value, variables: &BTreeMap<String, String>, notes: &Not
             .iter_mut()
             .try_for_each(|it| file(it, variables, notes))?,
         Value::Object(fields) => {
-            fields
-                .values_mut()
-                .try_for_each(|it| file(it, variables, notes))?;
+            // Errors name the key and never quote the text, which may be a password.
+            for (key, value) in fields {
+                file(value, variables, notes).with_context(|| key.clone())?;
+            }
         }
         _ => {}
     }
@@ -34,7 +35,7 @@ fn replace(
     depth: usize,
 ) -> Result<String> {
     if depth > DEPTH {
-        bail!("{text:?}: defaults are nested too deeply");
+        bail!("defaults are nested too deeply");
     }
     let (mut out, mut rest) = (String::new(), text);
     while let Some(at) = rest.find('$') {
@@ -45,14 +46,14 @@ fn replace(
             rest = after;
         } else if let Some(after) = rest.strip_prefix('{') {
             let Some(end) = closing(after) else {
-                bail!("{text:?}: a }} is missing")
+                bail!("a }} is missing")
             };
             out.push_str(&braced(&after[..end], variables, notes, depth)?);
             rest = &after[end + 1..];
         } else {
             let end = name_end(rest);
             if end == 0 {
-                bail!("{text:?}: a dollar that is meant is written $$");
+                bail!("a dollar that is meant is written $$");
             }
             out.push_str(&known(&rest[..end], variables, notes));
             rest = &rest[end..];
@@ -110,7 +111,7 @@ fn braced(
         (Some('?'), None) => bail!("the variable {name} is needed: {}", other(chars.as_str())?),
         (Some('+'), Some(_)) => other(chars.as_str()),
         (Some('+'), None) => Ok(String::new()),
-        _ => bail!("${{{text}}} is no variable"),
+        _ => bail!("invalid variable between ${{ and }}"),
     }
 }
 

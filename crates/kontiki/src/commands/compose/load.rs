@@ -78,7 +78,9 @@ fn found() -> Result<Vec<PathBuf>> {
 fn read(path: &Path, variables: &BTreeMap<String, String>, notes: &Notes) -> Result<Value> {
     let text = files::read(path)?;
     let document: Result<Value, _> = serde_saphyr::from_str(&text);
-    let mut document = document.map_err(|why| anyhow::anyhow!("{}: {why}", path.display()))?;
+    let mut document = document
+        .map_err(files::yaml_error)
+        .with_context(|| path.display().to_string())?;
     if !document.is_object() {
         bail!("{} is no Compose file: it has no keys", path.display());
     }

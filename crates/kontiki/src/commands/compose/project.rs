@@ -109,7 +109,7 @@ fn part(
             let value = variables.get(&variable).cloned();
             value.with_context(|| format!("{}: the variable {variable} is not set", entry.at))?
         }
-        (.., Some(file)) => files::read(&names.folder.join(file))?,
+        (.., Some(file)) => files::read_verbatim(&names.folder.join(file))?,
         _ => bail!("{}: content, environment or file is expected", entry.at),
     };
     entry.skip(&["labels"]);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::manifests::planned;
 use crate::difference::{Difference, between};
 use crate::objects::Objects;
+use crate::secrets;
 
 /// Fields of metadata that say nothing new of an object that is new.
 const GIVEN: [&str; 4] = ["name", "namespace", "uid", "creationTimestamp"];
@@ -74,7 +75,7 @@ impl Change {
         if answer.code == 404 && old.is_none() {
             return Ok(Self::new(title, id, None, new, false));
         }
-        match answer.json() {
+        match secrets::mask_error(answer.json(), manifest) {
             Ok(answered) => Ok(Self::new(title, id, old, answered, true)),
             Err(error) if answer.code < 500 => {
                 let mut change = Self::new(title, id, old, new, true);
@@ -107,7 +108,10 @@ impl Change {
                 json!({"apiVersion": new["apiVersion"], "kind": new["kind"]})
             }
         };
-        let differences = between(&before, &after);
+        let mut differences = between(&before, &after);
+        if secrets::is_secret(&new) {
+            secrets::mask_differences(&mut differences);
+        }
         let what = match &old {
             None => What::Create,
             Some(_) if differences.is_empty() => What::Nothing,

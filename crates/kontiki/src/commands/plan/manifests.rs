@@ -63,28 +63,35 @@ pub fn in_folder(path: &Path) -> Result<Vec<PathBuf>> {
 /// Takes the objects of a text's documents.
 pub fn parse(text: &str, name: &str, objects: &mut Vec<Value>) -> Result<()> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(text)
-        .map_err(|error| anyhow::anyhow!("{error}"))
+        .map_err(files::yaml_error)
         .with_context(|| format!("{name} is no YAML"))?;
-    for document in documents {
-        match document {
-            // A List is replaced by its items.
-            Value::Object(mut list)
-                if list.get("items").is_some_and(Value::is_array)
-                    && list
-                        .get("kind")
-                        .and_then(Value::as_str)
-                        .is_some_and(|it| it.ends_with("List")) =>
-            {
-                let items = list.remove("items").unwrap_or_default();
-                objects.extend(items.as_array().into_iter().flatten().cloned());
-            }
-            object if object["kind"].is_string() && object["apiVersion"].is_string() => {
-                objects.push(object);
-            }
-            _ => bail!(
+    let mut documents = documents.into_iter();
+    documents.try_for_each(|document| collect(document, name, objects))
+}
+
+/// Adds an object, or the items of a List. The parser limits how deeply Lists can be nested.
+fn collect(mut document: Value, name: &str, objects: &mut Vec<Value>) -> Result<()> {
+    let kind = document["kind"].as_str().unwrap_or_default().to_owned();
+    let Some(item_kind) = kind
+        .strip_suffix("List")
+        .filter(|_| document["items"].is_array())
+    else {
+        if kind.is_empty() || !document["apiVersion"].is_string() {
+            bail!(
                 "{name} holds a document without apiVersion and kind; a Compose file is for `kontiki compose up`"
-            ),
+            );
         }
+        objects.push(document);
+        return Ok(());
+    };
+    let api_version = document["apiVersion"].clone();
+    for item in document["items"].as_array_mut().into_iter().flatten() {
+        // The items of a typed list, such as a SecretList, leave out their kind.
+        if let Some(fields) = item.as_object_mut().filter(|_| !item_kind.is_empty()) {
+            fields.entry("kind").or_insert(item_kind.into());
+            fields.entry("apiVersion").or_insert(api_version.clone());
+        }
+        collect(item.take(), name, objects)?;
     }
     Ok(())
 }
@@ -171,6 +178,15 @@ mod tests {
         assert_eq!(kinds, ["Pod", "Secret"]);
         let error = parse("a: b", "f", &mut objects).unwrap_err();
         assert!(error.to_string().starts_with("f holds"), "{error}");
+    }
+
+    #[test]
+    fn items_of_nested_and_typed_lists_have_their_kind() {
+        let list = json!({"apiVersion": "v1", "kind": "SecretList", "items": [{}]});
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": [list]});
+        let mut objects = Vec::new();
+        parse(&list.to_string(), "f", &mut objects).unwrap();
+        assert_eq!(objects, [json!({"apiVersion": "v1", "kind": "Secret"})]);
     }
 
     #[test]
