@@ -149,7 +149,8 @@ impl Objects {
     pub async fn apply(&mut self, object: &Value, namespace: &str) -> Result<Value> {
         let path = self.path_of(object, namespace)?;
         let answer = self.apply_at(&path, object, "").await?;
-        answer.json().with_context(|| format!("{path} is refused"))
+        crate::secrets::mask_error(answer.json(), object)
+            .with_context(|| format!("{path} is refused"))
     }
 
     /// The same with the server's answer as it is, and more of a query (`&dryRun=All`).

@@ -14,7 +14,7 @@ pub fn start(service: &'static str, filter: &str) -> Result<()> {
     let filter = EnvFilter::try_new(&filter).with_context(|| format!("bad log filter {filter}"))?;
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(|| crate::output::LogWriter)
         .with_ansi(false)
         .try_init()
         .map_err(|error| anyhow::anyhow!("{error}"))?;

@@ -97,7 +97,7 @@ impl Config {
         let text = text?;
         let config: Result<Self, _> = serde_saphyr::from_str(&text);
         let mut config = config
-            .map_err(|error| anyhow::anyhow!("{error}"))
+            .map_err(files::yaml_error)
             .with_context(|| format!("{} is no kubeconfig", path.display()))?;
         // Files that it names are found from where it is.
         let folder = path.parent().unwrap_or(Path::new("."));

@@ -103,7 +103,7 @@ fn part<'a>(config: &'a Value, (list, name): (&str, &str)) -> &'a Value {
 
 fn read(path: &Path) -> Result<Value> {
     let config: Result<Value, _> = serde_saphyr::from_str(&files::read(path)?);
-    config.map_err(|error| anyhow!("{}: {error}", path.display()))
+    config.map_err(|error| anyhow!("{}: {}", path.display(), files::yaml_error(error)))
 }
 
 fn write(path: &Path, config: &Value) -> Result<()> {
