@@ -1,7 +1,9 @@
-//! Authentication: client certificates (verified by the TLS layer), bearer tokens from a reloadable list, and tokens of
-//! ServiceAccounts.
+//! Authentication: client certificates (verified by the TLS layer), bearer tokens from a reloadable list, tokens of
+//! ServiceAccounts, and ID tokens of OIDC providers.
 //!
 //! Anonymous requests are refused. REST and gRPC make an exception for health checks.
+
+mod oidc;
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -15,6 +17,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::options::User;
 use crate::server::ApiServer;
+pub use oidc::{ConfigError, OidcIssuers};
 
 /// The client certificate of a connection. The listener attaches it to every request of the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,12 +101,17 @@ fn digest(token: &str) -> [u8; 32] {
 }
 
 fn parse_line(line: &str) -> Option<(&str, User)> {
-    let mut columns = line.splitn(4, ',').map(str::trim);
+    // An open quote is the mark of a line that was cut off.
+    if line.matches('"').count() % 2 == 1 {
+        return None;
+    }
+    // Spreadsheets may quote every column.
+    let mut columns = line.splitn(4, ',').map(|it| it.trim().trim_matches('"'));
     let (token, name, uid) = (columns.next()?, columns.next()?, columns.next()?);
     if token.is_empty() || name.is_empty() {
         return None;
     }
-    let groups = columns.next().unwrap_or_default().trim_matches('"');
+    let groups = columns.next().unwrap_or_default();
     let groups = groups
         .split(',')
         .map(str::trim)
@@ -137,12 +145,18 @@ impl ApiServer {
     }
 
     /// Like `authenticate`, but before refusing a token that this cluster has issued, it catches up and tries again: its
-    /// account or the pod that it is bound to may be missing because this replica lags.
+    /// account or the pod that it is bound to may be missing because this replica lags. Likewise, it fetches an OIDC provider's
+    /// keys again before refusing a signature.
     pub async fn authenticate_surely(&self, credentials: Credentials<'_>) -> Result<User, Status> {
         let first = self.authenticate(credentials);
         let bearer = credentials.bearer.map(str::trim);
         let may_lag = || bearer.is_some_and(|token| self.is_signed_here(token));
         if first.is_err() && may_lag() && self.is_up_to_date(&User::default()).await {
+            return self.authenticate(credentials);
+        }
+        if let Some(token) = bearer.filter(|_| first.is_err())
+            && self.options().oidc.refresh_keys_for(token).await
+        {
             return self.authenticate(credentials);
         }
         first
@@ -157,6 +171,10 @@ impl ApiServer {
         let listed = self.options().tokens.find(token);
         let listed = listed.and_then(|user| self.for_this_api(user, audiences));
         let found = listed.or_else(|| self.user_of_service_account_token(token, audiences));
+        let found = found.or_else(|| {
+            let user = self.options().oidc.verify(token, self.now_unix_ms())?;
+            self.for_this_api(user.ok()?, audiences)
+        });
         found.map(|(user, audiences)| (authenticated(user), audiences))
     }
 }
@@ -240,7 +258,10 @@ mod tests {
             Err(TokensError { line: 2 })
         );
         assert!(tokens.find("t1").is_some(), "a bad list replaces nothing");
-        tokens.load("t3,cy,u3").unwrap();
+        let cut_off = tokens.load("t3,cy,u3,\"dev,op");
+        assert_eq!(cut_off, Err(TokensError { line: 1 }));
+        tokens.load("\"t3\",\"cy\",\"u3\"\r\n").unwrap();
+        assert_eq!(tokens.find("t3").unwrap().name, "cy");
         assert!(tokens.find("t1").is_none());
     }
 }

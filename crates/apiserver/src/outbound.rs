@@ -25,6 +25,7 @@ use crate::server::ApiServer;
 
 mod connect;
 mod dial;
+pub mod direct;
 mod guard;
 mod peer;
 mod pool;
@@ -149,7 +150,7 @@ impl ApiServer {
 }
 
 /// A body of at most `limit` bytes.
-pub(crate) async fn whole(mut body: Incoming, limit: usize) -> Result<Bytes, Error> {
+pub async fn whole(mut body: Incoming, limit: usize) -> Result<Bytes, Error> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|why| Error::Unreachable(why.to_string()))?;

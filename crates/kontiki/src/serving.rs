@@ -41,6 +41,9 @@ pub fn begin() -> Result<()> {
     if std::env::var_os(DETACHED).is_some() {
         nix::unistd::setsid().context("cannot leave the terminal's session")?;
     }
+    // Service managers and logrotate send SIGHUP to ask for a reload, and reloadable files are watched anyway. Tokio's handler
+    // stays for the life of the process. Unlike ignoring the signal, child processes do not inherit it.
+    drop(signal(SignalKind::hangup()).context("cannot handle SIGHUP")?);
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most).context("cannot open more files")
 }

@@ -93,7 +93,7 @@ impl ApiServer {
 }
 
 /// An error with its cause.
-fn with_cause(why: &hyper::Error) -> Error {
+pub(super) fn with_cause(why: &hyper::Error) -> Error {
     let cause = why.source().map(|source| format!(": {source}"));
     Error::Unreachable(format!("{why}{}", cause.unwrap_or_default()))
 }

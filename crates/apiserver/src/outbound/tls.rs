@@ -64,7 +64,7 @@ pub(super) fn config(peer: &Peer) -> Result<ClientConfig, Error> {
     }
 }
 
-fn verifier(
+pub(super) fn verifier(
     pem: &[u8],
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, String> {

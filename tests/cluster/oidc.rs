@@ -1,0 +1,136 @@
+//! Logging in at a real OpenID Connect provider. `scripts/test` installs it and names its folder by `KONTIKI_OIDC_PROVIDER`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kontiki::https::Client;
+use kontiki_tests::{Gateway, KilledAtEnd, LocalCluster, eventually, free_address};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+
+use crate::reconfigure::{log, logged, restart_with, user_of};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/oidc_provider.mjs");
+
+struct Provider {
+    address: String,
+    cert: PathBuf,
+    key: PathBuf,
+}
+
+impl Provider {
+    fn new(dir: &Path) -> Self {
+        let signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let (cert, key) = (dir.join("provider.crt"), dir.join("provider.key"));
+        std::fs::write(&cert, signed.cert.pem()).unwrap();
+        std::fs::write(&key, signed.signing_key.serialize_pem()).unwrap();
+        let address = free_address();
+        Self { address, cert, key }
+    }
+
+    fn command(&self, action: &str) -> Command {
+        let mut command = Command::new("node");
+        command.args([SCRIPT, action, &format!("https://{}", self.address)]);
+        command.env("NODE_EXTRA_CA_CERTS", &self.cert);
+        command
+    }
+
+    async fn start(&self, algorithm: &str) -> KilledAtEnd {
+        let mut serve = self.command("serve");
+        serve.arg(algorithm).args([&self.cert, &self.key]);
+        let process = KilledAtEnd(serve.spawn().unwrap());
+        let connect = || async { TcpStream::connect(&self.address).await.ok() };
+        eventually("the provider listens", connect).await;
+        process
+    }
+
+    fn login(&self, client: &str, user: &str) -> String {
+        let output = self.command("login").args([client, user]).output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{errors}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn configuration(&self) -> Value {
+        let issuer = json!({"url": format!("https://{}", self.address), "audiences": ["kontiki"],
+            "certificateAuthority": std::fs::read_to_string(&self.cert).unwrap()});
+        let mappings = json!({"username": {"claim": "email", "prefix": ""},
+            "groups": {"expression": "claims.groups.map(group, 'oidc:' + group)"}});
+        json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
+            "jwt": [{"issuer": issuer, "claimMappings": mappings}]})
+    }
+}
+
+/// Writes YAML as an editor on Windows would.
+fn write(file: &Path, configuration: &Value) {
+    let text = serde_saphyr::to_string(configuration).unwrap();
+    std::fs::write(file, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+}
+
+async fn review(client: &Client, token: &str) -> Value {
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
+        "spec": {"token": token}});
+    let mut connection = client.connect().await.unwrap();
+    let path = "/apis/authentication.k8s.io/v1/tokenreviews";
+    let response = connection.send("POST", path, review.to_string().into());
+    response.await.unwrap().json().unwrap()["status"].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn people_log_in_by_oidc_through_outages_key_rotations_and_reloads() {
+    let cluster = LocalCluster::up(1, 0);
+    let (client, provider) = (cluster.client(), Provider::new(cluster.scratch()));
+    let file = cluster.scratch().join("authentication.yaml");
+    let mut configuration = provider.configuration();
+    write(&file, &configuration);
+
+    // The replica starts and serves while the provider is down.
+    restart_with(&cluster, 1, |it| {
+        it.authentication_config = Some(file.clone())
+    })
+    .await;
+    logged(&cluster, "cannot fetch the OIDC provider's keys").await;
+    let running = provider.start("RS256").await;
+    let first = provider.login("kontiki", "anna");
+    let anna = eventually("the token is accepted", || user_of(&first, &client)).await;
+    assert_eq!(anna["username"], "anna@example.com");
+    assert_eq!(anna["groups"], json!(["oidc:dev", "system:authenticated"]));
+    assert_eq!(review(&client, &first).await["user"], anna);
+    let gateway = Gateway::join(&cluster).await;
+    assert_eq!(user_of(&first, &gateway.client()).await, Some(anna));
+    for (token, reason) in [
+        (provider.login("other", "anna"), "audience"),
+        (provider.login("kontiki", "unverified"), "email_verified"),
+        (format!("{}AAAA", &first[..first.len() - 4]), "signature"),
+    ] {
+        assert_eq!(user_of(&token, &client).await, None, "{reason}");
+        let status = review(&client, &token).await;
+        assert!(
+            status["error"].as_str().unwrap().contains(reason),
+            "{status}"
+        );
+    }
+
+    // A new key is fetched, and the old one is dropped.
+    drop(running);
+    let running = provider.start("ES256").await;
+    let (anna, ben) = (
+        provider.login("kontiki", "anna"),
+        provider.login("kontiki", "ben"),
+    );
+    eventually("the new key is accepted", || user_of(&anna, &client)).await;
+    assert_eq!(user_of(&first, &client).await, None);
+
+    // The keys outlast the provider, also across reloads.
+    drop(running);
+    configuration["jwt"][0]["userValidationRules"] =
+        json!([{"expression": "!user.username.startsWith('anna@')"}]);
+    write(&file, &configuration);
+    logged(&cluster, "reloaded authentication-config").await;
+    assert_eq!(user_of(&anna, &client).await, None);
+    configuration["jwt"][0]["issuer"]["egressSelectorType"] = "cluster".into();
+    write(&file, &configuration);
+    logged(&cluster, "jwt[0].issuer.egressSelectorType: not supported").await;
+    assert!(user_of(&ben, &client).await.is_some());
+    assert!(!log(&cluster).contains("eyJ"), "the log holds a token");
+}
