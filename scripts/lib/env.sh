@@ -142,3 +142,38 @@ need_promtool() {
     fi
     export KONTIKI_PROMTOOL=$folder/promtool
 }
+
+# moto's S3 server, in a folder of its own; KONTIKI_MOTO_SERVER may name another.
+need_s3_server() {
+    [ -n "${KONTIKI_MOTO_SERVER:-}" ] && return
+    local version=5.2.7 folder
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/moto-$version
+    if [ ! -e "$folder/complete" ]; then
+        need_packages ca-certificates python3 python3-venv
+        say "installing moto $version"
+        python3 -m venv --clear "$folder"
+        "$folder/bin/pip" --cert /etc/ssl/certs/ca-certificates.crt install --quiet --disable-pip-version-check \
+            "moto[s3]==$version" flask flask-cors
+        touch "$folder/complete"
+    fi
+    export KONTIKI_MOTO_SERVER=$folder/bin/moto_server
+}
+
+# Node.js and the package oidc-provider, in a folder of its own; KONTIKI_OIDC_PROVIDER may name another such folder.
+need_oidc_provider() {
+    command -v node >/dev/null || need_packages nodejs
+    [ -n "${KONTIKI_OIDC_PROVIDER:-}" ] && return
+    # The last major version that runs on Debian 12's Node.js.
+    local version=8.8.1 folder
+    folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/oidc-provider-$version
+    if [ ! -e "$folder/complete" ]; then
+        need_packages ca-certificates
+        command -v npm >/dev/null || need_packages npm
+        say "installing oidc-provider $version"
+        mkdir -p "$folder"
+        npm install --prefix "$folder" --cafile /etc/ssl/certs/ca-certificates.crt --loglevel error --ignore-scripts \
+            --no-audit --no-fund "oidc-provider@$version"
+        touch "$folder/complete"
+    fi
+    export KONTIKI_OIDC_PROVIDER=$folder
+}

@@ -71,3 +71,28 @@ async fn a_snapshot_restores_and_a_damaged_one_is_refused() {
     assert_eq!(complaint.trim().lines().count(), 1, "{complaint}");
     assert!(!other.exists(), "nothing is left of a refused restore");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keep_only_removes_the_clusters_own_snapshots() {
+    let (ours, theirs) = (LocalCluster::up(1, 0), LocalCluster::up(1, 0));
+    let dir = tempfile::tempdir().unwrap();
+    let files = || {
+        let entries = std::fs::read_dir(&dir).unwrap();
+        entries.map(|it| it.unwrap().path()).collect::<Vec<_>>()
+    };
+    let save = [
+        "snapshot",
+        "save",
+        dir.path().to_str().unwrap(),
+        "--keep",
+        "2",
+    ];
+    theirs.must(&save);
+    std::fs::write(dir.path().join("kontiki-20200101T000000Z.snapshot"), "?").unwrap();
+    let foreign = files();
+    for _ in 0..4 {
+        ours.must(&save);
+    }
+    assert!(foreign.iter().all(|file| file.exists()));
+    assert_eq!(files().len(), foreign.len() + 2, "{:?}", files());
+}

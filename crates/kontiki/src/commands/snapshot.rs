@@ -3,6 +3,7 @@
 
 mod kept;
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -10,11 +11,11 @@ use clap::Subcommand;
 use kontiki_base::clock::SystemClock;
 use kontiki_consensus::offline::{self, Keys};
 use kontiki_consensus::{KEYRING, Member};
-use kontiki_proto::cluster::{SaveSnapshotRequest, SaveSnapshotResponse};
+use kontiki_proto::cluster::SaveSnapshotRequest;
 use serde_json::json;
-use tokio::io::AsyncWriteExt as _;
-use tonic::Streaming;
+use tempfile::NamedTempFile;
 
+use crate::backup::{self, LocalSnapshot, S3Config, Source};
 use crate::config::ServerConfig;
 use crate::kubeconfig::Which;
 use crate::output::Steps;
@@ -36,22 +37,29 @@ enum Action {
     Save {
         /// File to write, or a directory, in which it is named by the time
         file: PathBuf,
-        /// Remove what was saved in the directory before, but for so many
+        /// Keep only this cluster's newest N snapshots in the directory
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
         keep: Option<u16>,
     },
+    /// List the scheduled backups in a folder or in S3
+    List {
+        /// A folder, or s3://BUCKET/PREFIX
+        location: PathBuf,
+        #[command(flatten)]
+        s3: S3Config,
+    },
     /// Verify a snapshot and show what it contains
     Status {
-        /// File to read
-        file: PathBuf,
+        #[command(flatten)]
+        source: Source,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Create the data directory of a new cluster's first replica from a snapshot
     Restore {
-        /// File to read
-        file: PathBuf,
+        #[command(flatten)]
+        source: Source,
         /// Data directory to make; must not exist or be empty
         #[arg(long)]
         to: PathBuf,
@@ -64,81 +72,86 @@ enum Action {
     },
 }
 
-/// Does it.
+/// Runs the chosen action.
 pub async fn run(args: Args) -> Result<()> {
     match args.action {
-        Action::Save { file, keep } if file.is_dir() => {
-            let now = SystemClock::shared().unix_ms();
-            save(&args.which, &file.join(kept::name(now))).await?;
-            keep.map_or(Ok(()), |n| kept::keep(&file, n.into()))
-        }
-        Action::Save { file, keep } => {
-            if keep.is_some() {
-                bail!("--keep needs a directory, and {} is none", file.display());
+        Action::Save { file, keep } => save(&args.which, &file, keep).await,
+        Action::List { location, s3 } => {
+            for backup in backup::list(&location, &s3).await? {
+                println!("{}", output::single_line(&backup));
             }
-            save(&args.which, &file).await
+            Ok(())
         }
-        Action::Status { file, json } => status(&file, json),
+        Action::Status { source, json } => {
+            status(&source.fetch(&std::env::temp_dir()).await?, json)
+        }
         Action::Restore {
-            file,
+            source,
             to,
             advertise_peer,
             advertise,
-        } => restore(&file, &to, advertise_peer, advertise),
+        } => restore(&source, &to, advertise_peer, advertise).await,
     }
 }
 
-async fn save(which: &Which, file: &Path) -> Result<()> {
+async fn save(which: &Which, target: &Path, keep: Option<u16>) -> Result<()> {
+    let is_dir = target.is_dir();
+    if target.starts_with("s3://") {
+        bail!("this command saves to a file; for S3, add a [backup] table to the replicas' config");
+    }
+    if keep.is_some() && !is_dir {
+        bail!("--keep needs a directory, and {} is none", target.display());
+    }
     let access = which.access()?;
     let mut steps = Steps::default();
     steps.begin("saving");
-    let mut cluster = client::cluster(&access).await?;
-    let stream = cluster
-        .save_snapshot(SaveSnapshotRequest {})
-        .await
-        .map_err(client::refused)?;
-    // Under a name of its own until it is whole and synced: a broken save leaves no file that looks good, and no keys.
-    let mut partial = file.as_os_str().to_owned();
-    partial.push(".partial");
-    let partial = PathBuf::from(partial);
-    let _ = std::fs::remove_file(&partial);
-    let received = receive(stream.into_inner(), &partial).await;
-    let saved = received.and_then(|size_bytes| {
-        let named = std::fs::rename(&partial, file);
-        named.with_context(|| format!("cannot write {}", file.display()))?;
-        Ok(size_bytes)
-    });
-    let size_bytes = saved.inspect_err(|_| {
-        let _ = std::fs::remove_file(&partial);
-    })?;
+    let cluster = client::cluster(&access).await?;
+    let unwritable = || format!("cannot write {}", target.display());
+    // The file gets its name only when it is whole and synced, so a failed save leaves nothing that looks good, and no keys.
+    let dir = if is_dir {
+        Some(target)
+    } else {
+        target.parent()
+    };
+    let mut partial = tempfile::Builder::new()
+        .prefix("kontiki-")
+        .suffix(".partial")
+        .tempfile_in(dir.unwrap_or(target))
+        .with_context(unwritable)?;
+    let size_bytes = receive(cluster, &mut partial).await?;
+    let file = if is_dir {
+        kept::persist(partial, target, SystemClock::shared().unix_ms())?
+    } else {
+        let persisted = partial.persist(target).map_err(|failed| failed.error);
+        persisted.with_context(unwritable)?;
+        target.to_owned()
+    };
     steps.end(&format!("{size_bytes} bytes in {}", file.display()));
-    Ok(())
+    keep.map_or(Ok(()), |n_kept| kept::keep(target, &file, n_kept.into()))
 }
 
-/// Writes a file of what is sent, and checks it.
-async fn receive(mut stream: Streaming<SaveSnapshotResponse>, file: &Path) -> Result<usize> {
-    let mut output = tokio::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(file)
-        .await
-        .with_context(|| format!("cannot write {}", file.display()))?;
+/// Downloads a snapshot into a file, and verifies it.
+async fn receive(mut cluster: client::Cluster, file: &mut NamedTempFile) -> Result<usize> {
+    let response = cluster.save_snapshot(SaveSnapshotRequest {}).await;
+    let mut stream = response.map_err(client::refused)?.into_inner();
     let mut size_bytes = 0;
     while let Some(piece) = stream.message().await.map_err(client::refused)? {
         size_bytes += piece.data.len();
-        output.write_all(&piece.data).await?;
+        file.write_all(&piece.data)?;
     }
-    output.sync_all().await?;
-    offline::status(file).context("the snapshot arrived damaged; save it again")?;
+    file.as_file().sync_all()?;
+    offline::status(file.path()).context("the snapshot arrived damaged; save it again")?;
     Ok(size_bytes)
 }
 
-fn status(file: &Path, as_json: bool) -> Result<()> {
-    let summary =
-        offline::status(file).with_context(|| format!("{} is not usable", file.display()))?;
+fn status(snapshot: &LocalSnapshot, as_json: bool) -> Result<()> {
+    let location = &snapshot.location;
+    let summary = snapshot
+        .read(|file| Ok(offline::status(file)?))
+        .with_context(|| format!("{location} is not usable"))?;
     if as_json {
         output::json(&json!({
+            "location": location,
             "clusterId": summary.cluster_id,
             "createdUnixMs": summary.created_unix_ms,
             "revision": summary.revision,
@@ -150,7 +163,7 @@ fn status(file: &Path, as_json: bool) -> Result<()> {
     let created = chrono::DateTime::from_timestamp_millis(summary.created_unix_ms as i64)
         .map(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
         .unwrap_or_default();
-    println!("{} is whole", file.display());
+    println!("{location} is whole");
     println!(
         "cluster {}, revision {}, saved {created}",
         summary.cluster_id, summary.revision
@@ -162,8 +175,8 @@ fn status(file: &Path, as_json: bool) -> Result<()> {
     Ok(())
 }
 
-fn restore(
-    file: &Path,
+async fn restore(
+    source: &Source,
     to: &Path,
     advertise_peer: Option<String>,
     advertise: Option<String>,
@@ -171,9 +184,14 @@ fn restore(
     let mut steps = Steps::default();
     steps.begin("restoring");
     let is_new = check_empty(to)?;
-    let unusable = || format!("{} cannot be restored", file.display());
+    // A download goes to the file system that must have room for the data anyway.
+    let scratch_dir = to.ancestors().find(|dir| dir.is_dir());
+    let snapshot = source.fetch(scratch_dir.unwrap_or(Path::new("."))).await?;
+    let unusable = || format!("{} cannot be restored", snapshot.location);
     // All of it, before anything is made.
-    let saved = offline::status(file).with_context(unusable)?;
+    let saved = snapshot
+        .read(|file| Ok(offline::status(file)?))
+        .with_context(unusable)?;
     let cluster_id = next_cluster_id(&saved.cluster_id);
     let flags = [
         ("advertise", &advertise),
@@ -199,7 +217,7 @@ fn restore(
         matched_index: None,
     };
     files::create_private_dir(to)?;
-    let restored = make(file, to, &cluster_id, &member);
+    let restored = snapshot.read(|file| make(file, to, &cluster_id, &member));
     let (summary, has_keys) = restored.with_context(unusable).inspect_err(|_| {
         // Half a replica would only be in the way of the next attempt.
         for part in [STORE, PKI] {
@@ -214,6 +232,9 @@ fn restore(
         summary.revision,
         summary.revision + offline::REVISION_STEP
     ));
+    if Path::new(&snapshot.location) != source.location {
+        println!("  from            {}", snapshot.location);
+    }
     println!(
         "\nStart it with `kontiki server --data-dir {}{}`; further replicas join it.\n\
          With the old replica's --config, if it had one: without replica-id, cluster-id and initial-members.",
@@ -282,19 +303,20 @@ fn save_keys(dir: &Path, keys: &Keys) -> Result<()> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_restore_needs_an_empty_directory_and_leaves_nothing_when_it_fails() {
+    #[tokio::test]
+    async fn a_restore_needs_an_empty_directory_and_leaves_nothing_when_it_fails() {
         let temp = tempfile::tempdir().unwrap();
         let file = temp.path().join("file.snapshot");
         std::fs::write(&file, "no snapshot").unwrap();
         let to = temp.path().join("to");
-        let attempt = || restore(&file, &to, None, Some("127.0.0.1:2".into()));
-        let error = format!("{:#}", attempt().unwrap_err());
+        let source = Source::file(&file);
+        let attempt = || restore(&source, &to, None, Some("127.0.0.1:2".into()));
+        let error = format!("{:#}", attempt().await.unwrap_err());
         assert!(error.contains("cannot be restored"), "{error}");
         assert!(!to.exists());
         std::fs::create_dir(&to).unwrap();
         std::fs::write(to.join("anything"), "").unwrap();
-        let error = attempt().unwrap_err().to_string();
+        let error = attempt().await.unwrap_err().to_string();
         assert!(error.contains("is not empty"), "{error}");
         assert_eq!(std::fs::read_dir(&to).unwrap().count(), 1);
     }

@@ -1,0 +1,132 @@
+//! Encrypts backups in the age format (<https://age-encryption.org/v1>), so that the `age` program can decrypt them too.
+//! Replicas only know public keys.
+
+use std::io::{self, BufRead, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use age::{Decryptor, Encryptor, IdentityFile, Recipient};
+use anyhow::{Context, Result, anyhow};
+
+use crate::files;
+
+/// How every age file begins.
+const MAGIC: &[u8] = b"age-encryption.org/";
+
+/// The public keys that backups are encrypted to; possibly none.
+#[derive(Clone)]
+pub(super) struct Recipients(Vec<Arc<dyn Recipient + Send + Sync>>);
+
+impl Recipients {
+    #[expect(
+        deprecated,
+        reason = "age-keygen makes X25519 keys unless it is told otherwise"
+    )]
+    pub(super) fn parse(keys: &[String]) -> Result<Self> {
+        let mut recipients = Self(Vec::new());
+        for (idx, key) in keys.iter().map(|key| key.trim()).enumerate() {
+            if let Ok(classic) = key.parse::<age::x25519::Recipient>() {
+                recipients.0.push(Arc::new(classic));
+                continue;
+            }
+            // The message does not quote the entry, which may be the private key by mistake.
+            let post_quantum = key.parse::<age::pq::Recipient>();
+            recipients.0.push(Arc::new(post_quantum.map_err(|_| {
+                anyhow!(
+                    "entry {} is not a public key of age-keygen (age1...)",
+                    idx + 1
+                )
+            })?));
+        }
+        // age refuses some combinations of keys.
+        recipients.write(std::iter::empty(), io::sink())?;
+        Ok(recipients)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Writes all pieces, encrypted if there are recipients.
+    pub(super) fn write(
+        &self,
+        mut pieces: impl Iterator<Item = Result<bytes::Bytes>>,
+        mut output: impl Write,
+    ) -> Result<()> {
+        if self.is_empty() {
+            return pieces.try_for_each(|piece| Ok(output.write_all(&piece?)?));
+        }
+        let recipients = self.0.iter().map(|it| &**it as &dyn Recipient);
+        let mut output = Encryptor::with_recipients(recipients)?.wrap_output(output)?;
+        for piece in pieces {
+            output.write_all(&piece?)?;
+        }
+        output.finish()?;
+        Ok(())
+    }
+}
+
+/// Reads the start of a stream and tells whether it is encrypted. The returned reader has the whole stream again.
+pub(super) fn detect(mut input: impl Read) -> io::Result<(bool, impl BufRead)> {
+    let mut start = Vec::new();
+    (&mut input)
+        .take(MAGIC.len() as u64)
+        .read_to_end(&mut start)?;
+    let is_encrypted = start == MAGIC;
+    let whole = io::Cursor::new(start).chain(input);
+    Ok((is_encrypted, io::BufReader::new(whole)))
+}
+
+/// Decrypts a stream with one of the private keys in a file of `age-keygen`.
+pub(super) fn decrypt(
+    input: impl BufRead,
+    identity_file: &Path,
+    output: &mut impl Write,
+) -> Result<()> {
+    let unusable = || format!("cannot use the identity file {}", identity_file.display());
+    let text = files::read(identity_file)?;
+    let identities = IdentityFile::from_buffer(text.as_bytes()).with_context(unusable)?;
+    let identities = identities.into_identities().with_context(unusable)?;
+    let identities = identities.iter().map(|it| &**it as &dyn age::Identity);
+    let mut plain = Decryptor::new_buffered(input)
+        .and_then(|decryptor| decryptor.decrypt(identities))
+        .with_context(|| format!("cannot decrypt it with {}", identity_file.display()))?;
+    io::copy(&mut plain, output).context("cannot decrypt it to its end")?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use age::secrecy::ExposeSecret as _;
+
+    use super::*;
+
+    #[test]
+    #[allow(deprecated, reason = "most operators have X25519 keys")]
+    fn only_a_recipient_decrypts_and_only_a_whole_file() {
+        let (ours, other) = (
+            age::x25519::Identity::generate(),
+            age::x25519::Identity::generate(),
+        );
+        let recipients = Recipients::parse(&[ours.to_public().to_string()]).unwrap();
+        let (plain, mut encrypted) = (vec![7; 200_000], Vec::new());
+        let pieces = [Ok(plain.clone().into())].into_iter();
+        recipients.write(pieces, &mut encrypted).unwrap();
+        assert!(!detect(&plain[..]).unwrap().0);
+        let read = |identity: &age::x25519::Identity, input: &[u8]| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let text = format!(
+                "\u{feff}# key\r\n{}\r\n",
+                identity.to_string().expose_secret()
+            );
+            std::fs::write(&file, text).unwrap();
+            let (is_encrypted, input) = detect(input).unwrap();
+            assert!(is_encrypted);
+            let mut output = Vec::new();
+            decrypt(input, file.path(), &mut output).map(|()| output)
+        };
+        assert_eq!(read(&ours, &encrypted).unwrap(), plain);
+        assert!(read(&other, &encrypted).is_err());
+        assert!(read(&ours, &encrypted[..encrypted.len() - 1]).is_err());
+    }
+}

@@ -1,0 +1,216 @@
+//! Scheduled backups, to a folder and to S3. `scripts/test` installs `age`, and names an S3 server by `KONTIKI_MOTO_SERVER`.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki::config::{BackupConfig, S3Config};
+use kontiki::https::Client;
+use kontiki::kubeconfig;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_tests::{KilledAtEnd, LocalCluster, eventually, free_address};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::reconfigure::{log, metric, restart_with};
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// Waits until the field `backup` of the cluster's status has a value at a JSON pointer that passes a test.
+async fn status(cluster: &LocalCluster, pointer: &str, test: impl Fn(&Value) -> bool) -> Value {
+    eventually(pointer, || async {
+        let backup = cluster.status()?["backup"].take();
+        backup.pointer(pointer).is_some_and(&test).then_some(backup)
+    })
+    .await
+}
+
+fn run(program: &str, args: &[&str]) -> Option<String> {
+    let output = Command::new(program).args(args).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    output.status.success().then_some(text)
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_takes_one_backup_per_period_across_leader_changes() {
+    let cluster = LocalCluster::up(3, 0);
+    assert_eq!(cluster.status().unwrap()["backup"], Value::Null);
+    let folder = cluster.scratch().join("backups");
+    let every = |interval: &str| BackupConfig {
+        to: text(&folder).to_owned(),
+        interval: interval.to_owned(),
+        ..BackupConfig::default()
+    };
+    let list = || cluster.must(&["snapshot", "list", text(&folder)]);
+    let mut first = None;
+    // Every replica is killed twice, so the leader changes too.
+    for server in [1, 2, 3, 1, 2, 3] {
+        restart_with(&cluster, server, |it| it.backup = Some(every("1h"))).await;
+        let backup = status(&cluster, "/last", Value::is_object).await;
+        first.get_or_insert(backup["last"]["location"].clone());
+    }
+    assert_eq!(list().trim(), first.unwrap());
+    assert!(cluster.must(&["status"]).contains("last backup "));
+    assert!(metric(&cluster.client_of(1), "backup_last_success_seconds").await > 0);
+
+    // The replicas that are left go on, and retention spares the backups of another cluster.
+    let foreign = folder.join("kontiki-0-000001-20200101T000000Z.snapshot");
+    std::fs::write(&foreign, "").unwrap();
+    let often = BackupConfig {
+        keep: 2,
+        ..every("1s")
+    };
+    for server in [1, 2] {
+        restart_with(&cluster, server, |it| it.backup = Some(often.clone())).await;
+    }
+    cluster.signal("server-3", Signal::SIGKILL).await;
+    eventually("the first backup has been pruned", || async {
+        let list = list();
+        (list.matches("-000001-").count() == 1 && list.lines().count() == 3).then_some(())
+    })
+    .await;
+    assert!(foreign.exists());
+    let refusal = cluster.refused(&["snapshot", "status", text(&folder)]);
+    assert!(refusal.contains("several clusters"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_backup_in_s3_becomes_a_cluster_again() {
+    let cluster = LocalCluster::up(1, 0);
+    let (client, scratch) = (cluster.client(), cluster.scratch());
+    // Incompressible, and more than one part of an upload.
+    let mut connection = client.connect().await.unwrap();
+    let mut last_map = Value::Null;
+    for idx in 0..24 {
+        let noise = (0..100_000).flat_map(|_| SystemRandom.bits().to_le_bytes());
+        let data = json!({"noise": STANDARD.encode(noise.collect::<Vec<u8>>())});
+        last_map = json!({"metadata": {"name": format!("m{idx}")}, "binaryData": data});
+        let created = connection.send("POST", CONFIG_MAPS, last_map.to_string().into());
+        created.await.unwrap().check().unwrap();
+    }
+    let (identity, credentials) = (scratch.join("identity"), scratch.join("credentials"));
+    run("age-keygen", &["-o", text(&identity)]).unwrap();
+    let keys = "[default]\naws_access_key_id = id\naws_secret_access_key = canary\n";
+    std::fs::write(&credentials, keys).unwrap();
+    let address = free_address();
+    let endpoint = format!("http://{address}");
+    let mut config = BackupConfig {
+        to: "s3://bucket/a b+c".into(),
+        interval: "1s".into(),
+        keep: 2,
+        recipients: vec![run("age-keygen", &["-y", text(&identity)]).unwrap()],
+        s3: Some(S3Config {
+            endpoint: Some(endpoint.clone()),
+            credentials_file: Some(credentials.clone()),
+            ..S3Config::default()
+        }),
+    };
+    restart_with(&cluster, 1, |it| it.backup = Some(config.clone())).await;
+    let says = |words| move |it: &Value| it.as_str().unwrap().contains(words);
+    status(&cluster, "/lastError/message", says("cannot connect")).await;
+    let moto = std::env::var("KONTIKI_MOTO_SERVER").unwrap_or_else(|_| "moto_server".into());
+    let (host, port) = address.split_once(':').unwrap();
+    let mut moto = Command::new(moto);
+    moto.args(["-H", host, "-p", port]).stderr(Stdio::null());
+    let _server = KilledAtEnd(moto.spawn().unwrap());
+    status(&cluster, "/lastError/message", says("NoSuchBucket")).await;
+    assert!(cluster.must(&["status"]).contains("backup failed "));
+    assert!(metric(&client, "backup_failures_total").await >= 2);
+    let curl = |args: &[&str]| {
+        let signed = [
+            "-fsS",
+            "--noproxy",
+            "*",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "-u",
+            "id:canary",
+        ];
+        run("curl", &[&signed, args].concat()).unwrap()
+    };
+    curl(&["-X", "PUT", &format!("{endpoint}/bucket")]);
+    let first = status(&cluster, "/last", Value::is_object).await["last"].take();
+    assert!(first["sizeBytes"].as_u64().unwrap() > 16 << 20, "{first}");
+
+    let s3 = [
+        "--s3-endpoint",
+        &endpoint,
+        "--s3-credentials-file",
+        text(&credentials),
+    ];
+    let to = config.to.clone();
+    let list = || cluster.must(&[&["snapshot", "list", &to], &s3[..]].concat());
+    eventually("the first backup has been pruned", || async {
+        (!list().contains(first["location"].as_str().unwrap())).then_some(())
+    })
+    .await;
+    config.interval = "1d".into();
+    restart_with(&cluster, 1, |it| it.backup = Some(config.clone())).await;
+    assert_eq!(
+        cluster.status().unwrap()["backup"]["lastError"],
+        Value::Null
+    );
+    assert!(
+        !log(&cluster).contains("X-Amz-"),
+        "the log holds a signed URL"
+    );
+
+    // The age program can decrypt it without Kontiki.
+    let newest = list();
+    let (_, name) = newest.trim().rsplit_once('/').unwrap();
+    let (encrypted, plain) = (scratch.join("encrypted"), scratch.join("plain"));
+    curl(&[
+        "-o",
+        text(&encrypted),
+        &format!("{endpoint}/bucket/a%20b%2Bc/{name}"),
+    ]);
+    run(
+        "age",
+        &[
+            "-d",
+            "-i",
+            text(&identity),
+            "-o",
+            text(&plain),
+            text(&encrypted),
+        ],
+    )
+    .unwrap();
+    cluster.must(&["snapshot", "status", text(&plain)]);
+
+    let (dir, api, peer) = (scratch.join("restored"), free_address(), free_address());
+    let addresses = ["--advertise", &api, "--advertise-peer", &peer];
+    let restore = [
+        &["snapshot", "restore", &to, "--to", text(&dir)],
+        &s3[..],
+        &addresses,
+    ]
+    .concat();
+    assert!(cluster.refused(&restore).contains("--identity"));
+    cluster.must(&[&restore[..], &["--identity", text(&identity)]].concat());
+    let serve = [
+        "--data-dir",
+        text(&dir),
+        "--listen",
+        &api,
+        "--peer-listen",
+        &peer,
+    ];
+    let _restored = KilledAtEnd::server(&serve, &scratch.join("restored.log"));
+    let map = eventually("the restored cluster has the data", || async {
+        let client = Client::new(kubeconfig::read(&dir.join("kubeconfig")).ok()?).ok()?;
+        client
+            .get(&format!("{CONFIG_MAPS}/m23"))
+            .await
+            .ok()?
+            .json()
+            .ok()
+    })
+    .await;
+    assert!(map["binaryData"] == last_map["binaryData"]);
+}
