@@ -16,7 +16,7 @@ use crate::server::ApiServer;
 
 impl ApiServer {
     /// Answers a review.
-    pub(crate) fn review(
+    pub(crate) async fn review(
         &self,
         context: &Context,
         target: &Target,
@@ -28,7 +28,7 @@ impl ApiServer {
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
         let status = match review {
-            Review::Token => self.token_review(&object)?,
+            Review::Token => self.token_review(&object).await?,
             Review::Myself => json!({"userInfo": user_info(&context.user)}),
             Review::Access => self.access_review(target, &object)?,
             Review::LocalAccess => self.local_access_review(target, &object)?,
@@ -48,7 +48,7 @@ impl ApiServer {
     }
 
     /// Answers a TokenReview: which user a token belongs to.
-    fn token_review(&self, object: &Value) -> Result<Value, Status> {
+    async fn token_review(&self, object: &Value) -> Result<Value, Status> {
         let token = object["spec"]["token"].as_str().unwrap_or_default();
         if token.is_empty() {
             return Err(Status::bad_request(
@@ -61,13 +61,20 @@ impl ApiServer {
         if audiences.is_empty() {
             audiences = self.options().issuer.audiences().to_vec();
         }
+        let oidc = &self.options().oidc;
+        oidc.refresh_keys_for(token).await;
         Ok(match self.user_of_token(token, &audiences) {
             Some((user, audiences)) => json!({
                 "authenticated": true,
                 "user": user_info(&user),
                 "audiences": audiences,
             }),
-            None => json!({"user": {}, "error": "invalid bearer token"}),
+            None => match oidc.verify(token, self.now_unix_ms()) {
+                Some(Err(why)) => {
+                    json!({"user": {}, "error": format!("invalid bearer token: oidc: {why}")})
+                }
+                _ => json!({"user": {}, "error": "invalid bearer token"}),
+            },
         })
     }
 }

@@ -13,7 +13,7 @@ use kontiki_state::{Op, Store};
 use crate::admission::resource_quota::Turns;
 use crate::aggregation::Aggregation;
 use crate::audit::Auditor;
-use crate::authn::Tokens;
+use crate::authn::{OidcIssuers, Tokens};
 use crate::authz::Policies;
 use crate::backend::Backend;
 use crate::components::{Components, NoComponents};
@@ -30,6 +30,8 @@ use crate::verbs::watch;
 pub struct Options {
     /// Bearer tokens that are accepted; reloadable.
     pub tokens: Arc<Tokens>,
+    /// OIDC providers whose tokens are accepted; reloadable.
+    pub oidc: Arc<OidcIssuers>,
     /// Issues and reads the tokens of ServiceAccounts.
     pub issuer: Arc<TokenIssuer>,
     /// The way to nodes' agents.
@@ -62,6 +64,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             tokens: Arc::default(),
+            oidc: Arc::default(),
             issuer: Arc::new(TokenIssuer::ephemeral()),
             node_tunnel: Arc::new(NoNodes),
             liveness: Arc::new(NoNodes),

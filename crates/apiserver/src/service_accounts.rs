@@ -10,6 +10,7 @@ mod jwt;
 mod legacy;
 mod request;
 
+pub(crate) use issuer::ISSUER;
 pub use issuer::{KeyError, TokenIssuer};
 
 /// Prefix of their user names.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::jwt::Key;
 
 /// The issuer in tokens, and the audience of the API.
-const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Where the public keys are served.
 const JWKS_PATH: &str = "/openid/v1/jwks";
 

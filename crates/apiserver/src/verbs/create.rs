@@ -67,7 +67,7 @@ impl ApiServer {
             return self.bind_by_name(context, target, body, options).await;
         }
         if let Some(review) = target.kind.review() {
-            return self.review(context, target, review, body, options);
+            return Box::pin(self.review(context, target, review, body, options)).await;
         }
         let mut warnings = Vec::new();
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
