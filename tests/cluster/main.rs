@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod backups;
 mod bad_input;
 mod bench;
 mod chaos;
@@ -12,7 +13,11 @@ mod first_steps;
 mod foresight;
 mod full_disk;
 mod membership;
+mod oidc;
 mod operations;
+mod reconfigure;
+mod safe_output;
 mod snapshot;
+mod token_file;
 mod tracing;
 mod watch;

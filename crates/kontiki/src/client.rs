@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -66,11 +67,22 @@ impl Interceptor for Bearer {
 
 /// Opens a channel to the administrative service.
 pub async fn cluster(access: &Access) -> Result<Cluster> {
+    Ok(ClusterServiceClient::new(authorized(access).await?))
+}
+
+/// Opens a channel to the service that reports on backups.
+pub async fn backups(
+    access: &Access,
+) -> Result<BackupServiceClient<InterceptedService<Channel, Bearer>>> {
+    Ok(BackupServiceClient::new(authorized(access).await?))
+}
+
+async fn authorized(access: &Access) -> Result<InterceptedService<Channel, Bearer>> {
     let shown = |token: &String| format!("Bearer {token}").parse::<MetadataValue<Ascii>>();
     let shown = access.token.as_ref().map(shown).transpose();
     let shown = Bearer(shown.context("the kubeconfig's token is malformed")?);
     let channel = channel(access).await?;
-    Ok(ClusterServiceClient::with_interceptor(channel, shown))
+    Ok(InterceptedService::new(channel, shown))
 }
 
 /// A refused call, in one line.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files;
 
+pub use crate::backup::{BackupConfig, S3Config};
 pub use gateway::GatewayConfig;
 pub use scheduling::ProfileConfig;
 
@@ -63,6 +64,8 @@ pub struct ServerConfig {
     pub allow_loopback_extensions: bool,
     /// Bearer tokens: CSV of token,user,uid,"group,group".
     pub token_auth_file: Option<PathBuf>,
+    /// OIDC providers: an `AuthenticationConfiguration` of `apiserver.config.k8s.io` in YAML.
+    pub authentication_config: Option<PathBuf>,
     /// Services may name addresses of their own in `spec.externalIPs`, and so take over others' traffic.
     pub allow_service_external_ips: bool,
     /// Resources whose objects are encrypted on this replica's disk, like `secrets`, `widgets.example.com`, `*.apps`, `*.*`;
@@ -82,6 +85,8 @@ pub struct ServerConfig {
     pub audit_log_max_age: u64,
     /// Log filter, as `info` or `kontiki=debug`.
     pub log: String,
+    /// Scheduled snapshots; none without this table.
+    pub backup: Option<BackupConfig>,
     /// Profiles of the scheduler besides the default; last, for TOML has tables last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scheduler_profiles: Vec<ProfileConfig>,
@@ -189,6 +194,7 @@ impl Default for ServerConfig {
             node_port_last: 32767,
             allow_loopback_extensions: false,
             token_auth_file: None,
+            authentication_config: None,
             allow_service_external_ips: false,
             encryption_resources: vec!["secrets".into()],
             encryption_keyring_file: None,
@@ -198,6 +204,7 @@ impl Default for ServerConfig {
             audit_log_max_backup: 10,
             audit_log_max_age: 30,
             log: "info".into(),
+            backup: None,
             scheduler_profiles: Vec::new(),
         }
     }

@@ -5,6 +5,7 @@
 #[macro_use] // First: its `println!` stands for `std`'s.
 pub mod output;
 
+mod backup;
 mod bench;
 pub mod client;
 pub mod commands;
@@ -18,7 +19,9 @@ pub mod kubeconfig;
 pub mod local;
 mod objects;
 pub mod pki;
+mod redact;
 mod renewal;
+mod secrets;
 pub mod server;
 mod serving;
 mod telemetry;

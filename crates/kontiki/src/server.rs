@@ -4,6 +4,7 @@
 mod admission;
 mod announce;
 mod audit;
+mod authentication;
 pub mod authority;
 mod components;
 mod identity;
@@ -19,7 +20,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use axum::Router;
-use kontiki_apiserver::authn::Tokens;
 use kontiki_apiserver::outbound::OutboundOptions;
 use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
@@ -34,8 +34,9 @@ use tokio::task::JoinHandle;
 
 use crate::config::{ServerConfig, parse_cidrs};
 use crate::serving::{places, told_to_end};
-use crate::{files, pki, renewal};
+use crate::{backup, files, pki, renewal};
 use audit::AuditLog;
+use authentication::Authentication;
 use authority::Authorities;
 pub use identity::{IDENTITY, Identity, next_cluster_id};
 pub use kontiki_consensus::KEYRING;
@@ -57,6 +58,9 @@ pub const PKI: &str = "pki";
 pub async fn run(config: ServerConfig) -> Result<()> {
     // Bound before anything else: a taken port is found at once and changes nothing.
     let ports = listen::bind(&config)?;
+    let authentication = Authentication::load(&config)?;
+    let schedule = |table| backup::Schedule::new(table, &config.name);
+    let backups = config.backup.as_ref().map(schedule).transpose()?;
     files::create_private_dir(&config.data_dir)?;
     let identity = Identity::find(&config).await?;
     let authorities = Arc::new(Authorities::load(&config)?);
@@ -70,7 +74,15 @@ pub async fn run(config: ServerConfig) -> Result<()> {
     identity.bootstrap(&config, &consensus).await?;
     let listeners = ports.into_iter().map(listen::Port::listen);
     let listeners = listeners.collect::<Result<_>>()?;
-    let replica = Replica::start(config, identity, authorities, consensus, listeners)?;
+    let replica = Replica::start(
+        config,
+        identity,
+        authorities,
+        consensus,
+        listeners,
+        authentication,
+        backups,
+    )?;
     told_to_end()?.await;
     tracing::info!("stopping");
     replica.end().await;
@@ -99,8 +111,9 @@ impl Replica {
         authorities: Arc<Authorities>,
         consensus: Consensus,
         listeners: Vec<TcpListener>,
+        authentication: Authentication,
+        backups: Option<backup::Schedule>,
     ) -> Result<Self> {
-        let tokens = Arc::new(load_tokens(&config)?);
         let dispatcher = dispatcher(&config, &consensus);
         let audit_log = AuditLog::start(&config)?;
         let api = ApiServer::new(
@@ -108,7 +121,7 @@ impl Replica {
             kontiki_apiserver::Options {
                 components: Arc::new(components::Replicas::new(&consensus)),
                 auditor: audit_log.as_ref().map(|log| log.auditor.clone()),
-                ..api_options(&config, &authorities, &tokens, &dispatcher)?
+                ..api_options(&config, &authorities, &authentication, &dispatcher)?
             },
         );
         renew::show_to_extensions(&authorities, &api)?;
@@ -134,13 +147,19 @@ impl Replica {
         let extensions = api.clone().watch_extensions(leads);
         let announcing = announce::run(config.clone(), identity);
         let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
-        let renewal = renew::run(config, authorities, cert, consensus.clone(), api, tokens);
-        let housekeeping = vec![
+        let backups = backups.map(|schedule| {
+            let authorities = authorities.clone();
+            schedule.run(consensus.clone(), move || authorities.files())
+        });
+        let renewal = renew::run(config, authorities, cert, consensus.clone(), api);
+        let mut housekeeping = vec![
             spawn(TaskKind::Housekeeping, extensions),
             spawn(TaskKind::Housekeeping, announcing),
             spawn(TaskKind::Housekeeping, applying),
             spawn(TaskKind::Housekeeping, renewal),
+            spawn(TaskKind::Housekeeping, authentication.follow()),
         ];
+        housekeeping.extend(backups.map(|backups| spawn(TaskKind::Housekeeping, backups)));
         Ok(Self {
             manager,
             _control: control,
@@ -190,8 +209,11 @@ fn both_faces(
 ) -> Faces {
     let joins = Arc::new(joins);
     let gateways = kontiki_rpc::gateway_service(api.clone(), rest.clone(), joins.clone());
+    let replica = consensus.clone();
+    let backups = kontiki_rpc::backup_service(api.clone(), move || backup::status_of(&replica));
     let grpc = kontiki_rpc::routes(api.clone(), consensus.clone(), joins)
         .add_service(dispatcher.service(api.clone()))
+        .add_service(backups)
         .add_service(gateways);
     let grpc = kontiki_rpc::guarded(grpc.into_axum_router(), api.clone());
     Faces::with_grpc(rest, kontiki_rpc::refined(grpc))
@@ -258,25 +280,16 @@ pub fn sealing(config: &ServerConfig) -> Result<Sealing> {
     })
 }
 
-fn load_tokens(config: &ServerConfig) -> Result<Tokens> {
-    let tokens = Tokens::default();
-    if let Some(file) = &config.token_auth_file {
-        tokens
-            .load(&files::read(file)?)
-            .with_context(|| format!("cannot use {}", file.display()))?;
-    }
-    Ok(tokens)
-}
-
 fn api_options(
     config: &ServerConfig,
     authorities: &Authorities,
-    tokens: &Arc<Tokens>,
+    authentication: &Authentication,
     dispatcher: &Arc<Dispatcher>,
 ) -> Result<kontiki_apiserver::Options> {
     let (service_cidr, second_service_cidr) = parse_cidrs(&config.service_cidr)?;
     Ok(kontiki_apiserver::Options {
-        tokens: tokens.clone(),
+        tokens: authentication.tokens.clone(),
+        oidc: authentication.oidc.clone(),
         issuer: Arc::new(
             TokenIssuer::from_pem(&authorities.now().token_key_pem)
                 .with_context(|| format!("{} is not usable", pki::TOKEN_KEY))?,

@@ -4,6 +4,7 @@ use anyhow::Result;
 use kontiki_proto::cluster::GetStatusRequest;
 use serde_json::json;
 
+use crate::backup::BackupStatus;
 use crate::kubeconfig::Which;
 use crate::{client, output};
 
@@ -26,6 +27,7 @@ pub async fn run(args: Args) -> Result<()> {
         .await
         .map_err(client::refused)?
         .into_inner();
+    let backup = BackupStatus::get(&access).await?;
     if args.json {
         output::json(&json!({
             "clusterId": status.cluster_id,
@@ -40,12 +42,14 @@ pub async fn run(args: Args) -> Result<()> {
             "nodesReady": status.n_nodes_ready,
             "pods": status.n_pods,
             "podsRunning": status.n_pods_running,
+            "backup": backup.to_json(),
         }));
         return Ok(());
     }
     println!("Kontiki {}, cluster {}", status.version, status.cluster_id);
     println!("term {}, revision {}", status.term, status.revision);
     println!("{}", super::member::quorum(&status.members));
+    backup.print();
     println!("nodes {} of {} ready", status.n_nodes_ready, status.n_nodes);
     println!(
         "pods {} of {} running\n",

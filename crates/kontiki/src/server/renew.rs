@@ -1,12 +1,10 @@
-//! Renews certificates, follows the rotation of the cluster's authorities, and reloads the list of tokens, all without a
-//! restart.
+//! Renews certificates and follows the rotation of the cluster's authorities, without a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_apiserver::ApiServer;
-use kontiki_apiserver::authn::Tokens;
 use kontiki_apiserver::outbound::Identity;
 use kontiki_base::metrics::METRICS;
 use kontiki_consensus::{Consensus, PeerTls};
@@ -18,7 +16,6 @@ use tokio::time::{sleep, timeout};
 
 use super::authority::Authorities;
 use crate::config::ServerConfig;
-use crate::files;
 
 const PERIOD: Duration = Duration::from_secs(6 * 3600);
 /// After a failure.
@@ -31,7 +28,6 @@ pub async fn run(
     cert: Arc<ServerCert>,
     consensus: Consensus,
     api: ApiServer,
-    tokens: Arc<Tokens>,
 ) {
     let changed = Arc::new(Notify::new());
     let waker = changed.clone();
@@ -41,7 +37,7 @@ pub async fn run(
     );
     loop {
         // At once at the start: a step of a rotation may have been cut off, or taken while this replica was away.
-        let renewed = renew(&config, &authorities, &cert, &consensus, &api, &tokens);
+        let renewed = renew(&config, &authorities, &cert, &consensus, &api);
         if let Err(error) = renewed {
             tracing::error!("certificates cannot be renewed: {error:#}");
             sleep(RETRY).await;
@@ -57,7 +53,6 @@ fn renew(
     cert: &ServerCert,
     consensus: &Consensus,
     api: &ApiServer,
-    tokens: &Tokens,
 ) -> Result<()> {
     authorities.follow(&consensus.store().snapshot())?;
     let signers = authorities.now();
@@ -76,9 +71,6 @@ fn renew(
     METRICS
         .certificate_expires_seconds
         .set(first.unwrap_or(0).unsigned_abs());
-    if let Some(file) = &config.token_auth_file {
-        tokens.load(&files::read(file)?)?;
-    }
     Ok(())
 }
 
