@@ -155,7 +155,11 @@ impl ApiServer {
             return self.authenticate(credentials);
         }
         if let Some(token) = bearer.filter(|_| first.is_err())
-            && self.options().oidc.refresh_keys_for(token).await
+            && self
+                .options()
+                .oidc
+                .refresh_keys_for(token, self.now_unix_ms())
+                .await
         {
             return self.authenticate(credentials);
         }

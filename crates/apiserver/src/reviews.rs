@@ -62,7 +62,7 @@ impl ApiServer {
             audiences = self.options().issuer.audiences().to_vec();
         }
         let oidc = &self.options().oidc;
-        oidc.refresh_keys_for(token).await;
+        oidc.refresh_keys_for(token, self.now_unix_ms()).await;
         Ok(match self.user_of_token(token, &audiences) {
             Some((user, audiences)) => json!({
                 "authenticated": true,

@@ -50,6 +50,10 @@ pub(crate) enum Rejection {
 }
 
 impl Rejection {
+    fn is_unknown_key(&self) -> bool {
+        matches!(self, Self::Signature | Self::NoKeys)
+    }
+
     fn claim(name: &str, problem: &'static str) -> Self {
         let name = name.to_owned();
         Self::Claim { name, problem }
@@ -93,27 +97,31 @@ impl OidcIssuers {
     pub(crate) fn verify(&self, token: &str, now_unix_ms: u64) -> Option<Result<User, Rejection>> {
         let (issuer, token) = self.find(token)?;
         let outcome = issuer.verify(&token, now_unix_ms);
-        // Anybody can send tokens, so the log gets at most one line per second and issuer.
-        let now_s = now_unix_ms / 1000;
+        // `refresh_keys_for` reports an unknown key, once it is clear that the provider has not just rotated its keys.
         if let Err(rejection) = &outcome
-            && issuer.logged_unix_s.swap(now_s, Ordering::Relaxed) != now_s
+            && !rejection.is_unknown_key()
         {
-            let issuer = &issuer.provider.source.issuer;
-            tracing::info!(issuer, "rejected an OIDC token: {rejection}");
+            issuer.log(rejection, now_unix_ms);
         }
         Some(outcome)
     }
 
     /// Fetches the provider's keys again if none of the known ones signed the token, because the provider may have rotated
-    /// them. Returns whether it is worth verifying the token again.
-    pub(crate) async fn refresh_keys_for(&self, token: &str) -> bool {
+    /// them. Returns whether that has brought the missing key.
+    pub(crate) async fn refresh_keys_for(&self, token: &str, now_unix_ms: u64) -> bool {
         let Some((issuer, token)) = self.find(token) else {
             return false;
         };
-        match token.verify(&issuer.provider.keys()) {
-            Err(Rejection::Signature | Rejection::NoKeys) => issuer.provider.refresh().await,
-            _ => false,
+        let unknown_key = || {
+            let rejection = token.verify(&issuer.provider.keys()).err();
+            rejection.filter(Rejection::is_unknown_key)
+        };
+        if unknown_key().is_none() {
+            return false;
         }
+        issuer.provider.refresh().await;
+        let rejection = unknown_key().inspect(|it| issuer.log(it, now_unix_ms));
+        rejection.is_none()
     }
 
     fn find<'a>(&self, token: &'a str) -> Option<(Arc<Issuer>, Token<'a>)> {
@@ -133,6 +141,15 @@ impl OidcIssuers {
 }
 
 impl Issuer {
+    /// Anybody can send tokens, so this logs at most one line per second.
+    fn log(&self, rejection: &Rejection, now_unix_ms: u64) {
+        let now_s = now_unix_ms / 1000;
+        if self.logged_unix_s.swap(now_s, Ordering::Relaxed) != now_s {
+            let issuer = &self.provider.source.issuer;
+            tracing::info!(issuer, "rejected an OIDC token: {rejection}");
+        }
+    }
+
     fn verify(&self, token: &Token<'_>, now_unix_ms: u64) -> Result<User, Rejection> {
         token.verify(&self.provider.keys())?;
         check_times(&token.claims, now_unix_ms)?;

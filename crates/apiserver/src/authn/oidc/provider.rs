@@ -83,12 +83,14 @@ impl Provider {
         Arc::clone(&self.state.borrow().keys)
     }
 
-    /// Asks for a fetch, and waits for it unless the provider is known to be down. Returns whether one has ended.
-    pub(super) async fn refresh(&self) -> bool {
+    /// Asks for a fetch, and waits for it unless the provider is known to be down.
+    pub(super) async fn refresh(&self) {
         let mut state = self.state.clone();
         let is_down = state.borrow_and_update().error.is_some();
         self.wanted.notify_one();
-        !is_down && timeout(REFRESH_WAIT, state.changed()).await.is_ok()
+        if !is_down {
+            let _ = timeout(REFRESH_WAIT, state.changed()).await;
+        }
     }
 }
 
