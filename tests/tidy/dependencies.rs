@@ -119,7 +119,8 @@ fn packages_name_what_they_depend_on() {
             .collect();
         let names: BTreeSet<&str> = text.split(is_between_names).collect();
         for dependency in package["dependencies"].as_array().unwrap() {
-            let name = dependency["name"].as_str().unwrap();
+            let renamed = dependency["rename"].as_str();
+            let name = renamed.or(dependency["name"].as_str()).unwrap();
             let is_named = names.contains(name.replace('-', "_").as_str());
             assert!(
                 is_named || GENERATED.contains(&name),
