@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -80,9 +81,21 @@ impl Interceptor for Bearer {
 
 /// Opens a channel to the administrative service.
 pub async fn cluster(access: &Access) -> Result<Cluster> {
+    Ok(ClusterServiceClient::new(authorized(access).await?))
+}
+
+/// Opens a channel to the service that reports on backups.
+pub async fn backups(
+    access: &Access,
+) -> Result<BackupServiceClient<InterceptedService<Channel, Bearer>>> {
+    Ok(BackupServiceClient::new(authorized(access).await?))
+}
+
+/// Opens a channel that carries the token of a kubeconfig.
+pub async fn authorized(access: &Access) -> Result<InterceptedService<Channel, Bearer>> {
     let shown = Bearer::of(access)?;
     let channel = channel(access).await?;
-    Ok(ClusterServiceClient::with_interceptor(channel, shown))
+    Ok(InterceptedService::new(channel, shown))
 }
 
 /// A refused call, in one line.

@@ -5,6 +5,7 @@ mod address;
 mod admission;
 mod announce;
 mod audit;
+mod authentication;
 pub mod authority;
 mod components;
 mod directory;
@@ -20,7 +21,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use axum::Router;
-use kontiki_apiserver::authn::Tokens;
 use kontiki_apiserver::outbound::OutboundOptions;
 use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
@@ -35,8 +35,9 @@ use tokio::task::JoinHandle;
 
 use crate::config::{ServerConfig, parse_cidrs};
 use crate::serving::{places, told_to_end};
-use crate::{files, pki, renewal};
+use crate::{backup, files, pki, renewal};
 use audit::AuditLog;
+use authentication::Authentication;
 use authority::Authorities;
 use directory::Addresses;
 pub use identity::{IDENTITY, Identity, next_cluster_id};
@@ -59,6 +60,9 @@ pub const PKI: &str = "pki";
 pub async fn run(config: ServerConfig) -> Result<()> {
     // Bound before anything else: a taken port is found at once and changes nothing.
     let ports = listen::bind(&config)?;
+    let authentication = Authentication::load(&config)?;
+    let schedule = |table| backup::Schedule::new(table, &config.name);
+    let backups = config.backup.as_ref().map(schedule).transpose()?;
     files::create_private_dir(&config.data_dir)?;
     let identity = Identity::find(&config).await?;
     let authorities = Arc::new(Authorities::load(&config)?);
@@ -74,7 +78,16 @@ pub async fn run(config: ServerConfig) -> Result<()> {
     let contact = raft.run(|| consensus.monitor_contact());
     let listeners = ports.into_iter().map(listen::Port::listen);
     let listeners = listeners.collect::<Result<_>>()?;
-    let replica = Replica::start(config, identity, authorities, consensus, contact, listeners)?;
+    let replica = Replica::start(
+        config,
+        identity,
+        authorities,
+        consensus,
+        contact,
+        listeners,
+        authentication,
+        backups,
+    )?;
     told_to_end()?.await;
     tracing::info!("stopping");
     replica.end().await;
@@ -105,13 +118,14 @@ impl Replica {
         consensus: Consensus,
         contact: watch::Receiver<Contact>,
         listeners: Vec<TcpListener>,
+        authentication: Authentication,
+        backups: Option<backup::Schedule>,
     ) -> Result<Self> {
         let connections = OpenConnections::default();
         let directory =
             directory::Tasks::start(&config, &consensus, contact.clone(), connections.clone());
         authorities.set_addresses(Addresses::current(&config, &consensus));
         authorities.write_kubeconfig()?;
-        let tokens = Arc::new(load_tokens(&config)?);
         let dispatcher = dispatcher(&config, &consensus);
         let audit_log = AuditLog::start(&config)?;
         let api = ApiServer::new(
@@ -119,7 +133,7 @@ impl Replica {
             kontiki_apiserver::Options {
                 components: Arc::new(components::Replicas::new(&consensus)),
                 auditor: audit_log.as_ref().map(|log| log.auditor.clone()),
-                ..api_options(&config, &authorities, &tokens, &dispatcher)?
+                ..api_options(&config, &authorities, &authentication, &dispatcher)?
             },
         );
         renew::show_to_extensions(&authorities, &api)?;
@@ -162,14 +176,20 @@ impl Replica {
         let announcing = announce::run(config.clone(), identity, consensus.clone());
         let tracking = address::run(config.clone(), consensus.clone());
         let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
-        let renewal = renew::run(config, authorities, cert, consensus.clone(), api, tokens);
-        let housekeeping = vec![
+        let backups = backups.map(|schedule| {
+            let authorities = authorities.clone();
+            schedule.run(consensus.clone(), move || authorities.files())
+        });
+        let renewal = renew::run(config, authorities, cert, consensus.clone(), api);
+        let mut housekeeping = vec![
             spawn(TaskKind::Housekeeping, extensions),
             spawn(TaskKind::Housekeeping, announcing),
             spawn(TaskKind::Housekeeping, tracking),
             spawn(TaskKind::Housekeeping, applying),
             spawn(TaskKind::Housekeeping, renewal),
+            spawn(TaskKind::Housekeeping, authentication.follow()),
         ];
+        housekeeping.extend(backups.map(|backups| spawn(TaskKind::Housekeeping, backups)));
         Ok(Self {
             manager,
             _control: control,
@@ -229,9 +249,12 @@ fn both_faces(
 ) -> Faces {
     let joins = Arc::new(joins);
     let gateways = kontiki_rpc::gateway_service(api.clone(), rest.clone(), joins.clone());
+    let replica = consensus.clone();
+    let backups = kontiki_rpc::backup_service(api.clone(), move || backup::status_of(&replica));
     let grpc = kontiki_rpc::routes(api.clone(), consensus.clone(), contact.clone(), joins)
         .add_service(kontiki_rpc::replica_service(directory.list.clone()))
         .add_service(dispatcher.service(api.clone()))
+        .add_service(backups)
         .add_service(gateways);
     let grpc = kontiki_rpc::only_with_leader(grpc.into_axum_router(), contact.clone());
     let grpc = kontiki_rpc::guarded(grpc, api.clone());
@@ -299,25 +322,16 @@ pub fn sealing(config: &ServerConfig) -> Result<Sealing> {
     })
 }
 
-fn load_tokens(config: &ServerConfig) -> Result<Tokens> {
-    let tokens = Tokens::default();
-    if let Some(file) = &config.token_auth_file {
-        tokens
-            .load(&files::read(file)?)
-            .with_context(|| format!("cannot use {}", file.display()))?;
-    }
-    Ok(tokens)
-}
-
 fn api_options(
     config: &ServerConfig,
     authorities: &Authorities,
-    tokens: &Arc<Tokens>,
+    authentication: &Authentication,
     dispatcher: &Arc<Dispatcher>,
 ) -> Result<kontiki_apiserver::Options> {
     let (service_cidr, second_service_cidr) = parse_cidrs(&config.service_cidr)?;
     Ok(kontiki_apiserver::Options {
-        tokens: tokens.clone(),
+        tokens: authentication.tokens.clone(),
+        oidc: authentication.oidc.clone(),
         issuer: Arc::new(
             TokenIssuer::from_pem(&authorities.now().token_key_pem)
                 .with_context(|| format!("{} is not usable", pki::TOKEN_KEY))?,

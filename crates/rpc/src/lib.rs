@@ -37,6 +37,7 @@ use kontiki_proto::cluster::revocation_service_server::RevocationServiceServer;
 use tokio::sync::watch::Receiver;
 use tonic::service::Routes;
 
+pub use cluster::backups::service as backup_service;
 pub use cluster::revocations::has_outdated_replica;
 pub use cluster::{free_space, running_voters};
 pub use codes::refined;
@@ -94,6 +95,7 @@ fn object_routes(api: ApiServer) -> Routes {
 const PUBLIC: &[&str] = &[
     "kontiki.api.v1.ObjectService",
     "kontiki.api.v1.GatewayService",
+    "kontiki.cluster.v1.BackupService",
     "kontiki.cluster.v1.ClusterService",
     "kontiki.cluster.v1.JoinService",
     "kontiki.cluster.v1.ReplicaService",

@@ -4,6 +4,7 @@ use anyhow::Result;
 use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
 use serde_json::json;
 
+use crate::backup::BackupStatus;
 use crate::kubeconfig::Which;
 use crate::{client, output};
 
@@ -28,6 +29,7 @@ pub async fn run(args: Args) -> Result<()> {
         .map_err(client::refused)?;
     let free = kontiki_rpc::free_space::read(status.metadata());
     let status = status.into_inner();
+    let backup = BackupStatus::get(&access).await?;
     if args.json {
         output::json(&json!({
             "clusterId": status.cluster_id,
@@ -43,6 +45,7 @@ pub async fn run(args: Args) -> Result<()> {
             "nodesReady": status.n_nodes_ready,
             "pods": status.n_pods,
             "podsRunning": status.n_pods_running,
+            "backup": backup.to_json(),
         }));
         return Ok(());
     }
@@ -56,6 +59,7 @@ pub async fn run(args: Args) -> Result<()> {
         }
         None => {}
     }
+    backup.print();
     println!("nodes {} of {} ready", status.n_nodes_ready, status.n_nodes);
     println!(
         "pods {} of {} running\n",

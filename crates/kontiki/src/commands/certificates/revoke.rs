@@ -147,8 +147,9 @@ async fn service(
     which: &Which,
 ) -> Result<RevocationServiceClient<InterceptedService<Channel, Bearer>>> {
     let access = which.serving_access().await?;
-    let (bearer, channel) = (Bearer::of(&access)?, client::channel(&access).await?);
-    Ok(RevocationServiceClient::with_interceptor(channel, bearer))
+    Ok(RevocationServiceClient::new(
+        client::authorized(&access).await?,
+    ))
 }
 
 fn refused(status: tonic::Status) -> anyhow::Error {
