@@ -3,7 +3,7 @@
 mod unanswered;
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_stream::stream;
@@ -13,8 +13,10 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use kontiki_storage::Sealer;
 use openraft::OptionalSend;
-use openraft::alias::SnapshotOf;
+use openraft::alias::{SnapshotOf, WatchReceiverOf};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::metrics::RaftServerMetrics;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
@@ -47,6 +49,8 @@ pub(crate) struct Network {
     pub sealer: Sealer,
     /// How long a follower supports a leader after hearing from it.
     pub lease: Duration,
+    /// Tells the current membership. It is set once Raft has started.
+    pub metrics: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -81,6 +85,22 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    /// The peer at its current address. openraft keeps its links when the address of a member changes.
+    fn peer(&self) -> Peer {
+        let id = self.peer.id;
+        let current = self.network.metrics.get().and_then(|metrics| {
+            let metrics = metrics.borrow_watched();
+            let endpoint = metrics
+                .membership_config
+                .membership()
+                .get_node(&id)?
+                .peer
+                .clone();
+            Some(Peer { id, endpoint })
+        });
+        current.unwrap_or_else(|| self.peer.clone())
+    }
+
     async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         kind: RequestKind,
@@ -94,7 +114,7 @@ impl Link {
         let answer = self
             .network
             .transport
-            .request(&self.peer, request, timeout)
+            .request(&self.peer(), request, timeout)
             .await;
         decode(answer)
     }
@@ -131,7 +151,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             let answers = self
                 .network
                 .transport
-                .append_stream(&self.peer, requests)
+                .append_stream(&self.peer(), requests)
                 .await;
             // openraft immediately reopens a broken stream. Without this pause, an unreachable peer would keep one of the
             // leader's cores busy.
@@ -194,7 +214,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let keyring = self.network.sealer.export().into();
         let transport = &self.network.transport;
         let send =
-            transport.install_snapshot(&self.peer, vote, keyring, snapshot.snapshot, timeout);
+            transport.install_snapshot(&self.peer(), vote, keyring, snapshot.snapshot, timeout);
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),

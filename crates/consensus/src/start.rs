@@ -58,15 +58,18 @@ async fn start(
     let Disk {
         log, sealer, files, ..
     } = disk;
+    let metrics = Arc::new(std::sync::OnceLock::new());
     let network = Network {
         transport: Arc::clone(&transport),
         sealer,
         lease: config.timing.election_max,
+        metrics: Arc::clone(&metrics),
     };
     let raft_log = RaftLog::new(log.clone(), shared.state.clone());
     let id = config.replica_id;
     let raft = Raft::new(id, Arc::new(raft_config), network, raft_log, machine).await;
     let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+    metrics.get_or_init(|| raft.server_metrics());
     let (readers, waiting_readers) = mpsc::channel(reads::QUEUE);
     let (forwards, to_forward) = mpsc::channel(forward::QUEUE);
     let (broken, broken_connections) = mpsc::channel(succession::QUEUE);
