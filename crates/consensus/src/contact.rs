@@ -65,7 +65,7 @@ async fn monitor(replica: Arc<Replica>, contact: watch::Sender<Contact>) {
 async fn confirm(replica: &Replica, reached: Option<u64>) {
     let mut leadership = replica.leadership.subscribe();
     loop {
-        leadership.mark_unchanged();
+        drop(leadership.borrow_and_update());
         let check = async {
             let next = reads::round(replica).await?;
             let wanted = reached.map_or(next, |reached| next.min(reached + 1));

@@ -414,6 +414,13 @@ async fn a_leader_or_follower_returns_at_a_new_address() {
         cluster.join(id, moved.unwrap());
         announce(&cluster, id).await;
         cluster.write(id, "after-the-move").await.unwrap();
+        if n_replicas == 3 {
+            // The others have to find it there without another announcement.
+            cluster.stop(id).await;
+            cluster.write(id % 3 + 1, "while-it-is-down").await.unwrap();
+            cluster.read(id % 3 + 1).await;
+            cluster.launch(id).await;
+        }
         cluster.assert_equal().await;
         for replica in cluster.running() {
             let member = replica
