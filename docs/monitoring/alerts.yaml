@@ -89,4 +89,18 @@ groups:
           summary: >-
             A certificate of {{ $labels.instance }} was not renewed and
             {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has ended{{ end }}
-          action: "kontiki certificates status; docs/operations.md, Certificates"
+          action: "kontiki certificates status; docs/security.md"
+      - alert: KontikiBackupOverdue
+        expr: kontiki_backup_interval_seconds > 0 and time() - kontiki_backup_last_success_seconds > 2 * kontiki_backup_interval_seconds
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup that {{ $labels.instance }} knows of is older than two intervals"
+          action: "kontiki status shows the last error"
+      - alert: KontikiAuthenticationFileInvalid
+        expr: kontiki_authentication_file_errors > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its token file or authentication config, and still uses the previous content"
+          action: "Its log names the file and the error"

@@ -178,8 +178,40 @@ tests:
           - exp_labels: { severity: critical, instance: r1 }
             exp_annotations:
               summary: A certificate of r1 was not renewed and ends in 10d 0h 0m 0s
-              action: kontiki certificates status; docs/operations.md, Certificates
+              action: kontiki certificates status; docs/security.md
           - exp_labels: { severity: critical, instance: r2 }
             exp_annotations:
               summary: A certificate of r2 was not renewed and has ended
-              action: kontiki certificates status; docs/operations.md, Certificates
+              action: kontiki certificates status; docs/security.md
+
+  - name: backups that have stopped, and a replica without any
+    interval: 1m
+    input_series:
+      - { series: 'kontiki_backup_interval_seconds{instance="r1"}', values: 300x40 }
+      - { series: 'kontiki_backup_last_success_seconds{instance="r1"}', values: 60x40 }
+      - { series: 'kontiki_backup_interval_seconds{instance="r2"}', values: 300x40 }
+      - { series: 'kontiki_backup_last_success_seconds{instance="r2"}', values: 0+60x40 }
+      - { series: 'kontiki_backup_interval_seconds{instance="r3"}', values: 0x40 }
+      - { series: 'kontiki_backup_last_success_seconds{instance="r3"}', values: 0x40 }
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KontikiBackupOverdue
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: r1 }
+            exp_annotations:
+              summary: The last backup that r1 knows of is older than two intervals
+              action: kontiki status shows the last error
+
+  - name: a broken token file
+    interval: 30s
+    input_series:
+      - { series: 'kontiki_authentication_file_errors{instance="r1"}', values: 1x10 }
+      - { series: 'kontiki_authentication_file_errors{instance="r2"}', values: 0x10 }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: KontikiAuthenticationFileInvalid
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: r1 }
+            exp_annotations:
+              summary: r1 cannot use its token file or authentication config, and still uses the previous content
+              action: Its log names the file and the error
