@@ -183,8 +183,8 @@ impl Tracker {
         tracing::info!(%old_peer, %old_api, %peer, %api, "the cluster has recorded this replica's new address");
         if api != self.config.advertise && api != old_api {
             tracing::warn!(
-                "this replica's server certificate and kubeconfig still name {}; run `systemctl restart kontiki@server` to \
-                 renew them for {api}",
+                "unless the cluster has a shared address, this replica's kubeconfig still names {}; run `systemctl restart \
+                 kontiki@server` to have it name {api}",
                 self.config.advertise
             );
         }

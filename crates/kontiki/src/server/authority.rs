@@ -208,7 +208,7 @@ impl Authorities {
     /// The API's server certificate, renewed if necessary. During a rotation, the old one is used until its authority is
     /// removed, because pods and kubeconfigs don't trust the new one yet.
     pub fn gateway_pair(&self, config: &ServerConfig) -> Result<Pair> {
-        let hosts = [config.certificate_hosts(), self.addresses().shared_hosts].concat();
+        let hosts = [config.certificate_hosts(), self.addresses().hosts].concat();
         let subject = Subject::gateway(&hosts);
         self.now().api.ensure_shown(&self.dir, "gateway", &subject)
     }

@@ -131,8 +131,8 @@ pub struct Addresses {
     pub endpoint: String,
     /// Name and `host:port` of each member.
     pub replicas: Vec<(String, String)>,
-    /// The hosts that stand for all replicas.
-    pub shared_hosts: Vec<String>,
+    /// Hosts for the certificate that the config may lack: the shared ones, and the one that the membership has for this replica.
+    pub hosts: Vec<String>,
 }
 
 impl Addresses {
@@ -145,23 +145,28 @@ impl Addresses {
     pub fn current(config: &ServerConfig, consensus: &Consensus) -> Self {
         let shared = Some(Directory::of(consensus).shared.clone()).filter(|it| !it.is_empty());
         let shared = shared.unwrap_or_else(|| SharedAddress::configured(config));
-        let members = consensus.members().into_iter();
-        let replicas = members.map(|member| (member.name, member.api_endpoint));
-        Self::new(config, &shared, replicas.collect())
+        let members = consensus.members();
+        let own = members.iter().find(|member| member.id == consensus.id());
+        let own = own.and_then(|member| host_of(member.api_endpoint.clone()));
+        let replicas = members.into_iter().map(|it| (it.name, it.api_endpoint));
+        let mut addresses = Self::new(config, &shared, replicas.collect());
+        addresses.hosts.extend(own);
+        addresses
     }
 
     fn new(config: &ServerConfig, shared: &SharedAddress, replicas: Vec<(String, String)>) -> Self {
-        let host = |endpoint: String| {
-            let (host, _) = endpoint.rsplit_once(':')?;
-            Some(host.trim_matches(['[', ']']).to_owned())
-        };
         let endpoint = shared.endpoints().next();
         Self {
             endpoint: endpoint.unwrap_or_else(|| config.advertise.clone()),
             replicas,
-            shared_hosts: shared.endpoints().filter_map(host).collect(),
+            hosts: shared.endpoints().filter_map(host_of).collect(),
         }
     }
+}
+
+fn host_of(endpoint: String) -> Option<String> {
+    let (host, _) = endpoint.rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']']).to_owned())
 }
 
 /// A replica's part in keeping the directory.

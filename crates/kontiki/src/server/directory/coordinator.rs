@@ -78,7 +78,6 @@ async fn ask(consensus: &Consensus, member: &Member) -> Option<Report> {
             // An older release, of which we only know that it runs.
             Err(CallError::UnknownMethod(_)) => Some(Report {
                 serving: true,
-                address: member.api_endpoint.parse().ok().and_then(for_pods),
                 ..Report::default()
             }),
             Err(_) => None,
@@ -128,7 +127,8 @@ impl Directory {
             Entry {
                 id: member.id,
                 endpoint: member.api_endpoint.clone(),
-                address,
+                // The membership follows a machine whose address changes while it runs; its report has that of the start.
+                address: member.api_endpoint.parse().map_or(address, for_pods),
                 serving,
             }
         };
@@ -272,11 +272,7 @@ mod tests {
 
     #[test]
     fn nobody_takes_the_address_of_a_member() {
-        let owner = Finding::Reported(Report {
-            address: virtual_ip(),
-            ..Report::default()
-        });
-        let directory = after(&Directory::default(), [(1, configured()), (2, owner)]);
+        let directory = after(&Directory::default(), [(1, configured()), (100, serving())]);
         assert_eq!(directory.virtual_ip_holder, None);
     }
 }
