@@ -167,6 +167,20 @@ async fn start() -> (Cluster, Arc<Ways>, ReplicaId, Vec<ReplicaId>) {
     for id in ids {
         cluster.read(id).await;
     }
+    // A new leader waits for each answer of a follower before it sends more. It only streams once the follower has caught up,
+    // which the write proves.
+    let all_have_answered = || {
+        let status = cluster.get(leader).status();
+        let has_answered = |it: &Member| it.matched_index == Some(status.last_log_index);
+        status.members.iter().all(has_answered)
+    };
+    until("the followers to catch up", all_have_answered).await;
+    cluster.write(leader, "first").await.unwrap();
+    let written = cluster.get(leader).store().snapshot().index();
+    until("the followers to take the write", || {
+        cluster.get(leader).status().last_log_index >= written && all_have_answered()
+    })
+    .await;
     let others = ids.into_iter().filter(|id| *id != leader).collect();
     (cluster, ways, leader, others)
 }
