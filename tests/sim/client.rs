@@ -22,6 +22,8 @@ const KEYS: u64 = 3;
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// One write in so many waits until the replica itself gives up.
 const PATIENT_ONE_IN: u64 = 100;
+/// One write in so many is abandoned while it is on its way.
+const IMPATIENT_ONE_IN: u64 = 15;
 /// Events in one piece of a watch.
 const PIECE: usize = 5;
 
@@ -271,7 +273,11 @@ pub async fn propose(world: &World, replica: Id, proposal: Proposal) -> Answer {
     let Some(running) = world.running(replica) else {
         return Answer::NotProposed;
     };
-    let patience = (!world.one_in(PATIENT_ONE_IN)).then_some(TIMEOUT);
+    let patience = if world.one_in(IMPATIENT_ONE_IN) {
+        Some(Duration::from_millis(world.below(20)))
+    } else {
+        (!world.one_in(PATIENT_ONE_IN)).then_some(TIMEOUT)
+    };
     match commit(&running, proposal, Lane::User, patience).await {
         Some(Ok(results)) => Answer::Results(results),
         Some(Err(ProposeError::Unknown)) | None => Answer::Nothing,
