@@ -128,19 +128,6 @@ impl Service {
         Ok(())
     }
 
-    async fn operator<T>(
-        &self,
-        method: &str,
-        request: &Request<T>,
-    ) -> Result<Context, tonic::Status> {
-        let context = self.face.context(method, request).await?;
-        authorize(&context.user).map_err(|status| {
-            context.audit.complete_with(Err(&status));
-            to_tonic(&status)
-        })?;
-        Ok(context)
-    }
-
     async fn status(&self) -> proto::GetStatusResponse {
         let members = self.members().await;
         let status = self.consensus.status();
@@ -193,6 +180,22 @@ fn is_running(pod: &Object) -> bool {
         .fields
         .iter()
         .any(|(field, value)| &**field == "status.phase" && &**value == "Running")
+}
+
+impl Face {
+    /// The context of a call that only administrators may make.
+    async fn operator<T>(
+        &self,
+        method: &str,
+        request: &Request<T>,
+    ) -> Result<Context, tonic::Status> {
+        let context = self.context(method, request).await?;
+        authorize(&context.user).map_err(|status| {
+            context.audit.complete_with(Err(&status));
+            to_tonic(&status)
+        })?;
+        Ok(context)
+    }
 }
 
 fn authorize(user: &User) -> Result<(), Status> {
@@ -266,7 +269,7 @@ impl ClusterService for Service {
         request: Request<proto::GetStatusRequest>,
     ) -> Answer<proto::GetStatusResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/GetStatus";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let both = async { Ok(join(self.status(), free_space::gather(&self.consensus)).await) };
         let response = self
             .face
@@ -282,7 +285,7 @@ impl ClusterService for Service {
         request: Request<proto::AddMemberRequest>,
     ) -> Answer<proto::AddMemberResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/AddMember";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let asked = request.into_inner();
         let (id, promote) = (asked.id, !asked.learner_only);
         let member = Member {
@@ -306,7 +309,7 @@ impl ClusterService for Service {
         request: Request<proto::PromoteMemberRequest>,
     ) -> Answer<proto::PromoteMemberResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/PromoteMember";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let promote = async {
             self.consensus
                 .promote(request.get_ref().id)
@@ -324,7 +327,7 @@ impl ClusterService for Service {
         request: Request<proto::RemoveMemberRequest>,
     ) -> Answer<proto::RemoveMemberResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/RemoveMember";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let remove = async {
             let id = request.get_ref().id;
             if self
@@ -351,7 +354,7 @@ impl ClusterService for Service {
         request: Request<proto::TransferLeadershipRequest>,
     ) -> Answer<proto::TransferLeadershipResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/TransferLeadership";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let to = Some(request.get_ref().id).filter(|id| *id != 0);
         let transfer = async {
             let leader_id = self
@@ -371,7 +374,7 @@ impl ClusterService for Service {
         request: Request<proto::SaveSnapshotRequest>,
     ) -> Answer<Self::SaveSnapshotStream> {
         let method = "/kontiki.cluster.v1.ClusterService/SaveSnapshot";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let refused = |error: CallError| to_tonic(&call_error(&error));
         let now_unix_ms = self.face.api.options().clock.unix_ms();
         let chunks = self
@@ -395,7 +398,7 @@ impl ClusterService for Service {
         request: Request<proto::CreateTokenRequest>,
     ) -> Answer<proto::CreateTokenResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/CreateToken";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let proto::CreateTokenRequest { role, ttl_s } = request.into_inner();
         let create = async {
             let role = Role::parse(&role).ok_or_else(|| {
@@ -420,7 +423,7 @@ impl ClusterService for Service {
         request: Request<proto::ListTokensRequest>,
     ) -> Answer<proto::ListTokensResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/ListTokens";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let list = async {
             let tokens = self.authority.list_tokens().await?;
             Ok(proto::ListTokensResponse {
@@ -435,7 +438,7 @@ impl ClusterService for Service {
         request: Request<proto::GetEncryptionRequest>,
     ) -> Answer<proto::GetEncryptionResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/GetEncryption";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let status = async { Ok(encryption::status(&self.consensus).await) };
         self.face
             .unary(&context, &Asked::call(method), status)
@@ -447,7 +450,7 @@ impl ClusterService for Service {
         request: Request<proto::RotateEncryptionKeysRequest>,
     ) -> Answer<proto::RotateEncryptionKeysResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/RotateEncryptionKeys";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let rotate = encryption::rotate(&self.consensus);
         self.face
             .unary(&context, &Asked::call(method), rotate)
@@ -459,7 +462,7 @@ impl ClusterService for Service {
         request: Request<proto::GetCertificatesRequest>,
     ) -> Answer<proto::GetCertificatesResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/GetCertificates";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let status = async { Ok(certificates::status(&self.consensus, &*self.authority).await) };
         self.face
             .unary(&context, &Asked::call(method), status)
@@ -471,7 +474,7 @@ impl ClusterService for Service {
         request: Request<proto::RotateAuthoritiesRequest>,
     ) -> Answer<proto::RotateAuthoritiesResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/RotateAuthorities";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let rotate = certificates::rotate(&self.consensus, &*self.authority, request.get_ref());
         self.face
             .unary(&context, &Asked::call(method), rotate)
@@ -483,7 +486,7 @@ impl ClusterService for Service {
         request: Request<proto::DeleteTokenRequest>,
     ) -> Answer<proto::DeleteTokenResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/DeleteToken";
-        let context = self.operator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let delete = async {
             self.authority.delete_token(&request.get_ref().id).await?;
             Ok(proto::DeleteTokenResponse {})

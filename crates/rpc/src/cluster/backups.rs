@@ -5,7 +5,7 @@ use kontiki_proto::cluster::backup_service_server::{BackupService, BackupService
 use kontiki_proto::cluster::{GetBackupStatusRequest, GetBackupStatusResponse};
 use tonic::Request;
 
-use super::{Answer, authorize};
+use super::Answer;
 use crate::face::{Asked, Face};
 
 /// The service. The binary takes the backups, and provides their status.
@@ -29,8 +29,8 @@ impl<F: Fn() -> GetBackupStatusResponse + Send + Sync + 'static> BackupService f
         request: Request<GetBackupStatusRequest>,
     ) -> Answer<GetBackupStatusResponse> {
         let method = "/kontiki.cluster.v1.BackupService/GetBackupStatus";
-        let context = self.face.context(method, &request).await?;
-        let status = async { authorize(&context.user).map(|()| (self.status)()) };
+        let context = self.face.operator(method, &request).await?;
+        let status = async { Ok((self.status)()) };
         self.face
             .unary(&context, &Asked::call(method), status)
             .await

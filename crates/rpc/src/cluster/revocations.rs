@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::revocation::{Changes, RESOURCE, Record, Revoked};
-use kontiki_apiserver::{ApiServer, Context};
+use kontiki_apiserver::ApiServer;
 use kontiki_base::limits::UPDATE_RETRIES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::{CallError, CallHandler, CallStream, Consensus, Lane, ReplicaId};
@@ -19,8 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::Request;
 
-use super::{Answer, authorize};
-use crate::error::to_tonic;
+use super::Answer;
 use crate::face::{Asked, Face};
 
 /// The call with which a replica confirms that it has applied a revision, and thereby that it enforces revocations.
@@ -44,19 +43,6 @@ impl Service {
     pub fn new(face: Face, consensus: Consensus) -> Self {
         consensus.handle_calls(CONFIRM, Arc::new(ConfirmHandler(consensus.clone())));
         Self { face, consensus }
-    }
-
-    async fn administrator<T>(
-        &self,
-        method: &str,
-        request: &Request<T>,
-    ) -> Result<Context, tonic::Status> {
-        let context = self.face.context(method, request).await?;
-        authorize(&context.user).map_err(|status| {
-            context.audit.complete_with(Err(&status));
-            to_tonic(&status)
-        })?;
-        Ok(context)
     }
 
     async fn write(
@@ -111,7 +97,7 @@ impl RevocationService for Service {
         request: Request<proto::RevokeRequest>,
     ) -> Answer<proto::RevokeResponse> {
         let method = "/kontiki.cluster.v1.RevocationService/Revoke";
-        let context = self.administrator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let proto::RevokeRequest { name, keep_own_key } = request.get_ref();
         let own_key = request
             .extensions()
@@ -141,7 +127,7 @@ impl RevocationService for Service {
         request: Request<proto::ListRevocationsRequest>,
     ) -> Answer<proto::ListRevocationsResponse> {
         let method = "/kontiki.cluster.v1.RevocationService/ListRevocations";
-        let context = self.administrator(method, &request).await?;
+        let context = self.face.operator(method, &request).await?;
         let list = async {
             self.consensus.read_barrier().await.map_err(unavailable)?;
             let snapshot = self.consensus.store().snapshot();
