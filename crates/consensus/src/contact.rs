@@ -73,6 +73,7 @@ async fn confirm(replica: &Replica, reached: Option<u64>) {
             applied.await.ok()
         };
         tokio::select! {
+            biased;
             checked = check => match checked {
                 Some(()) => return,
                 None => drop(timeout(RETRY_DELAY, leadership.changed()).await),
