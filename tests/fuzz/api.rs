@@ -6,7 +6,7 @@ use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use kontiki_apiserver::testing::{self, ADMIN_TOKEN};
-use kontiki_gateway::{GatewayOptions, router};
+use kontiki_rest::{GatewayOptions, router};
 use serde_json::json;
 use tower::ServiceExt as _;
 

@@ -14,7 +14,7 @@ use hyper_util::service::TowerToHyperService;
 use kontiki_apiserver::testing::{self, ADMIN_TOKEN, Memory};
 use kontiki_apiserver::{LogRequest, LogStream, NodeRequest, NodeTunnel, Options, Tunnel};
 use kontiki_base::status::Status;
-use kontiki_gateway::{GatewayOptions, router};
+use kontiki_rest::{GatewayOptions, router};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 

@@ -1,0 +1,238 @@
+//! `kontiki member`: manages the replicas of the control plane.
+
+mod recover;
+
+use anyhow::Result;
+use clap::Subcommand;
+use kontiki_grpc::free_space::{self, FreeBytes};
+use kontiki_proto::cluster::{
+    AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest, RemoveMemberRequest,
+    TransferLeadershipRequest,
+};
+use serde_json::{Value, json};
+
+use crate::kubeconfig::Which;
+use crate::{client, output};
+
+/// List, add, promote and remove replicas.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    which: Which,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the replicas
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Add a running replica as learner, bring it up to date and make it a voter
+    Add {
+        /// Raft id of the new replica
+        id: u64,
+        /// Name
+        #[arg(long)]
+        name: String,
+        /// host:port of its peer port
+        #[arg(long)]
+        peer_endpoint: String,
+        /// host:port of its API
+        #[arg(long)]
+        api_endpoint: String,
+        /// Leave it a learner
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Make a learner a voter, if it is up to date and connected to the others
+    Promote {
+        /// Raft id
+        id: u64,
+    },
+    /// Remove a replica, unless that would cost the quorum
+    Remove {
+        /// Raft id
+        id: u64,
+    },
+    /// Make another replica the leader
+    Transfer {
+        /// Raft id of the next leader [default: any voter that is up to date]
+        #[arg(default_value_t = 0)]
+        id: u64,
+    },
+    /// After losing a quorum or damage to the only log, make a new cluster from one of the remaining replicas, which must be stopped
+    Recover(recover::Args),
+}
+
+/// Asks and prints.
+pub async fn run(args: Args) -> Result<()> {
+    if let Action::Recover(args) = args.action {
+        return recover::run(args).await;
+    }
+    let access = args.which.serving_access().await?;
+    let mut cluster = client::cluster(&access).await?;
+    match args.action {
+        Action::List { json } => {
+            let status = cluster
+                .get_status(GetStatusRequest {})
+                .await
+                .map_err(client::refused)?;
+            let free = free_space::read(status.metadata());
+            let members = status.into_inner().members;
+            if json {
+                output::json(&members_json(&members, &free));
+            } else {
+                print_members(&members, &free);
+            }
+        }
+        Action::Add {
+            id,
+            name,
+            peer_endpoint,
+            api_endpoint,
+            learner,
+        } => {
+            let request = AddMemberRequest {
+                id,
+                name,
+                peer_endpoint,
+                api_endpoint,
+                learner_only: learner,
+            };
+            println!("bringing replica {id} up to date ...");
+            cluster.add_member(request).await.map_err(client::refused)?;
+            println!(
+                "replica {id} is a {}",
+                if learner { "learner" } else { "voter" }
+            );
+        }
+        Action::Promote { id } => {
+            cluster
+                .promote_member(PromoteMemberRequest { id })
+                .await
+                .map_err(client::refused)?;
+            println!("replica {id} is a voter");
+        }
+        Action::Remove { id } => {
+            cluster
+                .remove_member(RemoveMemberRequest { id })
+                .await
+                .map_err(client::refused)?;
+            println!("replica {id} is removed; its process can be ended");
+        }
+        Action::Transfer { id } => {
+            let request = TransferLeadershipRequest { id };
+            let answer = cluster
+                .transfer_leadership(request)
+                .await
+                .map_err(client::refused)?;
+            println!("replica {} leads", answer.into_inner().leader_id);
+        }
+        Action::Recover(_) => {}
+    }
+    Ok(())
+}
+
+/// Members as JSON.
+pub fn members_json(members: &[Member], free: &FreeBytes) -> Value {
+    let member = |member: &Member| {
+        json!({
+            "id": member.id,
+            "name": member.name,
+            "peerEndpoint": member.peer_endpoint,
+            "apiEndpoint": member.api_endpoint,
+            "voter": member.voter,
+            "leader": member.leader,
+            "matchedIndex": member.matched_index,
+            "away": member.away,
+            "freeBytes": free.get(&member.id),
+        })
+    };
+    members.iter().map(member).collect()
+}
+
+/// Members as a table.
+pub fn print_members(members: &[Member], free: &FreeBytes) {
+    let row = |member: &Member| {
+        let role = match (member.leader, member.voter) {
+            (true, _) => "leader",
+            (false, true) => "follower",
+            (false, false) => "learner",
+        };
+        vec![
+            member.id.to_string(),
+            member.name.clone(),
+            role.to_owned(),
+            member.peer_endpoint.clone(),
+            member.api_endpoint.clone(),
+            member
+                .matched_index
+                .map_or_else(|| "-".into(), |index| index.to_string()),
+            if member.away { "away" } else { "up" }.to_owned(),
+            free.get(&member.id).map_or_else(|| "-".into(), size),
+        ]
+    };
+    let rows: Vec<_> = members.iter().map(row).collect();
+    let headers = [
+        "ID", "NAME", "ROLE", "PEER", "API", "MATCHED", "STATE", "FREE",
+    ];
+    output::table(&headers, &rows);
+}
+
+/// A size as a Kubernetes quantity, rounded down.
+fn size(bytes: &u64) -> String {
+    match bytes >> 20 {
+        mebibytes @ ..10_240 => format!("{mebibytes}Mi"),
+        mebibytes => format!("{}Gi", mebibytes >> 10),
+    }
+}
+
+/// The number of voters, and how many more of them may fail.
+pub fn quorum(members: &[Member]) -> String {
+    let voters = members.iter().filter(|member| member.voter);
+    let (n_voters, n_up) = (
+        voters.clone().count(),
+        voters.filter(|member| !member.away).count(),
+    );
+    let quorum = n_voters / 2 + 1;
+    let margin = match n_up.checked_sub(quorum) {
+        None => format!("no quorum: nothing can be written before {quorum} are"),
+        Some(0) => "none may fail".to_owned(),
+        Some(spare) => format!("{spare} may fail"),
+    };
+    format!("replicas {n_up} of {n_voters} up, {margin}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quorum_counts_voters_that_are_up() {
+        let members = |up: usize, away: usize| {
+            let learner = Member::default();
+            let voters = (0..up + away).map(|idx| Member {
+                voter: true,
+                away: idx >= up,
+                ..Member::default()
+            });
+            voters.chain([learner]).collect::<Vec<_>>()
+        };
+        for (up, away, wanted) in [
+            (3, 0, "3 of 3 up, 1 may fail"),
+            (2, 1, "2 of 3 up, none may fail"),
+            (1, 0, "1 of 1 up, none may fail"),
+            (
+                2,
+                3,
+                "2 of 5 up, no quorum: nothing can be written before 3 are",
+            ),
+        ] {
+            assert_eq!(quorum(&members(up, away)), format!("replicas {wanted}"));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! `kontiki status`: an overview of replicas, nodes and pods.
+
+use anyhow::Result;
+use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
+use serde_json::json;
+
+use crate::backup::BackupStatus;
+use crate::kubeconfig::Which;
+use crate::{client, output};
+
+/// Show replicas, nodes and pods of a cluster.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    which: Which,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Asks and prints.
+pub async fn run(args: Args) -> Result<()> {
+    let (access, replicas) = args.which.serving_replica().await?;
+    let virtual_ip = replicas.as_ref().and_then(virtual_ip);
+    let mut cluster = client::cluster(&access).await?;
+    let status = cluster
+        .get_status(GetStatusRequest {})
+        .await
+        .map_err(client::refused)?;
+    let free = kontiki_grpc::free_space::read(status.metadata());
+    let status = status.into_inner();
+    let backup = BackupStatus::get(&access).await?;
+    if args.json {
+        output::json(&json!({
+            "clusterId": status.cluster_id,
+            "version": status.version,
+            "leaderId": status.leader_id,
+            "term": status.term,
+            "appliedIndex": status.applied_index,
+            "lastLogIndex": status.last_log_index,
+            "revision": status.revision,
+            "members": super::member::members_json(&status.members, &free),
+            "virtualIP": virtual_ip.map(|(address, holder)| json!({ "address": address, "holder": holder })),
+            "nodes": status.n_nodes,
+            "nodesReady": status.n_nodes_ready,
+            "pods": status.n_pods,
+            "podsRunning": status.n_pods_running,
+            "backup": backup.to_json(),
+        }));
+        return Ok(());
+    }
+    println!("Kontiki {}, cluster {}", status.version, status.cluster_id);
+    println!("term {}, revision {}", status.term, status.revision);
+    println!("{}", super::member::quorum(&status.members));
+    match virtual_ip {
+        Some((address, Some(holder))) => println!("virtual IP {address} is held by {holder}"),
+        Some((address, None)) => {
+            println!("virtual IP {address} is held by no replica; their logs say why");
+        }
+        None => {}
+    }
+    backup.print();
+    println!("nodes {} of {} ready", status.n_nodes_ready, status.n_nodes);
+    println!(
+        "pods {} of {} running\n",
+        status.n_pods_running, status.n_pods
+    );
+    super::member::print_members(&status.members, &free);
+    Ok(())
+}
+
+/// The virtual IP, if the cluster has one, and the name of its holder.
+fn virtual_ip(list: &WatchReplicasResponse) -> Option<(&str, Option<&str>)> {
+    let holder = list.replicas.iter().find(|it| it.holds_virtual_ip);
+    let holder = holder.map(|replica| replica.name.as_str());
+    (!list.virtual_ip.is_empty()).then_some((&list.virtual_ip, holder))
+}

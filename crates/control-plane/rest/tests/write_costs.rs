@@ -1,0 +1,409 @@
+//! What writes allocate: ten times the items take about ten times the memory, and a small request never takes much. Allocations
+//! stand in for time, which a test cannot measure reliably.
+
+use allocation_counter::{AllocationInfo, measure};
+use axum::Router;
+use axum::body::Body;
+use http::Request;
+use http_body_util::BodyExt as _;
+use kontiki_apiserver::ApiServer;
+use kontiki_apiserver::testing::{self, ADMIN_TOKEN, Memory};
+use kontiki_rest::{GatewayOptions, router};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use tower::ServiceExt as _;
+
+const MIB: u64 = 1 << 20;
+/// Peak memory of a request that is refused for what it would become.
+const REFUSAL_BYTES: u64 = 64 * MIB;
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const THINGS: &str = "/apis/example.com/v1/namespaces/default/things";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const MERGE: &str = "merge-patch+json";
+const STRATEGIC: &str = "strategic-merge-patch+json";
+const APPLY: &str = "apply-patch+yaml";
+
+struct Server {
+    runtime: Runtime,
+    memory: Memory,
+    api: ApiServer,
+    router: Router,
+}
+
+struct Reply {
+    code: u16,
+    text: String,
+    allocated: AllocationInfo,
+}
+
+impl Reply {
+    #[track_caller]
+    fn expect(self, code: u16, part: &str) -> Self {
+        let start = &self.text[..self.text.floor_char_boundary(500)];
+        assert!(
+            self.code == code && self.text.contains(part),
+            "{}: {start}",
+            self.code
+        );
+        self
+    }
+
+    #[track_caller]
+    fn expect_cheap(self, code: u16, part: &str) {
+        let reply = self.expect(code, part);
+        let peak = reply.allocated.bytes_max;
+        assert!(peak < REFUSAL_BYTES, "{part}: {} MiB", peak / MIB);
+        assert!(
+            reply.text.len() < 3 * MIB as usize,
+            "{part}: {} bytes",
+            reply.text.len()
+        );
+    }
+}
+
+impl Server {
+    fn new() -> Self {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().expect("a runtime");
+        let memory = Memory::default();
+        let api = runtime.block_on(testing::server_over(memory.clone()));
+        let router = runtime.block_on(async { router(api.clone(), GatewayOptions::default()) });
+        Self {
+            runtime,
+            memory,
+            api,
+            router,
+        }
+    }
+
+    /// A server with the custom kind `Thing`, whose spec has this schema.
+    fn with_things(spec: Value) -> Self {
+        let server = Self::new();
+        (server.runtime).block_on(testing::define(&server.api, definition(spec)));
+        server
+    }
+
+    fn send(&self, method: &str, path: &str, format: &str, body: String) -> Reply {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("authorization", format!("Bearer {ADMIN_TOKEN}"))
+            .header("content-type", format!("application/{format}"))
+            .body(Body::from(body))
+            .expect("a valid request");
+        let (mut code, mut text) = (0, String::new());
+        let allocated = measure(|| {
+            self.runtime.block_on(async {
+                let response = self.router.clone().oneshot(request).await;
+                let (parts, body) = response.expect("a router always answers").into_parts();
+                let body = body.collect().await.expect("a body from memory");
+                code = parts.status.as_u16();
+                text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+            });
+        });
+        Reply {
+            code,
+            text,
+            allocated,
+        }
+    }
+
+    fn post(&self, path: &str, body: &Value) -> Reply {
+        self.send("POST", path, "json", body.to_string())
+    }
+
+    fn patch(&self, path: &str, format: &str, body: &Value) -> Reply {
+        self.send("PATCH", path, format, body.to_string())
+    }
+
+    fn call(&self, method: &str, path: &str) -> Reply {
+        self.send(method, path, "json", String::new())
+    }
+}
+
+fn definition(spec: Value) -> Value {
+    json!({
+        "metadata": {"name": "things.example.com"},
+        "spec": {
+            "group": "example.com",
+            "scope": "Namespaced",
+            "names": {"plural": "things", "kind": "Thing"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {
+                "openAPIV3Schema": {"type": "object", "properties": {"spec": spec}},
+            }}],
+        },
+    })
+}
+
+fn named(spec: Value) -> Value {
+    json!({"metadata": {"name": "a"}, "spec": spec})
+}
+
+fn many(n_items: usize, item: impl Fn(usize) -> Value) -> Value {
+    (0..n_items).map(item).collect()
+}
+
+/// A list of objects whose field `a` has this schema.
+fn list_of(field: Value) -> Value {
+    json!({"type": "array", "items": {"type": "object", "properties": {"a": field}}})
+}
+
+#[track_caller]
+fn assert_linear(requests: impl Fn(usize) -> Vec<Reply>) {
+    for (idx, (small, large)) in requests(200).iter().zip(requests(2_000)).enumerate() {
+        let (small, large) = (small.allocated.bytes_total, large.allocated.bytes_total);
+        assert!(
+            large < 15 * small,
+            "request {idx}: {small} bytes, then {large}"
+        );
+    }
+}
+
+/// Creates an object, and then changes it by each other verb. `object(1)` and `object(2)` differ from `object(0)`.
+fn all_verbs(server: &Server, path: &str, object: impl Fn(usize) -> Value) -> Vec<Reply> {
+    let one = format!("{path}/a");
+    let created = server.post(path, &object(0)).expect(201, "");
+    let mut update = object(1);
+    let stored: Value = serde_json::from_str(&created.text).expect("an answer is JSON");
+    update["metadata"] = stored["metadata"].clone();
+    let applying = format!("{one}?fieldManager=m&force=true");
+    vec![
+        created,
+        server
+            .send("PUT", &one, "json", update.to_string())
+            .expect(200, ""),
+        server.patch(&one, MERGE, &object(2)).expect(200, ""),
+        server.patch(&applying, APPLY, &object(1)).expect(200, ""),
+        server.patch(&applying, APPLY, &object(0)).expect(200, ""),
+    ]
+}
+
+#[test]
+fn writes_of_built_in_kinds_are_linear() {
+    assert_linear(|n| {
+        let template = |round: usize| {
+            let env = many(
+                n,
+                |idx| json!({"name": format!("V{idx}"), "value": round.to_string()}),
+            );
+            let container = json!({"name": "c", "image": "i", "env": env});
+            json!({"metadata": {"name": "a"}, "template": {"spec": {"containers": [container]}}})
+        };
+        let (server, path) = (Server::new(), "/api/v1/namespaces/default/podtemplates");
+        let mut replies = all_verbs(&server, path, template);
+        replies.push(
+            server
+                .patch(&format!("{path}/a"), STRATEGIC, &template(2))
+                .expect(200, ""),
+        );
+        replies
+    });
+}
+
+#[test]
+fn writes_of_custom_kinds_are_linear() {
+    assert_linear(|n| {
+        let list = json!({
+            "type": "array", "maxItems": 5_000,
+            "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
+            "items": {
+                "type": "object", "required": ["name"],
+                "properties": {"name": {"type": "string"}, "n": {"type": "integer", "default": 0}},
+                "x-kubernetes-validations": [{"rule": "self.n >= 0 && oldSelf.n >= 0"}],
+            },
+        });
+        let map = json!({"type": "object", "maxProperties": 1, "additionalProperties": list});
+        // The key is a part of the path of every item.
+        all_verbs(&Server::with_things(map), THINGS, |round| {
+            let items = many(n, |idx| json!({"name": idx.to_string(), "n": round}));
+            named(json!({"k".repeat(10 * n): items}))
+        })
+    });
+}
+
+#[test]
+fn pods_with_long_lists_are_linear() {
+    assert_linear(|n| {
+        let sidecar = |idx: usize| {
+            json!({"name": format!("c{idx}"), "image": "i", "restartPolicy": "Always",
+                "resources": {"limits": {format!("example.com/r{idx}"): "1"}}})
+        };
+        let pod = named(json!({
+            "containers": [{"name": "main", "image": "i"}],
+            "initContainers": many(n / 2, sidecar),
+            "resources": {"limits": {"cpu": "1"}},
+            "tolerations": many(n, |idx| json!({"key": format!("k{idx}"), "operator": "Exists"})),
+        }));
+        let server = Server::new();
+        let label = json!({"metadata": {"labels": {"a": "b"}}});
+        vec![
+            server.post(PODS, &pod).expect(201, ""),
+            server
+                .patch(&format!("{PODS}/a"), MERGE, &label)
+                .expect(200, ""),
+        ]
+    });
+}
+
+#[test]
+fn defaults_are_refused_before_they_are_built() {
+    let server = Server::with_things(list_of(
+        json!({"type": "string", "default": "x".repeat(10_000)}),
+    ));
+    let thing = named(many(30_000, |_| json!({})));
+    server
+        .post(THINGS, &thing)
+        .expect_cheap(413, "the defaults");
+    let applying = format!("{THINGS}/a?fieldManager=m");
+    server
+        .patch(&applying, APPLY, &thing)
+        .expect_cheap(413, "the defaults");
+
+    let pod = |n| named(json!({"containers": many(n, |_| json!({}))}));
+    server
+        .post(PODS, &pod(100_000))
+        .expect_cheap(413, "too many items");
+    server
+        .post(PODS, &pod(30_000))
+        .expect_cheap(413, "defaults");
+
+    let defaults: Value = (0..2_000)
+        .map(|idx| (format!("example.com/r{idx}"), "1"))
+        .collect();
+    let range = named(json!({"limits": [{"type": "Container", "default": defaults}]}));
+    server
+        .post("/api/v1/namespaces/default/limitranges", &range)
+        .expect(201, "");
+    server
+        .post(PODS, &pod(2_000))
+        .expect_cheap(413, "the defaults");
+}
+
+#[test]
+fn an_object_survives_a_default_that_is_too_large_for_it() {
+    let server = Server::with_things(list_of(json!({"type": "string"})));
+    let mut thing = named(many(30_000, |_| json!({})));
+    thing["metadata"]["finalizers"] = json!(["example.com/keep"]);
+    server.post(THINGS, &thing).expect(201, "");
+    let changed = definition(list_of(
+        json!({"type": "string", "default": "x".repeat(10_000)}),
+    ));
+    server
+        .patch(
+            &format!("{DEFINITIONS}/things.example.com"),
+            MERGE,
+            &changed,
+        )
+        .expect(200, "");
+
+    let one = format!("{THINGS}/a");
+    server.call("GET", &one).expect_cheap(200, "[{},{}");
+    server.call("GET", THINGS).expect_cheap(200, "[{},{}");
+    server
+        .call("DELETE", &one)
+        .expect_cheap(200, "deletionTimestamp");
+    let released = json!({"metadata": {"finalizers": null}});
+    server.patch(&one, MERGE, &released).expect_cheap(200, "");
+    server.call("GET", &one).expect(404, "");
+}
+
+#[test]
+fn a_stored_object_with_too_many_items_can_be_changed_and_deleted() {
+    let server = Server::new();
+    let mut policy =
+        named(json!({"policyTypes": ["Ingress"], "ingress": many(100_000, |_| json!({}))}));
+    let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+    server.post(path, &policy).expect(413, "too many items");
+
+    policy["metadata"]["finalizers"] = json!(["example.com/keep"]);
+    let stored = testing::creation("networkpolicies.networking.k8s.io", "default", policy);
+    server
+        .memory
+        .lag_behind(kontiki_state::Proposal::batch(vec![stored]));
+    let one = format!("{path}/a");
+    server.call("GET", &one).expect(200, "");
+    let released = json!({"metadata": {"finalizers": null}});
+    server.patch(&one, MERGE, &released).expect(200, "");
+    server.call("DELETE", &one).expect(200, "");
+    server.call("GET", &one).expect(404, "");
+}
+
+#[test]
+fn errors_that_quote_the_request_stay_small() {
+    let server = Server::with_things(
+        json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
+    );
+    let owner = |idx: usize| json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": idx.to_string(), "controller": true});
+    let owned = json!({"metadata": {"name": "a", "ownerReferences": many(3_000, owner)}});
+    server
+        .post(CONFIG_MAPS, &owned)
+        .expect_cheap(422, "Only one reference");
+
+    let thing = |value: u8| {
+        let fields: Value = (0..5_000).map(|idx| (idx.to_string(), value)).collect();
+        named(json!({"k".repeat(200_000): fields}))
+    };
+    server.post(THINGS, &thing(1)).expect(201, "");
+    let applied = server.patch(&format!("{THINGS}/a?fieldManager=m"), APPLY, &thing(2));
+    applied.expect_cheap(409, "5000 conflicts");
+}
+
+#[test]
+fn an_item_that_a_strategic_patch_repeats_is_limited() {
+    let server = Server::new();
+    let mut pod = testing::pod("a");
+    pod["spec"]["containers"][0]["env"] = many(2_000, |idx| json!({"name": format!("V{idx}")}));
+    server.post(PODS, &pod).expect(201, "");
+    let item = json!({"name": "app", "env": [{"name": "V0"}]});
+    let patch = |n| json!({"spec": {"containers": many(n, |_| item.clone())}});
+    let one = format!("{PODS}/a");
+    server.patch(&one, STRATEGIC, &patch(2)).expect(200, "");
+    server
+        .patch(&one, STRATEGIC, &patch(5_000))
+        .expect_cheap(413, "merges repeatedly");
+}
+
+#[test]
+fn yaml_aliases_multiply_neither_size_nor_depth() {
+    let server = Server::new();
+    let create = |yaml: String| server.send("POST", CONFIG_MAPS, "yaml", yaml);
+    let ten = |name: &str| vec![format!("*{name}"); 10].join(",");
+    let (text, a, b, c) = ("x".repeat(500_000), ten("a"), ten("b"), ten("c"));
+    create(format!(
+        "a: &a {text}\nb: &b [{a}]\nc: &c [{b}]\nd: [{c}]\n"
+    ))
+    .expect_cheap(400, "YAML");
+
+    let (open, close) = ("[".repeat(90), "]".repeat(90));
+    let levels: String = (1..12)
+        .map(|n| format!("a{n}: &a{n} {open}*a{}{close}\n", n - 1))
+        .collect();
+    create(format!("a0: &a0 1\n{levels}")).expect_cheap(400, "YAML");
+}
+
+#[test]
+fn definitions_are_refused_at_their_limits() {
+    let server = Server::new();
+    let define = |spec: Value| server.post(&format!("{DEFINITIONS}?dryRun=All"), &definition(spec));
+    let with_patterns = |n: usize, pattern: &str| {
+        let field = json!({"type": "string", "pattern": pattern});
+        let properties: Value = (0..n)
+            .map(|idx| (format!("p{idx}"), field.clone()))
+            .collect();
+        json!({"type": "object", "properties": properties})
+    };
+    define(with_patterns(100, r"\pL{100}")).expect_cheap(422, "regular expressions of this object");
+    // Definitions that embed pod templates have a thousand patterns like this one, of a quantity.
+    let amount = r"^[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+))?$";
+    define(with_patterns(5_000, amount)).expect(201, "");
+
+    let long = json!({"type": "object", "properties": {"k".repeat(5_000): {"type": "string"}}});
+    define(long).expect_cheap(422, "longer than 4096 bytes");
+    let mut nested = json!({"type": "string", "default": "x"});
+    for _ in 0..12 {
+        nested = list_of(nested);
+        nested["default"] = many(10, |_| json!({}));
+    }
+    define(nested).expect_cheap(422, "the defaults inside of the defaults");
+}
