@@ -26,13 +26,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use kontiki_base::random::{Random as _, SystemRandom};
-use kontiki_tests::{eventually, kontiki_binary, previous_binary};
-use tokio::time::Instant;
-
 use check::{Found, Past};
 use clients::Load;
 use faults::{FAULTS, Fault, UPGRADE, outages};
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_tests::{eventually, kontiki_binary, previous_binary};
+use tokio::time::Instant;
 use world::World;
 
 /// Fewer answered operations than this a second, faults included, and a run says nothing.

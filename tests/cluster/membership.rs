@@ -3,10 +3,9 @@
 pub mod machine;
 
 use kontiki_tests::{LocalCluster, eventually, free_address};
+use machine::Machine;
 use nix::sys::signal::Signal;
 use serde_json::Value;
-
-use machine::Machine;
 
 fn members(cluster: &LocalCluster) -> Option<Vec<Value>> {
     cluster.status()?["members"].as_array().cloned()

@@ -8,7 +8,6 @@ mod restore;
 mod upgrade;
 
 use kontiki::https::Client;
-
 use load::MAPS;
 
 /// The revision of the whole store.

@@ -2,11 +2,11 @@
 
 mod driver;
 
+use driver::Driver;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::Value;
 
 use crate::workload::pid;
-use driver::Driver;
 
 fn manifest(driver: &str) -> String {
     format!(

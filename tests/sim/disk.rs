@@ -12,14 +12,14 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_consensus::disk::{Disk, Host, LogStorage as _, StateStorage};
 use kontiki_storage::Error;
+use log::{Log, Records};
 use parking_lot::Mutex;
+use state::{Image, StoredState};
 
 use crate::bug::Bug;
 use crate::invariants::votes;
 use crate::life::Life;
 use crate::world::spawn;
-use log::{Log, Records};
-use state::{Image, StoredState};
 
 /// What survives a crash.
 #[derive(Default)]

@@ -9,12 +9,10 @@ mod local;
 mod manager;
 mod node;
 
-pub use absence::{Absence, lose_a_node};
-pub use local::Front;
-
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+pub use absence::{Absence, lose_a_node};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_api::Kinds;
@@ -22,6 +20,7 @@ use kontiki_base::clock::Clock;
 use kontiki_controllers::Write;
 use kontiki_controllers::commit::{Stamp, commit};
 use kontiki_state::{OpResult, Proposal, Snapshot};
+pub use local::Front;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

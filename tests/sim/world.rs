@@ -16,12 +16,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::bug::Bug;
-use crate::client;
 use crate::disk::Durable;
 use crate::history::{History, Told};
 use crate::invariants::{INVARIANTS, agreement, convergence};
 use crate::life::{Life, Running, member};
-use crate::{panics, plane};
+use crate::{client, panics, plane};
 
 mod deafness;
 mod disks;
@@ -30,10 +29,9 @@ mod members;
 mod outcome;
 
 pub use faults::Delivery;
+use faults::Weather;
 pub use kontiki_consensus::ReplicaId as Id;
 pub use outcome::Outcome;
-
-use faults::Weather;
 
 const CLIENTS: u64 = 4;
 /// One cluster in so many has five replicas, the others three.

@@ -9,9 +9,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use crate::limits::HANDSHAKE_TIMEOUT;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
+
+use crate::limits::HANDSHAKE_TIMEOUT;
 
 /// How long a write may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);

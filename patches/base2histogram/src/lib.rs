@@ -13,10 +13,9 @@ mod percentile;
 
 use std::marker::PhantomData;
 
+use bucket::BUCKETS;
 pub use chart::AsciiChart;
 pub use percentile::PercentileStats;
-
-use bucket::BUCKETS;
 
 /// How often values of each size were seen. `T` is what the published crate keeps beside a window; here nothing does.
 #[derive(Debug, Clone, PartialEq, Eq)]

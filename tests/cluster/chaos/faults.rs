@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-
-use super::world::World;
 use partitions::has_five;
 use versions::has_previous;
+
+use super::world::World;
 
 /// How long a fault lasts: longer than an election, shorter than a client's patience.
 const LASTS: Duration = Duration::from_secs(3);

@@ -93,8 +93,9 @@ fn reason_rule() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn conditions_are_checked_field_by_field() {

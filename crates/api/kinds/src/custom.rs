@@ -36,18 +36,17 @@ pub(crate) mod structural;
 mod validate;
 pub(crate) mod versions;
 
+use columns::PrinterColumn;
 pub(crate) use default::default as default_by;
 pub use family::Definition;
 pub(crate) use family::{Family, kinds_of};
 pub use naming::{Conditions, conditions_of, set_terminating};
 pub(crate) use openapi::schema_name;
 pub(crate) use prune::prune;
-pub(crate) use validate::{MAX_STEPS, validate as validate_by};
-
-use columns::PrinterColumn;
 use rules::Rules;
 use scale::ScalePaths;
 use structural::Structural;
+pub(crate) use validate::{MAX_STEPS, validate as validate_by};
 
 /// The resource of definitions.
 pub const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";

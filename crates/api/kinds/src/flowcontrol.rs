@@ -250,7 +250,8 @@ pub fn mandatory_priority_level(name: &str) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::{flow_schema, priority_level_configuration, testing::created};
+    use crate::kinds::testing::created;
+    use crate::kinds::{flow_schema, priority_level_configuration};
 
     #[test]
     fn all_of_them_are_valid_as_they_are() {

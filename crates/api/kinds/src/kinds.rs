@@ -6,10 +6,9 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::kind::SLOTS;
+pub use crate::kind::{BuiltIn, Column, Conversion, Gvk, Hooks, Kind, Review, Subresource};
 use crate::managed_fields::fieldset::FieldSet;
 use crate::schema::Schema;
-
-pub use crate::kind::{BuiltIn, Column, Conversion, Gvk, Hooks, Kind, Review, Subresource};
 
 pub mod api_service;
 pub mod binding;

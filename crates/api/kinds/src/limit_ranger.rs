@@ -290,8 +290,9 @@ impl Bounds {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn range(item: Value) -> LimitRange {
         serde_json::from_value(json!({"spec": {"limits": [item]}})).unwrap()

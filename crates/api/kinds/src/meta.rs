@@ -341,8 +341,9 @@ pub fn count_generation(new: &mut Value, old: &Value) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn updates_keep_identity_and_count_generations() {

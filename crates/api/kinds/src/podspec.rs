@@ -32,7 +32,6 @@ mod projected;
 mod security;
 mod sidecars;
 
+pub(crate) use self::containers::image_padding;
 pub use self::placement::node_selector;
 pub use self::sidecars::{is_sidecar, lasting_containers, lasting_ports};
-
-pub(crate) use self::containers::image_padding;

@@ -11,14 +11,13 @@ mod usage;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+pub use names::{counted, matching};
 use serde_json::Value;
+pub use usage::{is_charged, missing};
 
 use crate::podspec::json::typed;
 use crate::podspec::totals::{Amounts, add, amounts};
 use crate::quantity::Quantity;
-
-pub use names::{counted, matching};
-pub use usage::{is_charged, missing};
 
 /// An object that may count against quotas, read as far as counting needs.
 pub enum Subject<'a> {

@@ -5,9 +5,8 @@
 
 mod cover;
 
-use k8s_openapi::api::rbac::v1::PolicyRule;
-
 pub use cover::{covers, missing};
+use k8s_openapi::api::rbac::v1::PolicyRule;
 
 /// The API group of roles and bindings.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -114,8 +113,9 @@ pub fn quoted(values: &[String]) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::*;
     use serde_json::{Value, json};
+
+    use super::*;
 
     pub(crate) fn rule(value: Value) -> PolicyRule {
         serde_json::from_value(value).unwrap()

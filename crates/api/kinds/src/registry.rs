@@ -136,8 +136,9 @@ impl Custom {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn definition(name: &str, versions: &[&str]) -> Value {
         let versions = versions.iter().enumerate().map(|(idx, version)| {

@@ -59,9 +59,10 @@ pub fn canonical(mut object: Value) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::kinds::by_resource;
-    use serde_json::json;
 
     #[test]
     fn bytes_are_canonical() {

@@ -232,8 +232,9 @@ pub fn best<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn volume(name: &str, size: &str, host: Option<&str>) -> PersistentVolume {
         let mut volume = json!({

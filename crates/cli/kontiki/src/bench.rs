@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::BoxFuture;
-
-use crate::https::Client;
 pub use disk::syncs_per_s;
+use futures::future::BoxFuture;
 use report::Row;
 pub use report::{Figures, Report};
 pub use usage::{Processes, named_process};
+
+use crate::https::Client;
 
 mod create_pods;
 mod disk;

@@ -11,15 +11,14 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+pub use gateway::GatewayConfig;
 use kontiki_consensus::Resources;
 use kontiki_runtime::docker::DEFAULT_HOST;
+pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
-use crate::files;
-
 pub use crate::backup::{BackupConfig, S3Config};
-pub use gateway::GatewayConfig;
-pub use scheduling::ProfileConfig;
+use crate::files;
 
 /// One replica of the control plane.
 #[derive(Debug, Clone, Deserialize, Serialize)]

@@ -15,11 +15,10 @@ use kontiki_rest::{ListenerState, OpenConnections, relay, tls};
 use tokio::sync::watch;
 
 use crate::config::GatewayConfig;
-use crate::join;
-use crate::pki;
 use crate::renewal::{GatewayRepair, Kept, Signer, Trusted, supersedes};
 use crate::server::listen::Port;
 use crate::serving::{places, replica_picker, told_to_end};
+use crate::{join, pki};
 
 /// How often the replicas are asked which authorities to trust: gateways are few, nothing else tells them, and a rotation
 /// waits for them.

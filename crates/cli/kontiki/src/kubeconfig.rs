@@ -7,15 +7,15 @@ pub mod shared;
 
 use std::path::{Path, PathBuf};
 
+pub use admin::{write, write_with_replicas};
 use anyhow::{Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use config::Config;
 
 use crate::files;
 use crate::local::layout::Layout;
 use crate::pki::Pair;
-pub use admin::{write, write_with_replicas};
-use config::Config;
 
 /// The name of the cluster and the context in kubeconfigs that we write.
 const CONTEXT: &str = "kontiki";

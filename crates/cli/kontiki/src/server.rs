@@ -20,15 +20,22 @@ mod threads;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use audit::AuditLog;
+use authentication::Authentication;
+use authority::Authorities;
 use axum::Router;
+use directory::Addresses;
+pub use identity::{IDENTITY, Identity, next_cluster_id};
 use kontiki_apiserver::outbound::OutboundOptions;
 use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
+pub use kontiki_consensus::KEYRING;
 use kontiki_consensus::{Config, Consensus, Contact, Member, PeerTls, Sealing};
 use kontiki_dispatcher::Dispatcher;
 use kontiki_rest::{Build, Faces, GatewayOptions, ListenerState, OpenConnections, tls};
+use threads::Threads;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -36,13 +43,6 @@ use tokio::task::JoinHandle;
 use crate::config::{ServerConfig, parse_cidrs};
 use crate::serving::{places, told_to_end};
 use crate::{backup, files, pki, renewal};
-use audit::AuditLog;
-use authentication::Authentication;
-use authority::Authorities;
-use directory::Addresses;
-pub use identity::{IDENTITY, Identity, next_cluster_id};
-pub use kontiki_consensus::KEYRING;
-use threads::Threads;
 
 /// Said by `/version` and `kontiki version`; `build.rs` finds it out.
 pub const BUILD: Build = Build {

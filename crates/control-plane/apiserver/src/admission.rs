@@ -41,7 +41,6 @@ mod trace_context;
 mod webhooks;
 
 pub use controllers::ControllerWrite;
-
 use on::On;
 
 /// All plugins: first our own, then upstream's in the order of its `AllOrderedPlugins`. Plugins that only concern one kind are

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use kontiki_api::audit::Policy;
 use kontiki_base::clock::SharedClock;
 use kontiki_consensus::Resources;
-
-use crate::options::{Target, User};
 pub use queue::Entries;
 pub use record::Trail;
 pub(crate) use record::resource_of;
+
+use crate::options::{Target, User};
 
 /// Records requests as a policy says.
 #[derive(Clone)]

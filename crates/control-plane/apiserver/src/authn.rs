@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_base::status::{Reason, Status};
+pub use oidc::{ConfigError, OidcIssuers};
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -18,7 +19,6 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::options::User;
 use crate::revocation::Issuance;
 use crate::server::ApiServer;
-pub use oidc::{ConfigError, OidcIssuers};
 
 /// The client certificate of a connection. The listener attaches it to every request of the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,6 +15,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use index::Grant;
+pub(crate) use index::Policies;
 use kontiki_api::rbac::Ask;
 use kontiki_api::selector::FieldSelector;
 use kontiki_base::status::{Details, Reason, Status, qualified};
@@ -23,9 +25,6 @@ use tokio::time::timeout;
 use crate::audit::About;
 use crate::options::{Context, Target, User};
 use crate::server::ApiServer;
-use index::Grant;
-
-pub(crate) use index::Policies;
 
 /// Members may do everything, whatever roles there are.
 pub(crate) const MASTERS: &str = "system:masters";

@@ -21,6 +21,7 @@ use kontiki_api::meta::Meta;
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::{Key, Op, OpResult, Proposal};
+use staging::Staged;
 
 use crate::body::Body;
 use crate::errors::{
@@ -28,7 +29,6 @@ use crate::errors::{
 };
 use crate::options::{Context, DeleteOptions, Target, WriteOptions, Written};
 use crate::server::ApiServer;
-use staging::Staged;
 
 /// One write of a batch.
 #[derive(Clone)]

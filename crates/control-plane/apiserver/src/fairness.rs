@@ -19,20 +19,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use config::{Config, Flow};
 use kontiki_api::request_info::{RequestInfo, Subject};
 use kontiki_base::clock::SharedClock;
 use kontiki_base::metrics::Metric;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::{Interest, Store, Subscription};
+use levels::{Levels, Limit, Seated};
 use parking_lot::{Mutex, RwLock};
+use queues::Charge;
 use tokio::sync::oneshot;
 
 use crate::audit::resource_of;
 use crate::options::{Context, Target};
 use crate::server::ApiServer;
-use config::{Config, Flow};
-use levels::{Levels, Limit, Seated};
-use queues::Charge;
 
 /// Longest that a request waits for a seat: a quarter of its time, as upstream.
 const QUEUE_WAIT: Duration = Duration::from_secs(15);

@@ -16,11 +16,10 @@ use serde_json::Value;
 
 use crate::errors::{MODIFIED, conflict, not_found};
 use crate::options::{Answer, Context, Target, WriteOptions};
-use crate::revision;
 use crate::server::ApiServer;
 use crate::verbs::update::Admitted;
-use crate::versions;
 use crate::write::{Draft, refusal};
+use crate::{revision, versions};
 
 /// How long to wait for a revision that a client has seen on another replica.
 const CATCH_UP: Duration = Duration::from_secs(3);

@@ -10,18 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_api::Kind;
-use kontiki_api::Subresource;
+pub(crate) use checked::MANAGER_BYTES;
 pub use kontiki_api::deletion::Propagation;
 use kontiki_api::meta::Meta;
+use kontiki_api::{Kind, Subresource};
 use kontiki_state::{Object, Revision};
 use serde_json::Value;
 
 use crate::audit::Trail;
 use crate::authz::Granted;
 use crate::items::Items;
-
-pub(crate) use checked::MANAGER_BYTES;
 
 /// Who asks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

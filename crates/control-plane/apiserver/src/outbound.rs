@@ -36,12 +36,11 @@ pub(crate) mod tests;
 mod tls;
 
 pub use dial::{Address, Dialer, Direct, Io};
-pub use peer::{Destination, Peer, Trust};
-pub use tls::Identity;
-
 pub(crate) use guard::is_refused;
+pub use peer::{Destination, Peer, Trust};
 pub(crate) use pool::Pool;
 pub(crate) use resolve::endpoints;
+pub use tls::Identity;
 
 /// What a request carries.
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;

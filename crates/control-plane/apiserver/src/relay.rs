@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kontiki_api::Kind;
+/// Group of gateways: a certificate of it, and nothing else, opens what is only for them.
+pub use kontiki_api::kinds::certificate_signing_request::GATEWAYS;
 use kontiki_base::places::Places;
 use kontiki_base::status::Status;
 use kontiki_state::{Relay, Revision};
@@ -20,9 +22,6 @@ use crate::authn::PeerCert;
 use crate::feed::{Feed, Start};
 use crate::options::{Target, WatchOptions};
 use crate::verbs::watch::{self, WatchStream, follow_relay};
-
-/// Group of gateways: a certificate of it, and nothing else, opens what is only for them.
-pub use kontiki_api::kinds::certificate_signing_request::GATEWAYS;
 
 /// What a gateway's name begins with.
 pub const GATEWAY_PREFIX: &str = "system:kontiki:gateway:";

@@ -9,15 +9,14 @@ mod fields;
 mod networks;
 
 pub(crate) use claims::Claims;
-
+use claims::Pool;
+use fields::Needs;
 use kontiki_api::Kind;
 use kontiki_base::status::Status;
 use kontiki_state::Op;
 use serde_json::Value;
 
 use crate::server::ApiServer;
-use claims::Pool;
-use fields::Needs;
 
 /// Fills in the addresses that a Service needs, and says which claims that takes and gives back.
 pub(crate) fn allocate(

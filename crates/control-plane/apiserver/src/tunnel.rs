@@ -8,10 +8,9 @@ mod io;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+pub use io::TunnelIo;
 use kontiki_base::status::{Reason, Status};
 use tokio::sync::mpsc;
-
-pub use io::TunnelIo;
 
 /// Options of a pod's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -19,21 +19,20 @@ mod sweep;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use backend::Backend;
 use futures::future::BoxFuture;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
+pub use kontiki_consensus::{Lane, Leadership, ProposeError};
 use kontiki_controllers::{Question, Settings, Write};
 use kontiki_scheduler::Profile;
 use kontiki_state::{Op, Term};
+pub use placement::{Placement, place};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-
-pub use backend::Backend;
-pub use kontiki_consensus::{Lane, Leadership, ProposeError};
-pub use placement::{Placement, place};
 
 /// When each node was last heard of, in Unix milliseconds.
 pub type Heartbeats = Arc<dyn Fn(&str) -> Option<u64> + Send + Sync>;

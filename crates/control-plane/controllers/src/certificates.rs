@@ -13,7 +13,6 @@ use kontiki_state::Object;
 use serde_json::{Value, json};
 
 pub use self::sign::{Certificate, CertificateSigner};
-
 use crate::plan::Plan;
 use crate::view::{Found, View};
 use crate::{Controller, Error, Watch, WorkKey, itself};

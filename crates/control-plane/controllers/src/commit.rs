@@ -9,10 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::deletion;
 use kontiki_api::managed_fields::Writer;
 use kontiki_api::meta::{Meta, remove_finalizer};
-use kontiki_api::{Kind, Kinds, Subresource, stored, time};
+use kontiki_api::{Kind, Kinds, Subresource, deletion, stored, time};
 use kontiki_base::limits;
 use kontiki_base::random::uuid;
 use kontiki_state::{Header, Key, Object, Op, Precondition, Snapshot};

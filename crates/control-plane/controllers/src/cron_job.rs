@@ -10,13 +10,13 @@ use k8s_openapi::jiff::fmt::strtime;
 use kontiki_api::cron::{self, Schedule};
 use kontiki_api::kinds::cron_job::RESCHEDULED;
 use kontiki_api::time;
+use latest::latest;
 
 use crate::owned::job_to_cron_jobs;
 use crate::plan::Plan;
 use crate::pods::controller_ref;
 use crate::view::{Found, View, ms_of, time_of};
 use crate::{Controller, Error, Watch, WorkKey, itself};
-use latest::latest;
 
 /// More missed starts than this are worth a warning (upstream).
 const MANY_MISSED: u64 = 100;

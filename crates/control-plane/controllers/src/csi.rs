@@ -12,6 +12,8 @@ mod attacher;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use attach::AttachDetach;
+pub use attacher::Attacher;
 use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeSpec, Secret, SecretReference,
 };
@@ -19,9 +21,6 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSINodeDriver, VolumeAtt
 use kontiki_api::volumes::{LOCAL_PATH, NodeRef, driver_access_mode, is_reachable};
 use kontiki_state::Object;
 use serde_json::{Map, Value, json};
-
-pub use attach::AttachDetach;
-pub use attacher::Attacher;
 
 use crate::plan::Plan;
 use crate::view::{Found, View, typed};

@@ -14,16 +14,14 @@ mod template;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_state::Object;
+use node_pods::{Fit, NodePods};
+pub use template::tolerate;
 
 use crate::owned::{claim, to_daemon_sets};
 use crate::plan::Plan;
 use crate::pods::burst;
-use crate::selector;
 use crate::view::{Found, View};
-use crate::{Controller, Error, Watch, WorkKey, history, itself};
-use node_pods::{Fit, NodePods};
-
-pub use template::tolerate;
+use crate::{Controller, Error, Watch, WorkKey, history, itself, selector};
 
 /// Resource id of DaemonSets.
 const RESOURCE: &str = "daemonsets.apps";

@@ -11,15 +11,14 @@ mod status;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use replica_sets::Set;
 use serde_json::json;
 
 use crate::owned::{claim, pod_to_deployments, replica_set_to_deployments};
 use crate::plan::{Plan, to_value};
 use crate::scaled::scaled;
-use crate::selector;
 use crate::view::{Found, View};
-use crate::{Controller, Error, Watch, WorkKey, itself};
-use replica_sets::Set;
+use crate::{Controller, Error, Watch, WorkKey, itself, selector};
 
 /// Which rollout a ReplicaSet belongs to; `kubectl rollout history` reads it.
 const REVISION: &str = "deployment.kubernetes.io/revision";

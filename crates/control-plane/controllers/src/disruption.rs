@@ -18,7 +18,6 @@ use kontiki_state::Object;
 use serde_json::json;
 
 pub use self::stale::StaleTargets;
-
 use crate::plan::{Plan, to_value};
 use crate::pods::is_ready;
 use crate::selector::selects;

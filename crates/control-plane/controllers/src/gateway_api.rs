@@ -7,14 +7,13 @@ mod around;
 mod definitions;
 mod status;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::{Value, json};
-
-use crate::view::View;
-
 pub use around::Around;
 pub use definitions::Definitions;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
 pub use status::{ClassStatus, GatewayStatus, RouteStatus};
+
+use crate::view::View;
 
 /// A condition of a status: type, whether it holds, reason, message.
 type Condition<'a> = (&'a str, bool, &'a str, &'a str);

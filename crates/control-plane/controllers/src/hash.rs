@@ -27,8 +27,9 @@ pub fn template_hash(template: &Value, collision_count: Option<i32>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn depends_on_content_and_collisions_only() {

@@ -16,14 +16,13 @@ mod success_policy;
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+pub use orphans::JobOrphans;
 
 use crate::owned::{claim, pod_to_jobs};
 use crate::plan::{Plan, Write};
 use crate::pods::is_active;
 use crate::view::{Found, View};
 use crate::{Controller, Error, Watch, WorkKey, itself};
-
-pub use orphans::JobOrphans;
 
 /// Marks pods that are not counted yet.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";

@@ -65,19 +65,18 @@ mod taint_eviction;
 mod token_cleaner;
 mod view;
 
+use std::sync::Arc;
+
 pub use authorities::FRONT_PROXY_NAME;
 pub use certificates::{Certificate, CertificateSigner};
 pub use controllers::CONTROLLERS;
 pub use daemon_set::tolerate;
 pub use gateway_api::Around;
+use kontiki_state::Object;
 pub use partial_pod::PartialPod;
 pub use plan::{Announcement, EventNote, Plan, Propagation, Write};
 pub use question::{Answer, Answers, Question};
 pub use view::{Found, Settings, View, defined, typed, with_metadata};
-
-use std::sync::Arc;
-
-use kontiki_state::Object;
 
 /// The key that a controller reconciles. Controllers that always consider the whole cluster have a single key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -14,9 +14,8 @@ mod volumes;
 
 pub use claims::ClaimBinder;
 pub use local_path::class as local_path_class;
-pub use volumes::{VolumePhases, is_left_to_driver};
-
 use serde_json::{Value, json};
+pub use volumes::{VolumePhases, is_left_to_driver};
 
 /// The annotation of bindings that the controller has created itself, and may therefore undo.
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";

@@ -8,10 +8,9 @@ mod volumes;
 
 pub use attributes_classes::AttributesClassProtection;
 pub use claims::ClaimProtection;
-pub use volumes::VolumeProtection;
-
 use kontiki_api::meta::{Meta, add_finalizer, remove_finalizer};
 use kontiki_state::Object;
+pub use volumes::VolumeProtection;
 
 use crate::Error;
 use crate::plan::Plan;

@@ -8,16 +8,17 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use k8s_openapi::api::rbac::v1::{PolicyRule, Subject};
 use kontiki_api::rbac::{GROUP, missing};
 use kontiki_state::Object;
+use policy::{DefaultRole, defaults};
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 use crate::plan::{Plan, to_value};
 use crate::view::View;
 use crate::{Controller, Error, Watch, WorkKey};
-use policy::{DefaultRole, defaults};
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const BOOTSTRAPPING: &str = "kubernetes.io/bootstrapping";

@@ -14,14 +14,13 @@ mod steps;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_state::Object;
+use revisions::Revision;
 
 use crate::owned::{claim_named, to_stateful_sets};
 use crate::plan::Plan;
 use crate::pods::burst;
-use crate::selector;
 use crate::view::{Found, View};
-use crate::{Controller, Error, Watch, WorkKey, history, itself};
-use revisions::Revision;
+use crate::{Controller, Error, Watch, WorkKey, history, itself, selector};
 
 /// Resource id of StatefulSets.
 const RESOURCE: &str = "statefulsets.apps";

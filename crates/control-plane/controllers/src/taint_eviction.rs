@@ -160,8 +160,9 @@ fn evict(view: &View<'_>, pod: &Found<Pod>, plan: &mut Plan) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn tolerations_decide_when_a_pod_must_go() {

@@ -37,13 +37,11 @@ use crate::assignment::{self, Sent};
 use crate::dispatcher::Inner;
 use crate::feed::{self, Batch};
 use crate::identity::Caller;
-use crate::ingress;
-use crate::machine;
 use crate::node_object::{self, Reported};
-use crate::policies;
 use crate::references::Named;
 use crate::sessions::{Outgoing, Ticket};
 use crate::statuses::{self, Waiting};
+use crate::{ingress, machine, policies};
 
 /// Messages of an agent.
 pub(crate) type Incoming = BoxStream<'static, Result<SessionRequest, Status>>;

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream;
+use futures::{StreamExt, stream};
 use kontiki_apiserver::{LogRequest, NodeLiveness, NodeTunnel};
 use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_consensus::ProposeError;

@@ -14,9 +14,8 @@ use kontiki_proto::node;
 use kontiki_proto::node::open_tunnel::Request as Open;
 use prost::Message;
 
-use crate::Dispatcher;
 use crate::dispatcher::Inner;
-use crate::tunnel;
+use crate::{Dispatcher, tunnel};
 
 const METHOD: &str = "open-tunnel";
 /// A replica's answer when the session is not its own.

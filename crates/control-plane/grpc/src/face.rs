@@ -13,10 +13,9 @@ use kontiki_proto::api::ObjectRef;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::{Request, Response};
 
-use crate::audit;
-use crate::convert;
 use crate::convert::target;
 use crate::error::to_tonic;
+use crate::{audit, convert};
 
 /// Longest that a unary call may take.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -27,16 +27,6 @@ mod watch;
 
 use std::sync::Arc;
 
-use kontiki_apiserver::ApiServer;
-use kontiki_base::limits::RPC_MESSAGE_BYTES;
-use kontiki_consensus::{Consensus, Contact};
-use kontiki_proto::api::object_service_server::ObjectServiceServer;
-use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
-use kontiki_proto::cluster::join_service_server::JoinServiceServer;
-use kontiki_proto::cluster::revocation_service_server::RevocationServiceServer;
-use tokio::sync::watch::Receiver;
-use tonic::service::Routes;
-
 pub use cluster::backups::service as backup_service;
 pub use cluster::revocations::has_outdated_replica;
 pub use cluster::{free_space, running_voters};
@@ -48,7 +38,16 @@ pub use join::{
     ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
     ServerIdentity, TokenInfo,
 };
+use kontiki_apiserver::ApiServer;
+use kontiki_base::limits::RPC_MESSAGE_BYTES;
+use kontiki_consensus::{Consensus, Contact};
+use kontiki_proto::api::object_service_server::ObjectServiceServer;
+use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
+use kontiki_proto::cluster::join_service_server::JoinServiceServer;
+use kontiki_proto::cluster::revocation_service_server::RevocationServiceServer;
 pub use replicas::{only_with_leader, service as replica_service};
+use tokio::sync::watch::Receiver;
+use tonic::service::Routes;
 
 use crate::face::Face;
 use crate::guard::OPEN_MESSAGE_BYTES;

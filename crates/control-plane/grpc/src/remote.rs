@@ -27,6 +27,8 @@ use kontiki_proto::api as proto;
 use kontiki_proto::api::forward_request::Content;
 use kontiki_proto::api::gateway_service_client::GatewayServiceClient;
 use parking_lot::Mutex;
+pub use pool::Identity;
+use pool::{Lease, Leased, Replica};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,8 +37,6 @@ use tonic::transport::Channel;
 
 use crate::error::from_tonic;
 use crate::{feed, pipe};
-pub use pool::Identity;
-use pool::{Lease, Leased, Replica};
 
 /// Longest wait for a replica that is asked to serve a stream, its connection included; above its own wait for a revision.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);

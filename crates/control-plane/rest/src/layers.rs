@@ -24,13 +24,12 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::trace;
 
-use crate::accept;
-use crate::audit;
 use crate::body::Polite;
 use crate::respond::{self, Response};
 use crate::route::Parsed;
 use crate::router::{self, Gateway};
 use crate::streams::token;
+use crate::{accept, audit};
 
 /// Longest that a request may take, watches and logs aside (upstream's `--request-timeout`).
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

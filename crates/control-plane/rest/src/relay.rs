@@ -25,20 +25,19 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::from_fn;
+use definitions::Definitions;
 use http::{Method, StatusCode};
 use kontiki_apiserver::relay::Replicas;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::Status;
+pub use revocations::follow_revocations;
+use rings::Rings;
+use watches::TakeOver;
 
 use crate::health::{self, Check};
 use crate::respond::{self, Response};
 use crate::route::{Parsed, Route};
 use crate::{accept, codec, layers};
-
-use definitions::Definitions;
-pub use revocations::follow_revocations;
-use rings::Rings;
-use watches::TakeOver;
 
 /// What every request shares.
 struct Relay {

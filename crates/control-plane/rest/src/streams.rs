@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use http::header::{CONNECTION, HeaderValue};
+pub use io::Io;
 use kontiki_api::Subresource;
 use kontiki_apiserver::Context;
 use kontiki_base::status::Status;
@@ -32,8 +33,6 @@ use crate::path::{self, Resource};
 use crate::respond::{self, Response};
 use crate::route::Parsed;
 use crate::router::Gateway;
-
-pub use io::Io;
 
 /// After the last message, a client has this much time to read it and to close the connection.
 const LINGER: Duration = Duration::from_secs(5);

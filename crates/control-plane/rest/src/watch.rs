@@ -10,6 +10,8 @@ use std::task::{Context, Poll};
 
 use axum::body::Body;
 use bytes::Bytes;
+pub use encoded::Encoded;
+use encoded::Form;
 use futures::stream::{self, BoxStream, Fuse};
 use futures::{Stream, StreamExt as _};
 use http::{HeaderName, StatusCode};
@@ -23,9 +25,6 @@ use crate::accept::{Format, Shape};
 use crate::respond::{self, Response};
 use crate::shape::Shaper;
 use crate::streams::one_way::Message;
-
-pub use encoded::Encoded;
-use encoded::Form;
 
 /// Bytes after which a batch leaves even when more is ready.
 const FLUSH_BYTES: usize = 64 * 1024;

@@ -102,8 +102,9 @@ impl Counts {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeMap;
+
+    use super::*;
 
     #[test]
     fn a_list_and_a_table_say_the_same() {

@@ -8,17 +8,16 @@ mod selector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+pub use allocate::allocate;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClass, DeviceRequest, ResourceClaim, ResourceSlice,
 };
 use kontiki_api::devices::{Behind, CONSUMERS, behind, entries, is_reserved_for};
-
 use kontiki_api::volumes::NodeRef;
+use selector::Selector;
 
 use crate::pod_info::PodInfo;
-pub use allocate::allocate;
-use selector::Selector;
 
 /// Driver, pool and name of a device.
 pub type DeviceId = (String, String, String);

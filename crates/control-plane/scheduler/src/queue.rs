@@ -216,9 +216,10 @@ fn backoff_ms(attempts: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
+
+    use super::*;
 
     fn info(name: &str, priority: i32) -> Arc<PodInfo> {
         let pod: Pod = serde_json::from_value(json!({

@@ -235,8 +235,9 @@ fn sum(spec: &PodSpec, requests: impl Fn(&Container) -> Resources) -> Resources 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn pod(spec: serde_json::Value) -> Pod {
         serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap()

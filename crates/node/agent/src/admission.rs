@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Sysctl, Taint};
 use kontiki_api::scheduling::{STANDING, any_tolerates, node_affinity_admits};
 use kontiki_scheduler::{HostPort, Resources, host_ports, pod_requests};
 use parking_lot::Mutex;
+pub use preemption::victims;
 use tokio::sync::Notify;
 
 use crate::config::Capacity;
@@ -20,8 +21,6 @@ use crate::node::Node;
 use crate::pod::{PodExt as _, qos_class, security, share};
 use crate::pressure::stays;
 use crate::static_pods::is_static;
-
-pub use preemption::victims;
 
 /// Kernel settings that a pod may change without harm to others (upstream `SafeSysctlAllowlist`).
 const SAFE_SYSCTLS: &[&str] = &[

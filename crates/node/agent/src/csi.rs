@@ -28,12 +28,11 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::messages::Driver;
+pub use self::publish::publish;
+pub use self::register::watch;
 use self::wanted::wanted;
 use crate::node::Node;
 use crate::pod::folder;
-
-pub use self::publish::publish;
-pub use self::register::watch;
 
 /// A kubelet's folder, which drivers' manifests name.
 const ROOT: &str = "/var/lib/kubelet";

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
+pub use drivers::Drivers;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kontiki_api::devices::{Behind, CLAIMS, behind, entries, is_reserved_for};
@@ -21,8 +22,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 use crate::pod::PodExt as _;
-
-pub use drivers::Drivers;
 
 /// What was prepared, in a pod's folder.
 const NOTE: &str = "devices.json";

@@ -15,7 +15,6 @@ use kontiki_network::Cidr;
 use kontiki_runtime::fake::{Fake, Pace, once_ends};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
-
 pub use unconnected::Unconnected;
 
 use crate::config::{AgentConfig, Capacity, DEFAULT_PODS, NetworkConfig, Thresholds, TlsConfig};

@@ -19,7 +19,6 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 use kontiki_base::metrics::METRICS;
 use serde_json::json;
-
 pub use usage::Sampler;
 
 use crate::node::Node;

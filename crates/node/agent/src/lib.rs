@@ -40,21 +40,19 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+pub use config::{
+    AgentConfig, Capacity, Identity, IngressPorts, NetworkConfig, Part, Thresholds, TlsConfig,
+};
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::PodNetwork;
 use kontiki_network::hollow::Hollow;
 use kontiki_network::linux::{Linux, routes};
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
-
-pub use config::{
-    AgentConfig, Capacity, Identity, IngressPorts, NetworkConfig, Part, Thresholds, TlsConfig,
-};
-
 pub use outbox::Outbox;
 pub use session::assignments::{Assignments, News, OutOfSequence};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
 
 use self::events::Recorder;
 use self::node::Node;

@@ -10,11 +10,10 @@
 //! links that lead nowhere are removed.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io};
 
 use kontiki_runtime::{Container, labels};
 

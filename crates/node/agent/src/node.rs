@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use crate::admission::Ledger;
 use crate::config::{Capacity, Thresholds};
 use crate::csi::Drivers;
-use crate::devices;
 use crate::events::Recorder;
 use crate::images::Pulls;
 use crate::images::pulled::Pulled;
@@ -27,9 +26,9 @@ use crate::mirror::Mirror;
 use crate::objects::Objects;
 use crate::outbox::Outbox;
 use crate::pressure::Pressure;
-use crate::services;
 use crate::static_pods::{Statics, is_mirror};
 use crate::tokens::Tokens;
+use crate::{devices, services};
 
 /// Settings of the cluster, from the server's welcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use hints::{Hints, Place};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_api::isolation::Policy;
@@ -23,7 +24,6 @@ use kontiki_network::{
 use crate::mirror::{Mirror, News, resource as ids};
 use crate::node::Node;
 use crate::pod::PodExt as _;
-use hints::{Hints, Place};
 
 /// Name label of the service that a slice belongs to.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";

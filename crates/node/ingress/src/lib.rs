@@ -21,9 +21,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use kontiki_routes::{Certificate, Table};
-
 pub use balance::{Backends, Endpoints};
+use kontiki_routes::{Certificate, Table};
 pub use listener::serve;
 
 use self::tls::Certificates;

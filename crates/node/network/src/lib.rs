@@ -24,14 +24,13 @@ mod services;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures::future::BoxFuture;
-use tokio::net::TcpStream;
-
 pub use address::{Address, End};
 pub use cidr::Cidr;
+use futures::future::BoxFuture;
 pub use isolation::Isolation;
 pub use services::catalog::Change;
 pub use services::{Endpoint, Host, Port, Protocol, Service, ServiceName, Target};
+use tokio::net::TcpStream;
 
 /// Why the network could not be arranged.
 #[derive(Debug, thiserror::Error)]

@@ -34,14 +34,13 @@ use self::namespace::Has;
 use self::routes::Ways;
 use self::stack::Stack;
 use self::tunnel::Tunnel;
-use crate::dns;
 use crate::health::Checks;
 use crate::ipam::Ipam;
 use crate::localhost::Localhost;
 use crate::services::frame::Frame;
 use crate::{
     Change, End, Error, HostPort, Isolation, NodeNetwork, Peer, PodNetwork, PodPort, Result,
-    Second, isolation, node_hash, short_hash,
+    Second, dns, isolation, node_hash, short_hash,
 };
 
 /// The machine's resolvers.

@@ -6,9 +6,8 @@ mod schema;
 
 use serde_json::{Value, json};
 
-use crate::gateway::{CLASSES, GATEWAYS, GRANTS, HTTP_ROUTES};
-
 use self::schema::{atomic, list_of, object, text, with};
+use crate::gateway::{CLASSES, GATEWAYS, GRANTS, HTTP_ROUTES};
 
 /// The release of the Gateway API that the schemas follow.
 const RELEASE: &str = "v1.6.1";

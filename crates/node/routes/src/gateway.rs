@@ -14,7 +14,6 @@ mod types;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-
 pub use listener::{ListenerState, listeners, routes_of_gateway};
 pub use route::{Evaluated, Parent, evaluate};
 pub use types::{

@@ -18,6 +18,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use kontiki_base::clock::SharedClock;
 use kontiki_base::task::{TaskKind, spawn};
+pub use pace::Pace;
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
@@ -30,8 +31,6 @@ use crate::types::{
     LogOptions, Run, Share, Stats, Summary,
 };
 use crate::{Archive, AttachSpec, Error, ExecSpec, Output, Result, Runtime, Size, Streams, labels};
-
-pub use pace::Pace;
 
 /// Decides how long a container runs before it exits, and with which code. `None` means that it does not exit.
 pub type Script = fn(&ContainerSpec) -> Option<(Duration, i32)>;

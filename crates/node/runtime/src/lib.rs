@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-
 pub use streams::{AttachSpec, ExecSpec, Input, Output, Size, Streams};
 pub use types::{
     Container, ContainerSpec, Credentials, Device, Disk, Event, EventKind, ExecResult, Image,

@@ -11,13 +11,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use files::Files;
 use futures::future::BoxFuture;
 use kontiki_state::{Applied, Object, Store};
 use kontiki_storage::{Done, Entry, Error, LogId, Manifest, Meta, Sealer, Vote};
 use tokio::sync::oneshot;
 
 use crate::transport::Chunk;
-use files::Files;
 
 /// An opened disk.
 pub struct Disk {

@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kontiki_base::limits;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_base::trace;
+use kontiki_base::{limits, trace};
 use kontiki_state::{Proposal, Term};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};

@@ -9,12 +9,11 @@ mod server;
 mod strangers;
 mod tls;
 
-use tonic::metadata::{Ascii, MetadataValue};
-
 pub(crate) use client::Client;
 pub(crate) use server::{Server, bind};
 pub use strangers::await_peer_call;
 pub(crate) use tls::Keys;
+use tonic::metadata::{Ascii, MetadataValue};
 
 /// Metadata that names the caller's cluster.
 const CLUSTER: &str = "kontiki-cluster-id";

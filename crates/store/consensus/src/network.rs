@@ -24,12 +24,12 @@ use openraft::raft::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use unanswered::Unanswered;
 
 use crate::ReplicaId;
 use crate::disk::Snapshot;
 use crate::transport::{Peer, Request, RequestKind, Transport, TransportError};
 use crate::types::{self, PeerNode, TypeConfig, Vote};
-use unanswered::Unanswered;
 
 type RpcError = RPCError<TypeConfig>;
 type Responses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;

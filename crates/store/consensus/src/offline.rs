@@ -7,9 +7,8 @@ use std::path::Path;
 use bytes::Bytes;
 use kontiki_state::{Command, Origin, Revision, State};
 use kontiki_storage::archive::{self, Restore};
-use kontiki_storage::{DataDir, Identity, LogStore, Meta, Sealer, Sealing, StateStore};
-
 pub use kontiki_storage::archive::{Keys, Summary, header, status};
+use kontiki_storage::{DataDir, Identity, LogStore, Meta, Sealer, Sealing, StateStore};
 pub use kontiki_storage::{Error, LogId};
 pub use salvage::is_damage;
 

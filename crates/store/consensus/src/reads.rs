@@ -9,11 +9,10 @@ use openraft::ReadPolicy;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::ReadError;
 use crate::random::ThreadRandom;
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind};
-use crate::types;
+use crate::{ReadError, types};
 
 /// One waiting reader.
 pub(crate) struct Reader {

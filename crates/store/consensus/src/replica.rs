@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_base::backoff::Backoff;
-use kontiki_base::limits;
-use kontiki_base::trace;
+use kontiki_base::{limits, trace};
 use kontiki_state::{OpResult, Proposal, Term};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;

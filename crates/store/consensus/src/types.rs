@@ -3,16 +3,14 @@
 //! Leader ids are openraft's standard ones, which allow at most one leader per term. So the term alone is enough to fence
 //! writes of a former leader.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use kontiki_state::Command;
 use kontiki_storage as storage;
-use openraft::alias;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{EntryPayload, StoredMembership};
+use openraft::{EntryPayload, StoredMembership, alias};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{Member, ReplicaId};

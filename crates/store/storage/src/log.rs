@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{DB, Direction, IteratorMode, ReadOptions};
-
-use crate::{DataDir, Entry, Error, LogId, Sealer, Vote, files, options};
 use tail::Tail;
 use watermark::Watermark;
 use writer::{Request, Writer};
+
+use crate::{DataDir, Entry, Error, LogId, Sealer, Vote, files, options};
 
 /// Called once what was asked for is durable.
 pub type Done = Box<dyn FnOnce() + Send>;

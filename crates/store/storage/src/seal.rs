@@ -15,16 +15,15 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use cipher::KeyId;
+use cipher::SealingKey;
+use keyring::Keyring;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use parking_lot::RwLock;
+pub use resources::Resources;
 
 use crate::{Error, files};
-use cipher::SealingKey;
-use keyring::Keyring;
-
-pub use cipher::KeyId;
-pub use resources::Resources;
 
 /// File name of the keyring in an archive, and by default in a replica's folder of keys.
 pub const KEYRING: &str = "encryption.keys";

@@ -13,11 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_base::limits::SNAPSHOT_CHUNK_BYTES;
+pub use receiver::Receiver;
 use serde::{Deserialize, Serialize};
 
 use crate::{DataDir, Error, LogId, Meta, StateStore, files};
-
-pub use receiver::Receiver;
 
 const MANIFEST: &str = "KONTIKI-SNAPSHOT";
 const INCOMING: &str = "incoming-";

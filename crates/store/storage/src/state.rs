@@ -18,15 +18,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use kontiki_state::{Applied, Object, Origin};
+use load::read_objects;
 use parking_lot::{Mutex, MutexGuard};
+use pending::Pending;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, WriteBatch, WriteOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::fatal;
 use crate::{DataDir, Error, LogId, Sealer, SnapshotDir, files, options, range};
-use load::read_objects;
-use pending::Pending;
 
 const META: &[u8] = b"m";
 const POINTER: &str = "current";

@@ -147,8 +147,9 @@ fn path(errors: &mut Errors, at: Path<'_>, path: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn places_are_checked() {

@@ -111,8 +111,9 @@ fn resources(errors: &mut Errors, at: &Path<'_>, resources: &[String]) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn rules_are_told_in_upstreams_words() {

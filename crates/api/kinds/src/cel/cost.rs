@@ -10,12 +10,12 @@ mod tests;
 
 use std::sync::Arc;
 
+use extent::Place;
+pub use extent::{Below, Extent};
+
 use super::ast::{Expr, Literal, Loop, Macro, Node, with_stack};
 use super::program::Program;
 use super::types::Type;
-use extent::Place;
-
-pub use extent::{Below, Extent};
 
 /// The cost of creating a list, without its elements.
 const LIST_COST: u64 = 10;

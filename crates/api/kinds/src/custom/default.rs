@@ -112,8 +112,9 @@ fn takes_null(schema: Option<&Structural>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn defaults_fill_what_is_absent_and_nulls_that_are_no_values() {

@@ -10,8 +10,7 @@ use super::shape;
 use super::structural::Structural;
 use super::validate::MAX_TOLD;
 use crate::field_error::FieldError;
-use crate::meta::names;
-use crate::meta::{Meta, validate_annotations, validate_labels};
+use crate::meta::{Meta, names, validate_annotations, validate_labels};
 use crate::podspec::path::Path;
 use crate::schema::{self, Field, Object, Schema};
 

@@ -209,8 +209,9 @@ fn deprecation(definition: &Value, version: &Value, group: &str, kind: &str) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn who_uses_a_deprecated_version_is_told_of_a_better_one() {

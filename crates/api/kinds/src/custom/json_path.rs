@@ -3,8 +3,9 @@
 
 use std::cmp::Ordering;
 
-use crate::size::Size;
 use serde_json::{Map, Value};
+
+use crate::size::Size;
 
 /// Steps of one path, and paths within it; more are refused.
 const MAX_STEPS: usize = 256;
@@ -374,8 +375,9 @@ fn slice(text: &str) -> Result<Step, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn deeply_nested_filters_are_refused() {

@@ -119,8 +119,9 @@ impl Pruner {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn what_no_schema_names_goes() {

@@ -352,8 +352,9 @@ fn spelled(number: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn validate(schema: &Structural, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         super::validate(schema, new, old, &mut { MAX_STEPS })

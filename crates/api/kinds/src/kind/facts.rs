@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use super::{BuiltIn, Column, Conversion, Gvk, Hooks, Kind, Review, Subresource};
 use crate::custom::Definition;
-use crate::kinds;
 use crate::managed_fields::fieldset::FieldSet;
-use crate::meta::{self, names::NameRule};
-use crate::protobuf;
+use crate::meta::names::NameRule;
+use crate::meta::{self};
 use crate::schema::{self, Schema};
+use crate::{kinds, protobuf};
 
 impl Kind {
     fn built_in(&self) -> Option<&'static BuiltIn> {

@@ -54,8 +54,9 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn an_aggregation_selects_something_valid() {

@@ -82,8 +82,9 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn keys_are_checked_and_unique_over_both_bags() {

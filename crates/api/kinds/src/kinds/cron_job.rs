@@ -3,6 +3,7 @@
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec};
 use serde_json::Value;
 
+use super::job;
 use crate::admission::{Admission, Denied};
 use crate::cron::Schedule;
 use crate::field_error::FieldError;
@@ -13,8 +14,6 @@ use crate::podspec::path::{Errors, Given, Path};
 use crate::podspec::scaled::SPEC;
 use crate::podspec::{defaults, print, selectors, warnings};
 use crate::{table, time};
-
-use super::job;
 
 /// Annotation with the time of the schedule's last change: moments before it, which the schedule would have had, are not
 /// made up for.
@@ -193,9 +192,10 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::admission::testing::Given;
-    use serde_json::json;
 
     fn nightly() -> Value {
         let mut object = json!({

@@ -3,7 +3,6 @@
 use k8s_openapi::api::storage::v1::CSIStorageCapacity;
 use serde_json::Value;
 
-use crate::deprecated_labels;
 use crate::field_error::FieldError;
 use crate::kind::{BuiltIn, Column, Hooks, Kind};
 use crate::meta::names;
@@ -12,7 +11,7 @@ use crate::podspec::path::{Errors, Path};
 use crate::podspec::resources::parse;
 use crate::podspec::scaled::unchanged;
 use crate::podspec::selectors;
-use crate::table;
+use crate::{deprecated_labels, table};
 
 /// CSIStorageCapacity.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -93,9 +92,10 @@ fn row(capacity: &Value, _: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_updates, created};
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn broken_rules_are_told_in_upstreams_words() {

@@ -65,9 +65,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, created};
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn broken_rules_are_told_in_upstreams_words() {

@@ -238,8 +238,9 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn rows_show_three_and_count_the_rest() {

@@ -209,8 +209,9 @@ fn fields(object: &Value) -> Vec<(&'static str, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn rows_read_old_and_new_events() {

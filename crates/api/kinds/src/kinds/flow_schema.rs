@@ -329,9 +329,10 @@ fn row(schema: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, created};
     use super::*;
-    use serde_json::json;
 
     fn schema() -> Value {
         json!({"spec": {

@@ -6,12 +6,11 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerStatus};
 use serde_json::{Value, json};
 
 use crate::admission::{Admission, Denied};
-use crate::ip;
 use crate::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use crate::meta::Meta;
 use crate::podspec::json::{ensure, into_object, list, same, text, typed};
 use crate::podspec::path::Given;
-use crate::table;
+use crate::{ip, table};
 
 /// The annotation that named a class before the field did.
 pub(super) const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";

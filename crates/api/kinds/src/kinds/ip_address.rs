@@ -4,14 +4,13 @@ use k8s_openapi::api::networking::v1::{IPAddress, ParentReference};
 use serde_json::Value;
 
 use crate::field_error::FieldError;
-use crate::ip;
 use crate::kind::{BuiltIn, Column, Hooks, Kind};
 use crate::meta::names;
 use crate::podspec::json::typed;
 use crate::podspec::names::required_segment;
 use crate::podspec::path::{Errors, Given, Path};
 use crate::podspec::scaled::{SPEC, unchanged};
-use crate::table;
+use crate::{ip, table};
 
 /// IPAddress.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -92,9 +91,10 @@ fn row(address: &Value, _: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_updates, created};
     use super::*;
-    use serde_json::json;
 
     fn address() -> Value {
         json!({"metadata": {"name": "10.96.0.10"}, "spec": {"parentRef": {

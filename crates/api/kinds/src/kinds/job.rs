@@ -8,7 +8,6 @@ use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use serde_json::{Value, json};
 
 pub(crate) use self::validate::template_spec;
-
 use crate::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use crate::meta::Meta;
 use crate::podspec::json::{

@@ -79,8 +79,9 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn gated_fields_are_dropped() {

@@ -257,8 +257,9 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn container_defaults_follow_from_bounds() {

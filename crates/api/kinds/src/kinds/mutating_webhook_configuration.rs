@@ -52,9 +52,10 @@ pub(super) fn row(configuration: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_updates, created};
     use super::*;
-    use serde_json::json;
 
     fn configuration() -> Value {
         json!({"webhooks": [{

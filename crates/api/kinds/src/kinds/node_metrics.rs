@@ -1,12 +1,13 @@
 //! NodeMetrics (upstream `k8s.io/metrics`): the resource usage of a node, determined when it is read and never stored.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::{ClusterResourceScope, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 use crate::kind::{BuiltIn, Kind};
 

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec};
 use serde_json::{Value, json};
+pub(crate) use validate::validate_spec;
+pub(super) use validate::{VOLUME_MODES, access_modes};
 
 use super::storage_class;
 use crate::admission::{Admission, Denied};
@@ -15,9 +17,6 @@ use crate::podspec::json::{Fields, ensure, into_object, list, or, or_pointer, te
 use crate::podspec::warnings;
 use crate::quantity::Quantity;
 use crate::table;
-
-pub(crate) use validate::validate_spec;
-pub(super) use validate::{VOLUME_MODES, access_modes};
 
 /// The annotation that named a claim's class before `spec.storageClassName` did.
 pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";

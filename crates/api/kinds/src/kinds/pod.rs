@@ -16,7 +16,6 @@ use serde_json::Value;
 
 pub use self::strategy::qos_class;
 pub use self::update::validate_binding;
-
 use crate::admission::{Admission, Denied};
 use crate::field_error::FieldError;
 use crate::kind::{BuiltIn, Column, Hooks, Kind, Subresource};

@@ -6,14 +6,13 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec}
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
-use crate::conditions;
 use crate::field_error::FieldError;
 use crate::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use crate::podspec::json::{int, list, typed};
 use crate::podspec::path::{Errors, Path, to_value};
 use crate::podspec::scaled::{SPEC, at_most_all, int_or_percent};
 use crate::podspec::selectors;
-use crate::table;
+use crate::{conditions, table};
 
 /// PodDisruptionBudget.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {

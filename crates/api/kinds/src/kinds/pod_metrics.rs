@@ -1,12 +1,13 @@
 //! PodMetrics (upstream `k8s.io/metrics`): the resource usage of a pod's containers, determined when it is read and never
 //! stored.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::{NamespaceResourceScope, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 use crate::kind::{BuiltIn, Kind};
 

@@ -46,8 +46,9 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn templates_are_filled_in_and_checked() {

@@ -234,9 +234,10 @@ fn row(level: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, created};
     use super::*;
-    use serde_json::json;
 
     fn level() -> Value {
         json!({"spec": {"type": "Limited", "limited": {

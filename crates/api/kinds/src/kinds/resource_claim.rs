@@ -139,10 +139,11 @@ fn row(claim: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_statuses, check_updates, created};
     use super::*;
     use crate::admission::testing::Given;
-    use serde_json::json;
 
     fn claim() -> Value {
         json!({"spec": {"devices": {

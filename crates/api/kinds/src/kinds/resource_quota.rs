@@ -258,8 +258,9 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn broken_rules_are_told_in_upstreams_words() {

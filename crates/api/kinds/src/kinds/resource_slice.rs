@@ -161,9 +161,10 @@ fn row(slice: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_updates, created};
     use super::*;
-    use serde_json::json;
 
     fn slice() -> Value {
         json!({"spec": {

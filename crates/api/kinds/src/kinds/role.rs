@@ -85,8 +85,9 @@ pub(super) fn row(object: &Value, _: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn rules_are_of_one_sort_and_complete() {

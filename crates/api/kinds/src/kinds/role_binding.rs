@@ -166,8 +166,9 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn errors(binding: &Value, old: Option<&Value>, namespaced: bool) -> Vec<String> {
         let errors = validate(binding, old, namespaced);

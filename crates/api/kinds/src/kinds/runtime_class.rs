@@ -6,7 +6,6 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::Value;
 
-use crate::deprecated_labels;
 use crate::field_error::FieldError;
 use crate::kind::{BuiltIn, Column, Hooks, Kind};
 use crate::meta::names;
@@ -14,7 +13,7 @@ use crate::podspec::json::{text, typed};
 use crate::podspec::names::labels;
 use crate::podspec::path::{Errors, Given, Path};
 use crate::podspec::{placement, resources};
-use crate::table;
+use crate::{deprecated_labels, table};
 
 /// RuntimeClass.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -92,9 +91,10 @@ fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_updates, created};
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn broken_rules_are_told_in_upstreams_words() {

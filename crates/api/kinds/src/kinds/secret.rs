@@ -249,8 +249,9 @@ pub fn without_content<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn string_data_overwrites_data() {

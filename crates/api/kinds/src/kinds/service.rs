@@ -13,7 +13,6 @@ use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use serde_json::Value;
 
 pub use self::strategy::{other_family, set_cluster_ip};
-
 use crate::field_error::FieldError;
 use crate::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use crate::meta::names;
@@ -182,8 +181,9 @@ fn ports(ports: &[ServicePort]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn rows_show_where_a_service_is_reached() {

@@ -9,7 +9,6 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::Value;
 
 use crate::admission::Objects;
-use crate::deprecated_labels;
 use crate::field_error::FieldError;
 use crate::kind::{BuiltIn, Column, Hooks, Kind};
 use crate::meta::{Meta, names};
@@ -17,7 +16,7 @@ use crate::podspec::json::{into_object, list, or_pointer, same, text, typed};
 use crate::podspec::names::label_name;
 use crate::podspec::path::{Errors, Given, Path};
 use crate::podspec::scaled::unchanged;
-use crate::table;
+use crate::{deprecated_labels, table};
 
 const RESOURCE: &str = "storageclasses.storage.k8s.io";
 const MAX_PARAMETERS: usize = 512;
@@ -258,9 +257,10 @@ mod tests {
         }
     }
 
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_updates, created};
     use super::*;
-    use serde_json::json;
 
     fn class() -> Value {
         json!({"provisioner": "csi.example.com", "parameters": {"type": "ssd"}})

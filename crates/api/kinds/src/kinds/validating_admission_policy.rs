@@ -4,10 +4,9 @@ mod expressions;
 mod type_check;
 mod validate;
 
-pub use type_check::expression_warnings;
-
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use serde_json::Value;
+pub use type_check::expression_warnings;
 
 use crate::admissionspec::defaults;
 use crate::kind::{BuiltIn, Column, Hooks, Kind, Subresource};

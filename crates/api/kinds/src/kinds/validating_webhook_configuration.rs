@@ -27,9 +27,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, created};
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn rules_are_those_of_the_mutating_one() {

@@ -148,9 +148,10 @@ fn row(attachment: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::testing::{check_creates, check_statuses, check_updates, created};
     use super::*;
-    use serde_json::json;
 
     fn attachment() -> Value {
         json!({"spec": {

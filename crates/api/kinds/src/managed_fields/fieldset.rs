@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
 
-use crate::field_error::{MAX_PATH_BYTES, truncated};
 use serde::{Serialize, Serializer as _};
 use serde_json::{Map, Value};
+
+use crate::field_error::{MAX_PATH_BYTES, truncated};
 
 /// Room for most keys of items, such as `k:{"containerPort":8080,"protocol":"TCP"}`.
 const KEY_BYTES: usize = 48;
@@ -395,8 +396,9 @@ impl FieldSet {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn set(tree: Value) -> FieldSet {
         FieldSet::from_json(tree).unwrap()

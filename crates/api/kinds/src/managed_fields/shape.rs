@@ -1,10 +1,10 @@
 //! The information that merges need from a schema: which values are atomic, which keys identify list items, and the strategy of
 //! a strategic merge patch.
 
-use crate::schema::{ListKind, Merge, Schema};
 use serde_json::Value;
 
 use super::fieldset::Element;
+use crate::schema::{ListKind, Merge, Schema};
 
 /// A place in a schema. Nothing is known of places that the schema doesn't name: they are leaves.
 #[derive(Debug, Clone, Copy)]

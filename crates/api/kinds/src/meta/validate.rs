@@ -338,8 +338,9 @@ fn validate_managed_fields(meta: Meta<'_>) -> Vec<FieldError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn texts(errors: &[FieldError]) -> Vec<String> {
         errors.iter().map(ToString::to_string).collect()

@@ -11,13 +11,12 @@ use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
+use super::values::values;
 use crate::kind::{Gvk, Kind, Subresource};
 use crate::kinds::KINDS;
 use crate::protobuf::omitted_when_zero;
 use crate::schema::compile::{generate, reference};
 use crate::schema::{ListRule, Merge, is_atomic, rule};
-
-use super::values::values;
 
 const GROUP_VERSION_KIND: &str = "x-kubernetes-group-version-kind";
 const COMPONENTS: &str = "#/components/schemas/";

@@ -165,8 +165,9 @@ fn differ(lines: &mut String, path: String, old: &Value, new: &Value) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn pointers_lead_through_objects_and_lists() {

@@ -147,8 +147,9 @@ fn containers_fit(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn defaulted(resources: Value) -> Value {
         let mut spec = json!({"resources": resources, "containers": [

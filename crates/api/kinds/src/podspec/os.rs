@@ -145,8 +145,9 @@ fn host_process(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn said(spec: Value) -> Vec<String> {
         let mut errors = Errors::default();

@@ -118,8 +118,9 @@ fn n_types(source: &VolumeProjection) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn no_two_sources_write_one_file() {

@@ -132,8 +132,9 @@ fn fibre_channel(errors: &mut Errors, at: &Path<'_>, source: &Value) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn each_source_needs_its_fields() {

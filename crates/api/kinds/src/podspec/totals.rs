@@ -99,8 +99,9 @@ fn raise(total: &mut Amounts, other: Amounts) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::{Value, json};
+
+    use super::*;
 
     fn told(amounts: &Amounts) -> Vec<String> {
         let told = amounts

@@ -328,10 +328,11 @@ pub(super) fn downward_file(errors: &mut Errors, at: &Path<'_>, file: &DownwardA
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::podspec::json::typed;
     use crate::schema::Schema;
-    use serde_json::json;
 
     #[test]
     fn every_source_of_the_schema_is_known() {

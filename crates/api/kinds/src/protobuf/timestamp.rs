@@ -1,6 +1,7 @@
 //! `Time` and `MicroTime`: seconds and nanoseconds since 1970, and RFC 3339 in JSON.
 
-use k8s_openapi::jiff::{Timestamp, fmt::strtime};
+use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::fmt::strtime;
 use serde_json::Value;
 
 use super::Error;

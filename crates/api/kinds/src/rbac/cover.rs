@@ -217,10 +217,11 @@ fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::describe;
     use super::super::tests::rule;
     use super::*;
-    use serde_json::json;
 
     fn told(owned: &[PolicyRule], given: PolicyRule) -> Vec<String> {
         missing(owned, &[given]).iter().map(describe).collect()

@@ -363,9 +363,10 @@ fn bytes(text: &mut String) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::kinds::by_resource;
-    use serde_json::json;
 
     fn checked(resource: &str, mut value: Value) -> (Result<Checked, Error>, Value) {
         let result = check(by_resource(resource).unwrap().schema(), &mut value);

@@ -401,8 +401,9 @@ pub fn validate(selector: &types::LabelSelector, path: &str) -> Vec<FieldError> 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn strings_match_as_upstream() {

@@ -18,13 +18,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use super::load::{self, json_bytes};
 use super::operations::Caller;
 use super::{Bench, CONNECTIONS, Figures, Load, times};
-use crate::client;
-use crate::config;
 use crate::https::Client;
 use crate::kubeconfig::{self, Access};
 use crate::local::layout::Layout;
 use crate::local::process::Process;
 use crate::local::settings::{Settings, loopback};
+use crate::{client, config};
 
 /// Between two probes.
 const PROBE_PERIOD: Duration = Duration::from_millis(10);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use follow::Seen;
 use futures::FutureExt as _;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -18,7 +19,6 @@ use tokio::time::{Instant, sleep};
 use super::load::{self, json_bytes};
 use super::operations::{callers, operate};
 use super::{Bench, Figures, Load};
-use follow::Seen;
 
 /// The measurement. Its count is the events, its connections are the watchers.
 pub const BENCH: Bench = Bench {

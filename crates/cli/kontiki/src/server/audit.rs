@@ -3,6 +3,7 @@
 mod file;
 
 use anyhow::{Context as _, Result, bail};
+use file::{LogFile, Rotation};
 use kontiki_api::audit::Policy;
 use kontiki_apiserver::audit::{Auditor, Entries};
 use kontiki_base::clock::SystemClock;
@@ -13,7 +14,6 @@ use tokio::task::JoinHandle;
 
 use crate::config::ServerConfig;
 use crate::files;
-use file::{LogFile, Rotation};
 
 /// A log that is being written.
 pub(super) struct AuditLog {

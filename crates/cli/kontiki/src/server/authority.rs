@@ -9,10 +9,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result};
+pub use joins::Joins;
 use kontiki_apiserver::TokenIssuer;
 use kontiki_rest::tls::ClientCerts;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Interest, Revision, Snapshot, Store, Subscription};
+pub use rotation::Rotation;
 
 use super::PKI;
 use super::directory::Addresses;
@@ -20,9 +22,6 @@ use crate::config::ServerConfig;
 use crate::join::SERVER_FILES;
 use crate::pki::{self, API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Pair, Subject};
 use crate::{files, kubeconfig, renewal};
-
-pub use joins::Joins;
-pub use rotation::Rotation;
 
 /// The authorities of the cluster.
 pub struct Authorities {

@@ -23,15 +23,15 @@ use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasResponse};
 use kontiki_rest::OpenConnections;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Interest, Subscription};
+use reporter::Reporter;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use virtual_ip::Holder;
 
 use super::identity::generation;
 use crate::config::ServerConfig;
-use reporter::Reporter;
-use virtual_ip::Holder;
 
 /// The name of the setting.
 const NAME: &str = "replicas";

@@ -2,10 +2,9 @@
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::LimitRange;
-use kontiki_api::Subresource;
-use kontiki_api::limit_ranger;
 use kontiki_api::meta::Meta;
 use kontiki_api::size::Budget;
+use kontiki_api::{Subresource, limit_ranger};
 use kontiki_base::status::Status;
 use serde_json::Value;
 

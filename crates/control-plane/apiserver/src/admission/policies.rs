@@ -8,11 +8,14 @@
 
 use std::sync::Arc;
 
+use binding::Binding;
+use decision::{Decision, Verdict};
 use futures::future::BoxFuture;
 use kontiki_api::Kind;
 use kontiki_api::cel::admission;
 use kontiki_base::status::{Cause, Reason, Status};
 use kontiki_state::Object;
+use policy::Policy;
 use serde_json::{Value, json};
 
 use super::expressions::Source;
@@ -21,9 +24,6 @@ use super::review::Versioned;
 use super::{Effects, Plugin, Request};
 use crate::authz::forbidden_because;
 use crate::options::Target;
-use binding::Binding;
-use decision::{Decision, Verdict};
-use policy::Policy;
 
 mod binding;
 mod decision;

@@ -8,6 +8,8 @@
 //! controller's to count, as upstream. Requests of one replica for one namespace go one after another from here to their
 //! commit: otherwise all but one would lose the race, every time.
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kontiki_api::Subresource;
@@ -15,7 +17,6 @@ use kontiki_api::quota::{self, Change, Owned};
 use kontiki_base::status::Status;
 use kontiki_state::{Object, Op, Precondition};
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 use super::{Effects, Operation, Plugin, Request};
 use crate::write::header_of;

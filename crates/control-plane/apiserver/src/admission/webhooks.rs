@@ -10,14 +10,14 @@
 
 use std::sync::Arc;
 
+use call::{Failure, Reply};
+use configuration::{Configuration, Hook};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use kontiki_base::status::Status;
 use serde_json::Value;
 
 use super::{Effects, Operation, Plugin, Request, matching};
-use call::{Failure, Reply};
-use configuration::{Configuration, Hook};
 
 mod answer;
 mod call;

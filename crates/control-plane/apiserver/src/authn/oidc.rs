@@ -16,14 +16,14 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::RwLock;
-use serde_json::Value;
-
-use crate::options::User;
 pub use config::ConfigError;
 use jws::Token;
 use mapping::Mapping;
+use parking_lot::RwLock;
 use provider::Provider;
+use serde_json::Value;
+
+use crate::options::User;
 
 /// How far the provider's clock may be ahead of this replica's, in seconds.
 const NOT_BEFORE_LEEWAY_S: f64 = 60.0;

@@ -6,8 +6,9 @@ use k8s_openapi::api::flowcontrol::v1::{
     FlowSchema, FlowSchemaSpec, PriorityLevelConfiguration, PriorityLevelConfigurationSpec,
 };
 use kontiki_api::flowcontrol::classify::{Schema, sort};
-use kontiki_api::flowcontrol::priority_levels;
-use kontiki_api::flowcontrol::{flow_schemas, mandatory_flow_schema, mandatory_priority_level};
+use kontiki_api::flowcontrol::{
+    flow_schemas, mandatory_flow_schema, mandatory_priority_level, priority_levels,
+};
 use kontiki_api::request_info::RequestInfo;
 use kontiki_base::metrics::{FAMILIES, Family, Histogram, Metric};
 use kontiki_state::Snapshot;

@@ -8,8 +8,7 @@ use kontiki_state::Snapshot;
 use serde_json::Value;
 
 use super::dial::Address;
-use super::guard;
-use super::{Destination, Error};
+use super::{Destination, Error, guard};
 use crate::server::ApiServer;
 
 const SERVICES: &str = "services";

@@ -140,8 +140,9 @@ fn check_depth(path: &str, value: Size) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn each_operation_does_what_the_rfc_says() {

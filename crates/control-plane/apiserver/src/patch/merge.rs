@@ -14,8 +14,9 @@ pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn null_removes_objects_merge_and_lists_are_replaced() {

@@ -83,8 +83,9 @@ fn identity<'a>(item: &'a Value, merge_key: Option<&str>) -> Option<Identity<'a>
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn items_of_the_server_keep_their_place_among_the_wanted() {

@@ -274,9 +274,10 @@ fn bad(message: impl Into<String>) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kontiki_api::kinds;
     use serde_json::json;
+
+    use super::*;
 
     fn pod(spec: Value) -> Value {
         json!({"metadata": {"finalizers": ["a", "b"]}, "spec": spec})

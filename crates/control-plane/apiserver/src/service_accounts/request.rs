@@ -1,8 +1,7 @@
 //! TokenRequest: POST to `serviceaccounts/NAME/token` (upstream `pkg/registry/core/serviceaccount/storage/token.go`).
 
-use kontiki_api::FieldError;
 use kontiki_api::field_error::invalid_status;
-use kontiki_api::time;
+use kontiki_api::{FieldError, time};
 use kontiki_base::status::{Details, Reason, Status};
 use kontiki_state::Object;
 use serde::{Deserialize, Serialize};

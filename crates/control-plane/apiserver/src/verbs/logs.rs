@@ -166,8 +166,9 @@ fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Re
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn a_container_has_to_be_named_when_there_are_several() {

@@ -18,9 +18,8 @@ use crate::errors::{MODIFIED, conflict};
 use crate::modify::Change;
 use crate::options::{Answer, Context, Target, WriteOptions, Written};
 use crate::server::ApiServer;
-use crate::services;
-use crate::versions;
 use crate::write::{field_manager, written};
+use crate::{services, versions};
 
 impl ApiServer {
     /// Replaces an object (PUT).

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_apiserver::PatchType::Merge;
 use kontiki_apiserver::testing::{self, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, ListOptions, Page, RevisionMatch};
 use kontiki_base::limits::CONTINUE_TTL;
@@ -9,7 +10,6 @@ use kontiki_base::status::{Reason, Status};
 use serde_json::json;
 
 use super::{delete, patch};
-use kontiki_apiserver::PatchType::Merge;
 
 async fn list(server: &ApiServer, resource: &str, options: ListOptions) -> Result<Page, Status> {
     server

@@ -110,8 +110,9 @@ pub fn is_bound(pod: &Pod) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn node(taints: serde_json::Value) -> Node {
         serde_json::from_value(json!({

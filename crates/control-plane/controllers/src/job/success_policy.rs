@@ -22,8 +22,9 @@ pub fn met(policy: &SuccessPolicy, completed: &Indexes) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn the_first_rule_that_is_met_decides() {

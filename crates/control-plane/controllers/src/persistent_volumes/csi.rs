@@ -4,12 +4,11 @@
 mod grow;
 mod make;
 
+pub use grow::grow;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
 use kontiki_api::volumes::VOLUME_IN_USE;
-use serde_json::json;
-
-pub use grow::grow;
 pub use make::{BEING_MADE, is_being_made, make};
+use serde_json::json;
 
 use super::{PROVISIONED_BY, annotation};
 use crate::Error;

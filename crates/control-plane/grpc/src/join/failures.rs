@@ -84,8 +84,9 @@ fn network(peer: Option<SocketAddr>) -> IpAddr {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kontiki_base::clock::ManualClock;
+
+    use super::*;
 
     fn peer(text: &str) -> Option<SocketAddr> {
         Some(text.parse().unwrap())

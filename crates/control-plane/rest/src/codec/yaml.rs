@@ -169,8 +169,9 @@ impl<'de> Visitor<'de> for Look {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kontiki_base::status::Reason;
+
+    use super::*;
 
     fn is_refused(bytes: &[u8]) -> bool {
         matches!(read(bytes), Err(status) if status.reason == Reason::BadRequest)

@@ -24,12 +24,12 @@ use hyper_util::rt::TokioIo;
 use kontiki_apiserver::{Context, NodeRequest, ProxyTo, ProxyWay, Target};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
+use links::Links;
 
 use super::{Io, closing};
 use crate::respond::{self, Response};
 use crate::route::Parsed;
 use crate::router::Gateway;
-use links::Links;
 
 /// Headers that would allow other origins to read the response. Like upstream, remove them, because the origin is that of the API.
 const CROSS_ORIGIN: &[&str] = &[

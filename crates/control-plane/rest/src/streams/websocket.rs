@@ -9,14 +9,13 @@ mod incoming;
 mod read;
 mod write;
 
-use tokio::time::timeout;
-
-use super::LINGER;
-
 pub use carry::carry;
 pub use incoming::Incoming;
 pub use read::{Event, Piece, Reader};
+use tokio::time::timeout;
 pub use write::Writer;
+
+use super::LINGER;
 
 /// Codes of a close (RFC 6455, 7.4.1).
 pub mod code {

@@ -2,8 +2,7 @@
 //! needed (`kontiki image load`).
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use http::Request;
-use http::StatusCode;
+use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::json;
 

@@ -3,10 +3,9 @@
 //! A reader sees all old files or all new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 use std::path::{Component, Path};
+use std::{fs, io};
 
 use super::volumes::make_dir;
 

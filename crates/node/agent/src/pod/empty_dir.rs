@@ -1,9 +1,8 @@
 //! `emptyDir` volumes on disk or in memory, and the in-memory folders of volumes that contain secrets.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
+use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use kontiki_api::quantity::memory_bytes;

@@ -2,9 +2,8 @@
 //!
 //! Nothing is removed while something is mounted below: what is mounted is not the folder's.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use nix::mount::{MntFlags, umount2};
 

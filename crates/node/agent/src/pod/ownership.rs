@@ -3,11 +3,10 @@
 //!
 //! Other pods may be at work in the same volume: whatever they make of a path meanwhile, nothing outside is touched.
 
-use std::fs;
-use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nix::fcntl::OFlag;

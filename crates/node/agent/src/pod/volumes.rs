@@ -1,9 +1,8 @@
 //! The volumes of a pod: each kind is created by a module of its own, most of them as folders in the agent's data directory.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 

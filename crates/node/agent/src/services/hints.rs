@@ -78,8 +78,9 @@ pub fn chosen<A: Address>(endpoints: Vec<(Endpoint<A>, Hints)>) -> Vec<Endpoint<
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::{Value, json};
+
+    use super::*;
 
     fn near(endpoints: &[(bool, Value)]) -> Vec<bool> {
         let place = Place {

@@ -266,11 +266,12 @@ fn approval_unchanged(errors: &mut Errors, at: Path<'_>, kind: &str, new: &Value
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::super::testing::{check_creates, check_statuses, created, texts, with};
     use super::super::KIND;
     use super::super::tests::request;
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn broken_rules_are_told_in_upstreams_words() {

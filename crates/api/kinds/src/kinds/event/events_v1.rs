@@ -170,8 +170,9 @@ fn series(errors: &mut Errors, event: &Value) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn event() -> Value {
         json!({

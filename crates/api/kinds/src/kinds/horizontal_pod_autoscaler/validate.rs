@@ -310,9 +310,10 @@ fn scaling_rules(errors: &mut Errors, at: &Path<'_>, rules: &HPAScalingRules) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::KIND;
     use super::*;
-    use serde_json::json;
 
     fn autoscaler() -> Value {
         let mut object = json!({

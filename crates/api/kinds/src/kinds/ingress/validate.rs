@@ -186,10 +186,11 @@ fn reference(errors: &mut Errors, at: &Path<'_>, reference: &TypedLocalObjectRef
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::super::testing::{check_creates, check_statuses, check_updates};
     use super::super::KIND;
     use super::*;
-    use serde_json::json;
 
     fn ingress() -> Value {
         json!({"spec": {"rules": [{"host": "a.example", "http": {"paths": [{

@@ -243,8 +243,9 @@ pub fn parse_indexes(text: &str, completions: i32) -> Result<i32, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn indexes_are_counted() {

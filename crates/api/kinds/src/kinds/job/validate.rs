@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::batch::v1::JobSpec;
 use serde_json::Value;
 
-use super::policies;
 use super::{
     CONTROLLER_UID_LABEL, JOB_NAME_LABEL, LEGACY_CONTROLLER_UID_LABEL, LEGACY_JOB_NAME_LABEL,
+    policies,
 };
 use crate::field_error::FieldError;
 use crate::meta::Meta;
@@ -299,9 +299,10 @@ fn template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::KIND;
     use super::*;
-    use serde_json::json;
 
     fn job() -> Value {
         let mut job = json!({

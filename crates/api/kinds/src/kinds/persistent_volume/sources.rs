@@ -4,9 +4,8 @@ use serde_json::Value;
 
 use crate::meta::names;
 use crate::podspec::json::text;
-use crate::podspec::names as words;
 use crate::podspec::path::{Errors, Path};
-use crate::podspec::{sources, volumes};
+use crate::podspec::{names as words, sources, volumes};
 
 /// Sources in upstream's order.
 const SOURCES: &[&str] = &[

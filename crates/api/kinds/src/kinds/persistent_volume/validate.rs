@@ -155,9 +155,10 @@ fn with_present_labels(affinity: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::KIND;
     use super::*;
-    use serde_json::json;
 
     fn volume() -> Value {
         let mut volume = json!({

@@ -253,9 +253,10 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::KIND;
     use super::*;
-    use serde_json::json;
 
     fn claim() -> Value {
         let mut claim = json!({

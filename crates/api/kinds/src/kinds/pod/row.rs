@@ -203,8 +203,9 @@ fn count_restarts(summary: &mut Summary, container: &ContainerStatus) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn narrow(pod: Value) -> String {
         let mut pod = pod;

@@ -160,8 +160,9 @@ fn next(der: &[u8]) -> Option<(&[u8], Any<'_>)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     const EC: &str = "MIIBFDCBuwIULy3AA1Dx37cZaFinbR+i4GidxbowCgYIKoZIzj0EAwIwDDEKMAgGA1UEAwwBYTAgFw0yNjEyMjMwMDE1MjVaGA8yMTI2MTEyOTAwMTUyNVowDDEKMAgGA1UEAwwBYTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABHqNVHSULTRqhRjx3NjHhL1xEonq1lP25a3PGkq5BE+w/ymXSLWpybYvDPSXvwrUA33NBHOK9n7OOwS05KUPolUwCgYIKoZIzj0EAwIDSAAwRQIhAOF84x4Pd2LE330j0djngi3v6bFSSREcLlJNDVziYJN1AiBHvqTHsEJ9HeZ3/jqSKHhJe/2KrE1W9v0JDtNxvdLugA==";
     const EC_KEY: &str = "MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgffCxPm4IrxCegwXS5dF0om2JDNDwMUCuNdLWdd3dr5yhRANCAAR6jVR0lC00aoUY8dzYx4S9cRKJ6tZT9uWtzxpKuQRPsP8pl0i1qcm2Lwz0l78K1AN9zQRzivZ+zjsEtOSlD6JV";

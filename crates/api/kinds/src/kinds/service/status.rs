@@ -49,8 +49,9 @@ pub fn validate(new: &Value, _: &Value) -> Vec<FieldError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn a_balancer_is_reached_by_address_or_name() {

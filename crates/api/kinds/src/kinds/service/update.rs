@@ -76,8 +76,9 @@ fn fixed_list(errors: &mut Errors, new: &Value, old: &Value, field: &str, one: &
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn the_address_is_fixed() {

@@ -6,8 +6,7 @@ use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
-use super::addresses;
-use super::{is_externally_accessible, needs_health_check_node_port};
+use super::{addresses, is_externally_accessible, needs_health_check_node_port};
 use crate::field_error::FieldError;
 use crate::podspec::json::typed;
 use crate::podspec::path::{Errors, Given, Path};

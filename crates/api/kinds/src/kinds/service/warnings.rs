@@ -53,8 +53,9 @@ fn ignored(service: &Value) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn what_is_ignored_or_will_be_refused_is_told() {

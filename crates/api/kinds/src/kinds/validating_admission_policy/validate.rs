@@ -246,10 +246,11 @@ fn audit_annotation(errors: &mut Errors, at: &Path<'_>, name: &str, annotation: 
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::super::super::testing::{check_creates, check_statuses, created};
     use super::super::KIND;
     use super::*;
-    use serde_json::json;
 
     fn policy() -> Value {
         json!({"spec": {

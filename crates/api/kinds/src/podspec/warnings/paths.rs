@@ -116,8 +116,9 @@ fn of_projection(source: &VolumeProjection) -> Vec<File<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn files_in_one_place_are_told() {

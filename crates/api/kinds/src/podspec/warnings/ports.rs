@@ -130,8 +130,9 @@ fn as_go_prints(port: &ContainerPort) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn said(ports: serde_json::Value) -> Vec<String> {
         let spec = json!({"containers": [{"name": "a", "ports": ports}]});

@@ -1,7 +1,8 @@
 //! The warnings that clients get.
 
-use super::*;
 use serde_json::json;
+
+use super::*;
 
 fn of_pod(new: &Value) -> Vec<String> {
     let annotations = typed(find(new, "/metadata/annotations"));

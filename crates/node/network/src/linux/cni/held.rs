@@ -1,9 +1,8 @@
 //! Keeps a pod's network namespace after its processes have ended, by a bind mount beside the record of the plugins' results.
 //! Otherwise, the kernel would remove it, and a restarted agent could not clean up.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
