@@ -148,9 +148,10 @@ fn queries() {
 /// As a client writes it: what may stand in a query stands, the rest is escaped.
 fn escaped(byte: u8) -> String {
     let stands = byte.is_ascii_alphanumeric() || b"=&%-._~+".contains(&byte);
-    match stands {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02x}"),
+    if stands {
+        char::from(byte).to_string()
+    } else {
+        format!("%{byte:02x}")
     }
 }
 

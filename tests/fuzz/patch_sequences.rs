@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use kontiki_api::size::Size;
+use kontiki_apimachinery::size::Size;
 use kontiki_apiserver::testing::{self, admin};
 use kontiki_apiserver::{ApiServer, Body, PatchType, Target, WriteOptions};
 use kontiki_base::limits::{NESTING_DEPTH, OBJECT_BYTES, PATCH_OPS};

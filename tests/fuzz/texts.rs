@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use kontiki::join::Token;
-use kontiki_api::cel::{Environment, Program, Type};
-use kontiki_api::cron::Schedule;
-use kontiki_api::quantity::Quantity;
-use kontiki_api::selector::{FieldSelector, LabelSelector};
-use kontiki_api::{protobuf, time};
+use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::selector::{FieldSelector, LabelSelector};
+use kontiki_apimachinery::{protobuf, time};
 use kontiki_apiserver::Body;
+use kontiki_cel::{Environment, Program, Type};
+use kontiki_kinds::batch::cron::Schedule;
 use serde_json::Value;
 
 use crate::driver::{Verdict, fuzz};
@@ -137,7 +137,7 @@ fn expressions_compile_or_say_why_and_end() {
 
 /// Evaluates for what it does, not for what comes out.
 fn evaluate(program: &Program, object: &Value) {
-    use kontiki_api::cel::{Budget, Value as Cel, Variables};
+    use kontiki_cel::{Budget, Value as Cel, Variables};
     let variables = Variables::new()
         .with("object", Cel::json(object))
         .with("self", Cel::json(object));

@@ -421,9 +421,10 @@ pub async fn list(world: Arc<World>, until: Instant) {
         };
         let mut found = page(&first, false);
         pause(&world, 300).await;
-        let second = match world.has(Bug::PagesOfTwoRevisions) {
-            true => store.snapshot(),
-            false => first.clone(),
+        let second = if world.has(Bug::PagesOfTwoRevisions) {
+            store.snapshot()
+        } else {
+            first.clone()
         };
         found.extend(page(&second, true));
         let listed = Listed {

@@ -66,9 +66,10 @@ impl Failure {
         let path = info.location().map_or("", |place| place.file());
         let file = Path::new(path).file_stem().unwrap_or_default();
         Self {
-            checker: match path.contains("/openraft-") {
-                true => "openraft".to_owned(),
-                false => file.display().to_string(),
+            checker: if path.contains("/openraft-") {
+                "openraft".to_owned()
+            } else {
+                file.display().to_string()
             },
             words: text.unwrap_or_default().to_owned(),
         }

@@ -10,6 +10,7 @@ pub mod limits;
 pub mod metrics;
 pub mod places;
 pub mod random;
+pub mod resources;
 pub mod status;
 pub mod task;
 #[cfg(feature = "tls")]

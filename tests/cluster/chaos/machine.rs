@@ -101,9 +101,10 @@ impl Machine {
     /// Switches one on, with the address of a slot.
     pub fn boot(own: &Own, switch: &Arc<Switch>, slot: u8) -> Self {
         let holder = own.start();
-        let first = match own.unshare.contains(&"--fork") {
-            true => child_of(&holder).expect("who spoke is its child"),
-            false => Pid::from_raw(holder.id().cast_signed()),
+        let first = if own.unshare.contains(&"--fork") {
+            child_of(&holder).expect("who spoke is its child")
+        } else {
+            Pid::from_raw(holder.id().cast_signed())
         };
         switch.plug(slot, "eth0", first.as_raw().cast_unsigned());
         let mut machine = Self {

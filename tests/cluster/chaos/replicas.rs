@@ -366,9 +366,10 @@ impl Replicas {
         lasts().await;
         self.weather.lock().unwrap().cut.clear();
         self.ready().await;
-        match n_held() > before {
-            true => Ok(()),
-            false => Err("nobody had anything to say there"),
+        if n_held() > before {
+            Ok(())
+        } else {
+            Err("nobody had anything to say there")
         }
     }
 }

@@ -105,9 +105,10 @@ impl World {
         if life.is_over() {
             return true;
         }
-        let one_in = match is_vote {
-            true => self.weather.vote_crash_one_in,
-            false => self.weather.crash_one_in,
+        let one_in = if is_vote {
+            self.weather.vote_crash_one_in
+        } else {
+            self.weather.crash_one_in
         };
         if !self.is_running(life.id) || !self.one_in(one_in) {
             return false;

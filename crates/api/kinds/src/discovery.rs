@@ -3,11 +3,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::kind::{Kind, Subresource};
-use crate::registry::Kinds;
+use crate::served::Kinds;
 
 /// Verbs of every kind, as discovery lists them.
 pub const VERBS: &[&str] = &[

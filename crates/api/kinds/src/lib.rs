@@ -4,50 +4,30 @@
 //! Deliberately absent: I/O, clocks, the store. Objects are `serde_json::Value`s here; typed structs
 //! (`k8s_openapi`) live only inside defaulting and validation.
 
-pub mod admission;
-mod admissionspec;
-pub mod audit;
-pub mod cel;
-mod conditions;
-pub mod cron;
-pub mod custom;
-pub mod deletion;
+pub mod admissionregistration;
+pub mod apps;
+pub mod auth;
+pub mod autoscaling;
+pub mod batch;
+pub mod built_in;
+pub mod cluster;
+pub mod core;
 mod deprecated_labels;
-pub mod devices;
-mod devicespec;
 pub mod discovery;
-pub mod field_error;
-pub mod flowcontrol;
-pub mod ip;
-pub mod isolation;
-pub mod kind;
-pub mod kinds;
-pub mod limit_ranger;
-pub mod managed_fields;
-pub mod meta;
+pub mod extensions;
+pub mod flow_control;
+pub mod metrics;
+pub mod networking;
 pub mod openapi;
-mod pattern;
-pub mod podsecurity;
-pub mod podspec;
-pub mod protobuf;
-pub mod quantity;
-pub mod quota;
+pub mod pod_spec;
 pub mod rbac;
-mod registry;
-pub mod request_info;
-mod scale;
-pub mod scheduling;
-mod schema;
-pub mod selector;
-pub mod semver;
-pub mod size;
-pub mod stored;
-pub mod table;
-pub mod time;
-pub mod volumes;
+pub mod resource;
+mod served;
+pub mod storage;
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 
-pub use field_error::{ErrorKind, FieldError};
-pub use k8s_openapi;
-pub use kind::{BuiltIn, Column, Conversion, Gvk, Hooks, Kind, Subresource};
-pub use kinds::{KINDS, by_gvk, by_path, by_resource};
-pub use registry::Kinds;
+pub use built_in::{KINDS, by_gvk, by_path, by_resource};
+pub use served::Kinds;

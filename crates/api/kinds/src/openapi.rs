@@ -6,7 +6,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::discovery::kinds_of;
-use crate::registry::Kinds;
+use crate::served::Kinds;
 
 mod connect;
 mod operations;

@@ -358,7 +358,7 @@ impl ServerConfig {
     pub fn sealed_resources(&self) -> Result<Resources> {
         let unknown = self.encryption_resources.iter().find(|name| {
             let core = !name.contains(['.', '*']);
-            core && kontiki_api::by_resource(name).is_none()
+            core && kontiki_kinds::by_resource(name).is_none()
         });
         if let Some(name) = unknown {
             bail!(

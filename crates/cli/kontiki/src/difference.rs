@@ -35,9 +35,12 @@ fn shown(value: &Value) -> String {
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned);
     // On one line, whatever it says.
-    let one_line = |letter: char| match letter.is_control() {
-        true => letter.escape_debug().to_string(),
-        false => letter.to_string(),
+    let one_line = |letter: char| {
+        if letter.is_control() {
+            letter.escape_debug().to_string()
+        } else {
+            letter.to_string()
+        }
     };
     let text: String = text.chars().map(one_line).collect();
     match text.char_indices().nth(SHOWN) {

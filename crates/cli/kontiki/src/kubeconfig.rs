@@ -61,9 +61,10 @@ impl Access {
     /// The hint for the user if the server does not respond.
     pub fn silence(&self) -> String {
         let endpoint = self.endpoint();
-        let advice = match self.is_local() {
-            true => "; `kontiki up` starts a cluster of this machine again",
-            false => "",
+        let advice = if self.is_local() {
+            "; `kontiki up` starts a cluster of this machine again"
+        } else {
+            ""
         };
         format!("no API server answers at {endpoint}{advice}")
     }

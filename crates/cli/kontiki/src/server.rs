@@ -291,9 +291,10 @@ fn consensus_config(
         cluster_id: identity.cluster_id.clone(),
         replica_id: identity.replica_id,
         name: config.name.clone(),
-        founders: match identity.joined {
-            true => Vec::new(),
-            false => members(config, identity.replica_id),
+        founders: if identity.joined {
+            Vec::new()
+        } else {
+            members(config, identity.replica_id)
         },
         data_dir: config.data_dir.join(STORE),
         peer_listen: config.peer_listen,

@@ -64,9 +64,10 @@ impl Subject {
         let split = text.split_once('/').filter(|(_, name)| !name.is_empty());
         let (kind, name) = split.with_context(|| format!("{text:?} is not KIND/NAME"))?;
         let resource = objects.called(kind)?;
-        let namespace = match resource.is_namespaced {
-            true => namespace.unwrap_or(&objects.namespace).to_owned(),
-            false => String::new(),
+        let namespace = if resource.is_namespaced {
+            namespace.unwrap_or(&objects.namespace).to_owned()
+        } else {
+            String::new()
         };
         Ok(Self {
             resource,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::kinds::api_service::{RESOURCE, available};
+use kontiki_kinds::extensions::api_service::{RESOURCE, available};
 use kontiki_state::Snapshot;
 use parking_lot::RwLock;
 use serde::{Deserialize, Deserializer};

@@ -4,7 +4,7 @@
 //! face: `Auditor::begin` ─▶ Trail in the request's Context ─▶ verbs note decisions, bodies and answers on it
 //!                                                   └ stage reached ─▶ bounded queue ─▶ `Entries` ─▶ lines of JSON
 //! ```
-//! The records are upstream's `audit.k8s.io/v1` Events, the policy is `kontiki_api::audit`. A request never waits for the
+//! The records are upstream's `audit.k8s.io/v1` Events, the policy is `kontiki_kinds::audit`. A request never waits for the
 //! log: when the queue is full its record is dropped and counted. Objects that are sealed at rest do not go into the log,
 //! which is not. Not recorded are the writes of the built-in controllers and of agents, which are no requests. Not here:
 //! files (the binary).
@@ -15,9 +15,9 @@ mod record;
 
 use std::sync::Arc;
 
-use kontiki_api::audit::Policy;
 use kontiki_base::clock::SharedClock;
 use kontiki_consensus::Resources;
+use kontiki_policy::audit::Policy;
 pub use queue::Entries;
 pub use record::Trail;
 pub(crate) use record::resource_of;

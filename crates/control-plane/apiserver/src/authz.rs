@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use index::Grant;
 pub(crate) use index::Policies;
-use kontiki_api::rbac::Ask;
-use kontiki_api::selector::FieldSelector;
+use kontiki_apimachinery::selector::FieldSelector;
 use kontiki_base::status::{Details, Reason, Status, qualified};
+use kontiki_policy::rbac::Ask;
 use tokio::time::timeout;
 
 use crate::audit::About;
@@ -110,7 +110,7 @@ impl<'a> Attributes<'a> {
                 resource: target.kind.plural(),
                 subresource: target
                     .subresource
-                    .map_or("", kontiki_api::Subresource::name),
+                    .map_or("", kontiki_scheme::kind::Subresource::name),
                 name: &target.name,
                 path: None,
             },
@@ -283,7 +283,7 @@ fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
         name,
         path,
     } = attributes.ask;
-    let user = kontiki_api::field_error::go_quote(&attributes.user.name);
+    let user = kontiki_apimachinery::field_error::go_quote(&attributes.user.name);
     let mut why = match path {
         Some(path) => format!("User {user} cannot {verb} path {path:?}"),
         None => {

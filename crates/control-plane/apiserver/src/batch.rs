@@ -17,7 +17,7 @@ mod staging;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::{Key, Op, OpResult, Proposal};
@@ -282,7 +282,7 @@ fn named<'a>(
     operations: &'a [Operation],
     staged: &[Staged],
     idx: usize,
-) -> (&'a kontiki_api::Kind, String) {
+) -> (&'a kontiki_scheme::kind::Kind, String) {
     let kind = &operations[idx].target().kind;
     let name = staged[idx].ops.first().map_or("", |op| &*op.key().name);
     (kind, name.to_owned())

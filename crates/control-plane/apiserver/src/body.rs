@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt::{self, Write as _};
 
-use kontiki_api::size::MAX_OBJECTS;
+use kontiki_apimachinery::size::MAX_OBJECTS;
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};

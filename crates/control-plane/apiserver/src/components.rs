@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kontiki_api::kinds::component_status;
 use kontiki_base::status::Status;
+use kontiki_kinds::core::component_status;
 use kontiki_state::Object;
 
 use crate::errors::not_found;

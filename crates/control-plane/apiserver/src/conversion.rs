@@ -5,11 +5,11 @@ mod selecting;
 
 use std::time::Duration;
 
-use kontiki_api::Kind;
-use kontiki_api::meta::metadata_mut;
-use kontiki_api::size::Size;
+use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::size::Size;
 use kontiki_base::limits::NESTING_DEPTH;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
 use crate::outbound::Peer;

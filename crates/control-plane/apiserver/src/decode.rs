@@ -3,9 +3,9 @@
 
 use std::collections::HashSet;
 
-use kontiki_api::Kind;
-use kontiki_api::meta::metadata_mut;
+use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
 use crate::body::{Body, YAML_ERRORS};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use kontiki_api::Kind;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::status::{Cause, Details, Reason, Status};
 use kontiki_consensus::{Lane, ProposeError, ReadError};
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{Op, OpResult, Proposal, Revision};
 
 use crate::options::{Context, Target};

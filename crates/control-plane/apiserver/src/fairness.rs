@@ -2,7 +2,7 @@
 //! share of the seats, so that no client can starve the others.
 //!
 //! ```text
-//! request ─▶ schema (`kontiki_api::flowcontrol::classify`) ─▶ level ─┬─ exempt ────────────────────────▶ served
+//! request ─▶ schema (`kontiki_kinds::flowcontrol::classify`) ─▶ level ─┬─ exempt ────────────────────────▶ served
 //!                                                                    ├─ a seat is free ────────────────▶ served
 //!                                                                    ├─ a queue of the flow has room ─▶ waits for a seat
 //!                                                                    └─ else ─────────────────────────▶ 429, Retry-After
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use config::{Config, Flow};
-use kontiki_api::request_info::{RequestInfo, Subject};
+use kontiki_apimachinery::request_info::{RequestInfo, Subject};
 use kontiki_base::clock::SharedClock;
 use kontiki_base::metrics::Metric;
 use kontiki_base::status::{Reason, Status};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use kontiki_api::Kind;
 use kontiki_base::limits::{FEED_BYTES, WATCH_BATCH};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{Event, Interest, Object, Revision, TooOld};
 use tokio::sync::Notify;
 

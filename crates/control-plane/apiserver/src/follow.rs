@@ -7,10 +7,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
-use kontiki_api::Kind;
 use kontiki_base::limits;
 use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{
     Crowd, Event, EventKind, History, Interest, Listener, Object, Revision, Snapshot, Subscription,
 };

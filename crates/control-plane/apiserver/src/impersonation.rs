@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::rbac::Ask;
 use kontiki_base::status::Status;
+use kontiki_policy::rbac::Ask;
 
 use crate::authz::Attributes;
 use crate::options::User;

@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kontiki_api::custom::DEFINITIONS;
-use kontiki_api::{Kind, Kinds};
 use kontiki_base::status::{Reason, Status};
+use kontiki_kinds::Kinds;
+use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{Interest, Object, Snapshot, Store, Subscription};
 use parking_lot::RwLock;
 

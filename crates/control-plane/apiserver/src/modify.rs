@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_api::deletion::is_finished;
-use kontiki_api::managed_fields::{Writer, equal_but_times};
-use kontiki_api::meta::metadata_mut;
+use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::limits;
 use kontiki_base::status::Status;
+use kontiki_scheme::deletion::is_finished;
+use kontiki_scheme::managed_fields::{Writer, equal_but_times};
 use kontiki_state::{Object, Op, OpResult, Precondition};
 use serde_json::Value;
 

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
-use kontiki_api::{stored, time};
+use kontiki_apimachinery::time;
 use kontiki_base::status::Status;
+use kontiki_scheme::stored;
 use kontiki_state::{Header, Key, Object};
 use serde_json::{Value, json};
 

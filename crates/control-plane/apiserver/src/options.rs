@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub(crate) use checked::MANAGER_BYTES;
-pub use kontiki_api::deletion::Propagation;
-use kontiki_api::meta::Meta;
-use kontiki_api::{Kind, Subresource};
+use kontiki_apimachinery::meta::Meta;
+pub use kontiki_scheme::deletion::Propagation;
+use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::{Object, Revision};
 use serde_json::Value;
 

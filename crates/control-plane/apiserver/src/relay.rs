@@ -10,11 +10,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kontiki_api::Kind;
-/// Group of gateways: a certificate of it, and nothing else, opens what is only for them.
-pub use kontiki_api::kinds::certificate_signing_request::GATEWAYS;
 use kontiki_base::places::Places;
 use kontiki_base::status::Status;
+/// Group of gateways: a certificate of it, and nothing else, opens what is only for them.
+pub use kontiki_kinds::auth::certificate_signing_request::GATEWAYS;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{Relay, Revision};
 use tokio::io::{AsyncRead, AsyncWrite};
 

@@ -4,8 +4,8 @@
 mod access;
 mod rules;
 
-use kontiki_api::kind::Review;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Review;
 use serde_json::{Value, json};
 
 use crate::body::Body;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::{Header, Key, Object, Op, Precondition, Revision, Snapshot};
 use serde::{Deserialize, Serialize};

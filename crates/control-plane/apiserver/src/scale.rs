@@ -1,10 +1,10 @@
 //! The scale subresource: creates a Scale from a workload, and applies a Scale to one.
 
-use kontiki_api::Kind;
-use kontiki_api::field_error::invalid_status;
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::field_error::invalid_status;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
+use kontiki_scheme::managed_fields::Writer;
 use kontiki_state::Object;
 use serde_json::Value;
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use kontiki_api::Kind;
-use kontiki_api::selector::{FieldSelector, FieldTerm, LabelSelector, Lookup};
+use kontiki_apimachinery::selector::{FieldSelector, FieldTerm, LabelSelector, Lookup};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{INDEXED_FIELDS, Object};
 
 use crate::options::Target;

@@ -11,8 +11,8 @@ mod networks;
 pub(crate) use claims::Claims;
 use claims::Pool;
 use fields::Needs;
-use kontiki_api::Kind;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::Op;
 use serde_json::Value;
 

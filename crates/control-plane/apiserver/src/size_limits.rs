@@ -1,11 +1,11 @@
-//! Applies the limits of `kontiki_api::size` to the object of a write.
+//! Applies the limits of `kontiki_kinds::size` to the object of a write.
 //!
 //! A stored object can be beyond these limits: an older version wrote it, or its definition gained defaults later. Clients must
 //! still be able to remove its finalizers, so each check looks at the stored object before it refuses.
 
-use kontiki_api::Kind;
-use kontiki_api::size::{MAX_ITEM_COST, TooLarge};
+use kontiki_apimachinery::size::{MAX_ITEM_COST, TooLarge};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use serde_json::Value;
 
 use crate::options::Target;

@@ -2,10 +2,10 @@
 
 mod eviction;
 
-use kontiki_api::field_error::invalid_status;
-use kontiki_api::kinds::{binding, pod};
-use kontiki_api::meta::{Meta, metadata_mut};
+use kontiki_apimachinery::field_error::invalid_status;
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::{Details, Reason, Status};
+use kontiki_kinds::core::{binding, pod};
 use serde_json::{Value, json};
 
 use crate::body::Body;

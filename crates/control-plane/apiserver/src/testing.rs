@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kontiki_api::custom::{DEFINITIONS, conditions_of};
-use kontiki_api::{Subresource, kinds, stored};
 use kontiki_base::clock::ManualClock;
 use kontiki_base::random::SeededRandom;
 use kontiki_consensus::{Lane, ProposeError, ReadError};
+use kontiki_kinds::built_in;
+use kontiki_scheme::custom::{DEFINITIONS, conditions_of};
+use kontiki_scheme::kind::Subresource;
+use kontiki_scheme::stored;
 use kontiki_state::{Command, Key, Op, OpResult, Precondition, Proposal, Revision, Store};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -142,7 +144,7 @@ pub async fn server_with(memory: Memory, liveness: Arc<dyn crate::NodeLiveness>)
 /// A server that records requests by the rules of an audit policy.
 pub async fn server_audited(rules: Value) -> (ApiServer, crate::audit::Entries) {
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules});
-    let policy = kontiki_api::audit::Policy::read(policy).expect("the test's policy is valid");
+    let policy = kontiki_policy::audit::Policy::read(policy).expect("the test's policy is valid");
     let clock = ManualClock::at(NOW_UNIX_MS);
     let (auditor, entries) =
         crate::audit::Auditor::new(policy, clock, kontiki_consensus::Resources::default());
@@ -217,7 +219,7 @@ pub fn jane() -> Context {
 /// The target of a collection; `resource` as in `deployments.apps`.
 pub fn collection(resource: &str, namespace: &str) -> Target {
     Target::collection(
-        kinds::by_resource(resource).expect("a known resource"),
+        built_in::by_resource(resource).expect("a known resource"),
         namespace,
     )
 }

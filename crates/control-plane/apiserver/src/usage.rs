@@ -12,10 +12,10 @@ use http::Request;
 use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use kontiki_api::kinds::node_metrics;
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_kinds::metrics::node_metrics;
 use kontiki_state::{Object, Snapshot};
 use serde_json::{Value, json};
 
@@ -185,9 +185,10 @@ fn subjects(snapshot: &Snapshot, target: &Target) -> Vec<(Bare, String)> {
     };
     let subjects = objects.into_iter().filter_map(|object| {
         let value = object.value();
-        let node = match target.kind.namespaced() {
-            true => value["spec"]["nodeName"].as_str()?.to_owned(),
-            false => object.key.name.to_string(),
+        let node = if target.kind.namespaced() {
+            value["spec"]["nodeName"].as_str()?.to_owned()
+        } else {
+            object.key.name.to_string()
         };
         Some((Bare::of(&value), node))
     });
@@ -224,8 +225,10 @@ fn usage(used: &Value) -> Option<Value> {
 
 /// Times of objects have no fractions.
 fn seconds(time: &Value) -> Value {
-    let unix_ms = time.as_str().and_then(kontiki_api::time::parse);
-    unix_ms.map_or(Value::Null, |ms| kontiki_api::time::rfc3339(ms).into())
+    let unix_ms = time.as_str().and_then(kontiki_apimachinery::time::parse);
+    unix_ms.map_or(Value::Null, |ms| {
+        kontiki_apimachinery::time::rfc3339(ms).into()
+    })
 }
 
 #[cfg(test)]

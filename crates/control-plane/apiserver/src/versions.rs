@@ -8,8 +8,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use kontiki_api::{Kind, stored};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
+use kontiki_scheme::stored;
 use kontiki_state::Object;
 use serde::Deserialize;
 use serde_json::Value;

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use kontiki_api::custom::DEFINITIONS;
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::meta::metadata_mut;
-use kontiki_api::size::Size;
-use kontiki_api::{Kind, stored, time};
+use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::size::Size;
+use kontiki_apimachinery::time;
 use kontiki_base::limits;
 use kontiki_base::random::Random;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::Lane;
+use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::kind::Kind;
+use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::stored;
 use kontiki_state::{Header, Key, Object, Op, OpResult, Precondition, Revision};
 use serde_json::Value;
 

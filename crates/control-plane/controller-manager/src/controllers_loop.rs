@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use kontiki_api::Kinds;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_consensus::{Lane, ProposeError};
@@ -19,6 +18,7 @@ use kontiki_controllers::commit::{Stamp, draft, settle};
 use kontiki_controllers::{
     CONTROLLERS, Plan, View, WorkKey, Write, concerns_alike, defined, with_metadata,
 };
+use kontiki_kinds::Kinds;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Event, Object, Op, OpResult, Proposal, Snapshot};
 

@@ -3,11 +3,14 @@
 //! Conditions are the scheduler's own in the managed fields; a binding belongs to nobody, for upstream's goes through
 //! a subresource of its own that tracks nothing.
 
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::{Kinds, Subresource, by_resource, stored, time};
+use kontiki_apimachinery::time;
 use kontiki_controllers::commit::{Stamp, commit, header_of};
 use kontiki_controllers::{EventNote, Propagation, Write};
+use kontiki_kinds::{Kinds, by_resource};
 use kontiki_scheduler::{Decision, PodRef};
+use kontiki_scheme::kind::Subresource;
+use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::stored;
 use kontiki_state::{Object, Op, Precondition, Snapshot};
 use serde_json::{Value, json};
 

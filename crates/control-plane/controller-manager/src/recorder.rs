@@ -5,10 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::{by_resource, stored, time};
+use kontiki_apimachinery::time;
 use kontiki_controllers::EventNote;
 use kontiki_controllers::commit::header_of;
+use kontiki_kinds::by_resource;
+use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::stored;
 use kontiki_state::{Key, Op, Precondition, Snapshot};
 use serde_json::json;
 

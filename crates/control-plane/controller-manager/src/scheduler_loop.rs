@@ -276,10 +276,10 @@ impl<B: Backend> Loop<B> {
 
     /// Handles a decision that requires no write.
     fn leave(&mut self, pod: &PodRef, waits: bool) {
-        match waits {
-            true => self.scheduler.wait_for_volumes(&pod.uid),
-            // The pod was deleted or bound meanwhile, which an event will tell. Release its resources until then.
-            false => self.scheduler.bind_failed(&pod.uid, self.counted_ms()),
+        if waits {
+            self.scheduler.wait_for_volumes(&pod.uid)
+        } else {
+            self.scheduler.bind_failed(&pod.uid, self.counted_ms())
         }
     }
 

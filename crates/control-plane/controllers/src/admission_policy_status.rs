@@ -1,7 +1,7 @@
 //! The status of ValidatingAdmissionPolicies: type errors of their expressions, for the kinds that they match.
 
-use kontiki_api::kinds::validating_admission_policy::expression_warnings;
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
+use kontiki_kinds::admissionregistration::validating_admission_policy::expression_warnings;
 use serde_json::json;
 
 use crate::plan::Plan;

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::Kinds;
-use kontiki_api::discovery::group_versions;
-use kontiki_api::kinds::api_service::{RESOURCE, available};
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
+use kontiki_kinds::Kinds;
+use kontiki_kinds::discovery::group_versions;
+use kontiki_kinds::extensions::api_service::{RESOURCE, available};
 use kontiki_state::Object;
 use serde_json::{Value, json};
 
@@ -105,7 +105,7 @@ fn mark(view: &View<'_>, plan: &mut Plan, object: &Object) {
         "status": "True",
         "reason": "Local",
         "message": "Local APIServices are always available",
-        "lastTransitionTime": kontiki_api::time::rfc3339(view.now_ms),
+        "lastTransitionTime": kontiki_apimachinery::time::rfc3339(view.now_ms),
     });
     plan.edit_status(object, |value| {
         value["status"]["conditions"] = json!([condition])
@@ -179,7 +179,7 @@ mod tests {
             (&condition["status"], &condition["reason"]),
             (&json!("True"), &json!("Local"))
         );
-        let kind = &kontiki_api::kinds::api_service::KIND;
+        let kind = &kontiki_kinds::extensions::api_service::KIND;
         for object in snapshot.list(RESOURCE, None, None) {
             assert_eq!(kind.validate(&object.value(), None), [], "{}", object.key);
         }

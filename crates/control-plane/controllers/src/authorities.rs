@@ -76,9 +76,10 @@ impl Controller for Authorities {
 
 fn if_ours(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let (namespace, name) = (&*object.key.namespace, &*object.key.name);
-    match name == ROOT_CA || (name == EXTENSIONS && namespace == EXTENSIONS_NAMESPACE) {
-        true => namespace_of(view, object),
-        false => Vec::new(),
+    if name == ROOT_CA || (name == EXTENSIONS && namespace == EXTENSIONS_NAMESPACE) {
+        namespace_of(view, object)
+    } else {
+        Vec::new()
     }
 }
 

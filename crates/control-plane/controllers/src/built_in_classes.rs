@@ -4,7 +4,7 @@
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
-use kontiki_api::kinds::priority_class;
+use kontiki_kinds::cluster::priority_class;
 use serde::Serialize;
 
 use crate::plan::Plan;

@@ -109,7 +109,7 @@ fn certificate(request: &Request) -> Option<&[u8]> {
 }
 
 fn add_condition(view: &View<'_>, value: &mut Value, kind: &str, reason: &str, message: &str) {
-    let now = kontiki_api::time::rfc3339(view.now_ms);
+    let now = kontiki_apimachinery::time::rfc3339(view.now_ms);
     let condition = json!({
         "type": kind,
         "status": "True",

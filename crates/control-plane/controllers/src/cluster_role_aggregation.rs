@@ -1,7 +1,7 @@
 //! Aggregated ClusterRoles, which combine the rules of other roles selected by labels (upstream `clusterroleaggregation`).
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
-use kontiki_api::selector::LabelSelector;
+use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_state::Object;
 
 use crate::plan::{Plan, to_value};

@@ -9,11 +9,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::meta::{Meta, remove_finalizer};
-use kontiki_api::{Kind, Kinds, Subresource, deletion, stored, time};
+use kontiki_apimachinery::meta::{Meta, remove_finalizer};
+use kontiki_apimachinery::time;
 use kontiki_base::limits;
 use kontiki_base::random::uuid;
+use kontiki_kinds::Kinds;
+use kontiki_scheme::kind::{Kind, Subresource};
+use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::{deletion, stored};
 use kontiki_state::{Header, Key, Object, Op, Precondition, Snapshot};
 use serde_json::{Value, json};
 

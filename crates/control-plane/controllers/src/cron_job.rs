@@ -7,9 +7,10 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::fmt::strtime;
-use kontiki_api::cron::{self, Schedule};
-use kontiki_api::kinds::cron_job::RESCHEDULED;
-use kontiki_api::time;
+use kontiki_apimachinery::time;
+use kontiki_kinds::batch::cron;
+use kontiki_kinds::batch::cron::Schedule;
+use kontiki_kinds::batch::cron_job::RESCHEDULED;
 use latest::latest;
 
 use crate::owned::job_to_cron_jobs;

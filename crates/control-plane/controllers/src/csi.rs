@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeSpec, Secret, SecretReference,
 };
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSINodeDriver, VolumeAttachment};
-use kontiki_api::volumes::{LOCAL_PATH, NodeRef, driver_access_mode, is_reachable};
+use kontiki_apimachinery::volumes::{LOCAL_PATH, NodeRef, driver_access_mode, is_reachable};
 use kontiki_state::Object;
 use serde_json::{Map, Value, json};
 

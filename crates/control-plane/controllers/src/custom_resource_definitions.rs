@@ -2,11 +2,11 @@
 //! before its definition.
 //!
 //! Upstream has a controller for each condition (naming, establishing, non-structural schemas, API approval, finalizing);
-//! what each says is worked out in `kontiki_api::custom`, and one write stores it.
+//! what each says is worked out in `kontiki_kinds::custom`, and one write stores it.
 
-use kontiki_api::custom::{CLEANUP_FINALIZER, DEFINITIONS, conditions_of, set_terminating};
-use kontiki_api::meta::remove_finalizer;
-use kontiki_api::time;
+use kontiki_apimachinery::meta::remove_finalizer;
+use kontiki_apimachinery::time;
+use kontiki_scheme::custom::{CLEANUP_FINALIZER, DEFINITIONS, conditions_of, set_terminating};
 use kontiki_state::Object;
 use serde_json::Value;
 

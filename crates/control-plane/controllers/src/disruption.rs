@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kontiki_api::kinds::pod_disruption_budget::{set_condition, update_condition};
-use kontiki_api::time::rfc3339;
+use kontiki_apimachinery::time::rfc3339;
+use kontiki_kinds::cluster::pod_disruption_budget::{set_condition, update_condition};
 use kontiki_state::Object;
 use serde_json::json;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_api::meta::metadata_mut;
+use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_state::Object;
 
 use crate::plan::{Plan, to_value};

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Pod, Service,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_api::meta::metadata_mut;
+use kontiki_apimachinery::meta::metadata_mut;
 use serde_json::Value;
 
 use crate::plan::{Plan, to_value};

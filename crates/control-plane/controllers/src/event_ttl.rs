@@ -52,9 +52,10 @@ impl Controller for EventTtl {
                 is_enough = false;
             }
         }
-        plan.requeue_after_ms(match is_enough {
-            true => next.clamp(PAUSE_MS.0, PAUSE_MS.1),
-            false => AGAIN_MS,
+        plan.requeue_after_ms(if is_enough {
+            next.clamp(PAUSE_MS.0, PAUSE_MS.1)
+        } else {
+            AGAIN_MS
         });
         Ok(plan)
     }

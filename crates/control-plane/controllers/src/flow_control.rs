@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, FlowSchemaStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_api::flowcontrol::{AUTO_UPDATE, EXEMPT, Named, flow_schemas, priority_levels};
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
+use kontiki_kinds::flow_control::bootstrap::{
+    AUTO_UPDATE, EXEMPT, Named, flow_schemas, priority_levels,
+};
 use serde_json::{Value, json};
 
 use crate::plan::{Plan, Write};
@@ -93,13 +95,14 @@ fn set_dangling(plan: &mut Plan, view: &View<'_>, schema: &Found<FlowSchema>, is
     let level = level_of(schema);
     let subject =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
-    let (status, reason, message) = match is_dangling {
-        true => (
+    let (status, reason, message) = if is_dangling {
+        (
             "True",
             "NotFound",
             format!("{subject} but there is no such object"),
-        ),
-        false => ("False", "Found", format!("{subject} and it exists")),
+        )
+    } else {
+        ("False", "Found", format!("{subject} and it exists"))
     };
     let mut conditions = schema.status.clone().unwrap_or_default();
     let conditions = conditions.conditions.get_or_insert_default();

@@ -7,9 +7,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kontiki_api::Kind;
-use kontiki_api::deletion::{FOREGROUND, ORPHAN};
-use kontiki_api::meta::remove_finalizer;
+use kontiki_apimachinery::meta::{FOREGROUND, ORPHAN, remove_finalizer};
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{Key, Object};
 use serde_json::Value;
 

@@ -26,7 +26,7 @@ fn conditions(view: &View<'_>, meta: &ObjectMeta, old: &Value, new: &[Condition<
         let same = old
             .iter()
             .find(|it| it["type"] == *kind && it["status"] == status);
-        let now = || kontiki_api::time::rfc3339(view.now_ms).into();
+        let now = || kontiki_apimachinery::time::rfc3339(view.now_ms).into();
         let since = same.map_or_else(now, |it| it["lastTransitionTime"].clone());
         json!({
             "type": kind,

@@ -86,7 +86,7 @@ pub fn is_of(revision: &ControllerRevision, data: &Value, resource: &str) -> boo
 
 fn defaulted(data: &Value, resource: &str) -> Value {
     let mut object = json!({"metadata": {}, "spec": {"template": data["spec"]["template"]}});
-    if let Some(kind) = kontiki_api::by_resource(resource) {
+    if let Some(kind) = kontiki_kinds::by_resource(resource) {
         kind.renew(&mut object);
         kind.default(&mut object);
     }

@@ -82,9 +82,10 @@ impl Controller for IngressAddresses {
             }
             let points = addresses(view).into_iter().map(|ip| json!({"ip": ip}));
             let points: Vec<_> = points.collect();
-            let balancer = match points.is_empty() {
-                true => json!({}),
-                false => json!({"ingress": points}),
+            let balancer = if points.is_empty() {
+                json!({})
+            } else {
+                json!({"ingress": points})
             };
             plan.set_status(&ingress.object, &json!({"loadBalancer": balancer}));
         }

@@ -10,7 +10,7 @@ use k8s_openapi::api::discovery::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_api::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES;
 use kontiki_state::Object;
 use kontiki_state::command::CONFIGURATION;
 

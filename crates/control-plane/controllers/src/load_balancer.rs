@@ -97,9 +97,10 @@ impl Controller for LoadBalancer {
             // Who had it first keeps it: a new Ingress takes no Service's clients away, nor a Service those of Ingresses.
             let mut of_nodes = wanted.intersection(&of_proxies);
             let is_free = wanted.is_disjoint(&taken) && of_nodes.all(|port| held.contains(port));
-            let addresses = match is_free {
-                true => addresses(view, service, &nodes),
-                false => Vec::new(),
+            let addresses = if is_free {
+                addresses(view, service, &nodes)
+            } else {
+                Vec::new()
             };
             if !is_free {
                 let message = "another Service of type LoadBalancer or the nodes themselves have the same port";
@@ -172,9 +173,10 @@ fn set(value: &mut Value, addresses: &[String], ports: &Ports) {
         .iter()
         .map(|ip| json!({"ip": ip, "ipMode": "VIP", "ports": ports}))
         .collect();
-    value["status"]["loadBalancer"] = match ingress.is_empty() {
-        true => json!({}),
-        false => json!({"ingress": ingress}),
+    value["status"]["loadBalancer"] = if ingress.is_empty() {
+        json!({})
+    } else {
+        json!({"ingress": ingress})
     };
 }
 

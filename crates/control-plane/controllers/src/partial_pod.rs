@@ -192,7 +192,7 @@ impl Metadata for PartialPod {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::volumes::claims_of;
+    use kontiki_apimachinery::volumes::claims_of;
 
     use super::*;
 

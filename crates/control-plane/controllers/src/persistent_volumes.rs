@@ -1,6 +1,6 @@
 //! Claims and their volumes (upstream's `persistentvolume` controller), in two control loops: `claims` finds or provisions a
 //! volume for each claim, and `volumes` maintains the phase of a volume and reclaims it after its claim is deleted.
-//! `kontiki_api::volumes` decides which volume fits, `local_path` is the built-in provisioner, and `csi` makes the calls of
+//! `kontiki_kinds::volumes` decides which volume fits, `local_path` is the built-in provisioner, and `csi` makes the calls of
 //! drivers without sidecar containers.
 //!
 //! A binding is written on both sides in one transaction, so that no half of it is ever seen; upstream has to finish

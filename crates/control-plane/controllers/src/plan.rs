@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::Resource;
-pub use kontiki_api::deletion::Propagation;
+pub use kontiki_scheme::deletion::Propagation;
 use kontiki_state::{Key, Object, Revision};
 use serde::Serialize;
 use serde_json::Value;

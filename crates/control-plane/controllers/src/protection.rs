@@ -8,7 +8,7 @@ mod volumes;
 
 pub use attributes_classes::AttributesClassProtection;
 pub use claims::ClaimProtection;
-use kontiki_api::meta::{Meta, add_finalizer, remove_finalizer};
+use kontiki_apimachinery::meta::{Meta, add_finalizer, remove_finalizer};
 use kontiki_state::Object;
 pub use volumes::VolumeProtection;
 
@@ -26,9 +26,12 @@ fn protect(
     if is_held != object.header.deleting || (is_held && is_used()?) {
         return Ok(());
     }
-    plan.edit(object, |value| match is_held {
-        true => remove_finalizer(value, finalizer),
-        false => add_finalizer(value, finalizer),
+    plan.edit(object, |value| {
+        if is_held {
+            remove_finalizer(value, finalizer)
+        } else {
+            add_finalizer(value, finalizer)
+        }
     });
     Ok(())
 }

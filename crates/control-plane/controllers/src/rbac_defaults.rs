@@ -11,7 +11,7 @@ mod tests;
 use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::{PolicyRule, Subject};
-use kontiki_api::rbac::{GROUP, missing};
+use kontiki_policy::rbac::{GROUP, missing};
 use kontiki_state::Object;
 use policy::{DefaultRole, defaults};
 use serde_json::{Value, json};

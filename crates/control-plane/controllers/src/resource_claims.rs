@@ -4,8 +4,8 @@
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_api::devices::{Behind, CLAIMS, FINALIZER, POD_CLAIM, behind, entries};
-use kontiki_api::meta::remove_finalizer;
+use kontiki_apimachinery::meta::remove_finalizer;
+use kontiki_kinds::resource::devices::{Behind, CLAIMS, FINALIZER, POD_CLAIM, behind, entries};
 use kontiki_state::Object;
 use serde_json::{Value, json};
 
@@ -198,13 +198,12 @@ impl Controller for ClaimConsumers {
         if valid.len() < reserved.len() || is_idle {
             plan.edit(&claim.object, |value| {
                 if let Some(status) = value["status"].as_object_mut() {
-                    match is_idle {
-                        true => {
-                            status.remove("reservedFor");
-                            status.remove("allocation");
-                            status.remove("devices");
-                        }
-                        false => drop(status.insert("reservedFor".into(), json!(valid))),
+                    if is_idle {
+                        status.remove("reservedFor");
+                        status.remove("allocation");
+                        status.remove("devices");
+                    } else {
+                        drop(status.insert("reservedFor".into(), json!(valid)))
                     }
                 }
                 if is_idle {

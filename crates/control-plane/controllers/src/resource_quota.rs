@@ -10,9 +10,10 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
-use kontiki_api::podspec::totals::{Amounts, add, amounts};
-use kontiki_api::quantity::Quantity;
-use kontiki_api::quota::{self, Subject};
+use kontiki_apimachinery::pod::totals::{Amounts, add, amounts};
+use kontiki_apimachinery::quantity::Quantity;
+use kontiki_policy::quota;
+use kontiki_policy::quota::Subject;
 use kontiki_state::Object;
 
 use crate::plan::Plan;
@@ -251,7 +252,7 @@ mod tests {
         };
         apply(&mut state, vec![delete]);
         let snapshot = state.snapshot();
-        let (settings, kinds) = (Settings::default(), kontiki_api::Kinds::built_in());
+        let (settings, kinds) = (Settings::default(), kontiki_kinds::Kinds::built_in());
         let view = View {
             snapshot: &snapshot,
             now_ms: 0,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_api::selector::Lookup;
+use kontiki_apimachinery::selector::Lookup;
 
 /// Whether a selector selects these labels; an empty selector selects everything.
 pub fn selects(selector: &LabelSelector, labels: impl Lookup) -> bool {

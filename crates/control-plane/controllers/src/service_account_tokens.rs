@@ -2,7 +2,7 @@
 //! API server writes the token when such a Secret is created.
 
 use k8s_openapi::api::core::v1::Secret;
-use kontiki_api::kinds::secret::{
+use kontiki_kinds::core::secret::{
     SERVICE_ACCOUNT_NAME, SERVICE_ACCOUNT_TOKEN, SERVICE_ACCOUNT_UID,
 };
 use kontiki_state::Object;

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{ServiceCIDR, ServiceCIDRSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_api::ip::Cidr;
-use kontiki_api::meta::{Meta, metadata_mut, remove_finalizer};
+use kontiki_apimachinery::ip::Cidr;
+use kontiki_apimachinery::meta::{Meta, metadata_mut, remove_finalizer};
 use kontiki_state::Object;
 use serde_json::json;
 
@@ -78,15 +78,12 @@ impl Controller for ServiceCidrs {
                 let finalizers = json!(finalizers);
                 metadata_mut(value).insert("finalizers".into(), finalizers);
             }
-            let (status, reason, message) = match is_going {
-                true => (
-                    "False",
-                    "Terminating",
-                    "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new \
-                     ServiceCIDR",
-                ),
-                false => ("True", "", "Kubernetes Service CIDR is ready"),
-            };
+            let (status, reason, message) = if is_going { (
+                "False",
+                "Terminating",
+                "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new \
+                 ServiceCIDR",
+            ) } else { ("True", "", "Kubernetes Service CIDR is ready") };
             set_condition(view, value, "Ready", status, reason, message);
         });
         Ok(plan)

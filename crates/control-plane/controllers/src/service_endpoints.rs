@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_api::podspec::lasting_ports;
+use kontiki_apimachinery::pod::sidecars::lasting_ports;
 use kontiki_state::Object;
 
 use crate::WorkKey;

@@ -1,7 +1,7 @@
 //! Deletes pods from nodes with NoExecute taints after their toleration has expired.
 
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
-use kontiki_api::scheduling::tolerates;
+use kontiki_apimachinery::scheduling::tolerates;
 use kontiki_state::Object;
 
 use crate::plan::Plan;

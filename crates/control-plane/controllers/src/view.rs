@@ -6,8 +6,8 @@ use std::sync::Arc;
 use k8s_openapi::Resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_api::Kinds;
-use kontiki_api::custom::DEFINITIONS;
+use kontiki_kinds::Kinds;
+use kontiki_scheme::custom::DEFINITIONS;
 use kontiki_state::{Object, Snapshot};
 use serde::de::DeserializeOwned;
 

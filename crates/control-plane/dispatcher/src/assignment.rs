@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kontiki_api::scheduling::STANDING;
-use kontiki_api::volumes::{is_for, volume_of};
+use kontiki_apimachinery::scheduling::STANDING;
+use kontiki_apimachinery::volumes::{is_for, volume_of};
 use kontiki_proto::node::{Assignment, AssignmentChange};
 use kontiki_state::{Key, Object, Revision, Snapshot};
 use serde_json::json;

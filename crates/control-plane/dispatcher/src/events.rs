@@ -5,8 +5,8 @@ mod shedding;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::Bytes;
-use kontiki_api::k8s_openapi::api::core::v1::Event;
-use kontiki_api::time;
+use k8s_openapi::api::core::v1::Event;
+use kontiki_apimachinery::time;
 use kontiki_base::metrics::METRICS;
 use kontiki_consensus::Lane;
 use kontiki_state::{Op, Proposal, Snapshot};

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
-use kontiki_api::meta::metadata_mut;
-use kontiki_api::time;
+use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::time;
 use kontiki_base::limits;
 use kontiki_consensus::Lane;
 use kontiki_proto::node::Hello;

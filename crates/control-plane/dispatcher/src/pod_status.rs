@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodStatus;
-use kontiki_api::meta::{Meta, metadata_mut};
-use kontiki_api::time;
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
+use kontiki_apimachinery::time;
 use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_proto::node::PodStatusUpdate;
 use kontiki_state::{Key, Members, Object, Op, Precondition, Snapshot};

@@ -2,10 +2,11 @@
 //!
 //! The request is an ordinary TokenRequest: the node authorizer and NodeRestriction judge it as any other.
 
-use kontiki_api::{Subresource, time};
+use kontiki_apimachinery::time;
 use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_apiserver::{ApiServer, Body, Context, Target, User, WriteOptions};
 use kontiki_proto::node::{RequestTokenRequest, RequestTokenResponse};
+use kontiki_scheme::kind::Subresource;
 use serde_json::json;
 use tonic::{Code, Status};
 

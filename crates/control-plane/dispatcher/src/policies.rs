@@ -15,8 +15,8 @@ use k8s_openapi::api::networking::v1::{
     NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_api::isolation::{Peers, Policy, Port, RESOURCE, Rule, To};
-use kontiki_api::selector::LabelSelector;
+use kontiki_apimachinery::network_policy::{Peers, Policy, Port, RESOURCE, Rule, To};
+use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Interest, Key, Object, Snapshot, Store, Subscription, Waker};

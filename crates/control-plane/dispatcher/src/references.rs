@@ -5,8 +5,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, Pod, Volume};
-use kontiki_api::devices::{self, Behind, behind, entries};
-use kontiki_api::volumes::claims_of;
+use kontiki_apimachinery::volumes::claims_of;
+use kontiki_kinds::resource::devices;
+use kontiki_kinds::resource::devices::{Behind, behind, entries};
 use kontiki_state::{Key, Object, Revision};
 use serde::Deserialize;
 use serde_json::value::RawValue;

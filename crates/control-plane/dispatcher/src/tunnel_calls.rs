@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_apiserver::{LogOptions, LogRequest, LogStream, NodeRequest, NodeTunnel, Tunnel};
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::{CallError, CallHandler, CallStream, ReplicaId};

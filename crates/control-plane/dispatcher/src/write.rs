@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::{Kind, Subresource, stored};
 use kontiki_base::backoff::Backoff;
 use kontiki_consensus::{Lane, ProposeError};
+use kontiki_scheme::kind::{Kind, Subresource};
+use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::stored;
 use kontiki_state::{Header, Key, Members, Object, Op, OpResult, Precondition, Proposal};
 use serde_json::Value;
 
@@ -27,7 +28,7 @@ pub(crate) fn status_writer<'a>(kind: &'static Kind, now: &'a str) -> Writer<'a>
 
 /// A kind that this crate relies on.
 pub(crate) fn kind(resource: &str) -> &'static Kind {
-    kontiki_api::by_resource(resource).expect("the core kinds are served")
+    kontiki_kinds::by_resource(resource).expect("the core kinds are served")
 }
 
 /// Creates an object.

@@ -4,9 +4,9 @@
 //! commit, and writes to the same object have no defined order.
 
 use futures::{StreamExt as _, stream};
-use kontiki_api::Kinds;
 use kontiki_apiserver::{Body, Context, Operation as Write, Outcome, Target};
 use kontiki_base::status::{Reason, Status};
+use kontiki_kinds::Kinds;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::batch_operation::Operation;
 

@@ -1,9 +1,10 @@
 //! Conversions between gRPC messages and the types of the API server.
 
-use kontiki_api::{Kind, Kinds, Subresource};
 use kontiki_apiserver::{Answer, Target, WriteOptions};
 use kontiki_base::status::{Reason, Status};
+use kontiki_kinds::Kinds;
 use kontiki_proto::api as proto;
+use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Object;
 
 /// What a reference names.

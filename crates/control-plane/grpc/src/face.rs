@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kontiki_api::Kinds;
 use kontiki_apiserver::audit::Trail;
 use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_apiserver::{ApiServer, Context, Impersonation, Seat, Target, User};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
+use kontiki_kinds::Kinds;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::ObjectRef;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};

@@ -1,12 +1,12 @@
 //! `kontiki.api.v1.ObjectService`: one method for each verb.
 
-use kontiki_api::Kinds;
 use kontiki_apiserver::{
     Body, Context, DeleteOptions, GetOptions, ListOptions, PatchType, Propagation, Target,
     shown_item,
 };
 use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_base::status::Status;
+use kontiki_kinds::Kinds;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::object_service_server::ObjectService;
 use tonic::{Request, Response};

@@ -4,11 +4,11 @@
 use std::pin::Pin;
 
 use futures::{Stream, StreamExt as _, future};
-use kontiki_api::Kind;
 use kontiki_apiserver::{Context, WatchEvent, WatchOptions};
 use kontiki_base::status::Status;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::watch_response::Type;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::Object;
 use tonic::Response;
 

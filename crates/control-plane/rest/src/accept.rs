@@ -6,8 +6,9 @@
 
 use http::HeaderMap;
 use http::header::ACCEPT;
-use kontiki_api::{Kind, protobuf};
+use kontiki_apimachinery::protobuf;
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::Kind;
 
 /// How an answer is written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ mod yaml;
 
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use kontiki_api::protobuf;
+use kontiki_apimachinery::protobuf;
 use kontiki_apiserver::Body;
 use kontiki_base::status::{Reason, Status};
 use serde_json::Value;

@@ -1,12 +1,12 @@
-//! Discovery over HTTP: content negotiation, entity tags and 304. `kontiki_api::discovery` creates the documents.
+//! Discovery over HTTP: content negotiation, entity tags and 304. `kontiki_kinds::discovery` creates the documents.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
 use http::header::{CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{HeaderMap, StatusCode};
-use kontiki_api::{Kinds, discovery};
 use kontiki_apiserver::ApiServer;
 use kontiki_base::status::Status;
+use kontiki_kinds::{Kinds, discovery};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 

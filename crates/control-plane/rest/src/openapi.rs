@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY};
 use http::{HeaderMap, StatusCode};
-use kontiki_api::discovery::{group_versions, kinds_of};
-use kontiki_api::{Kind, Kinds};
 use kontiki_apiserver::aggregation::Description;
 use kontiki_base::status::Status;
+use kontiki_kinds::Kinds;
+use kontiki_kinds::discovery::{group_versions, kinds_of};
+use kontiki_scheme::kind::Kind;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -150,7 +151,7 @@ fn document(
     {
         return Arc::clone(before);
     }
-    let bytes = kontiki_api::openapi::openapi_v3(kinds, group, version).to_string();
+    let bytes = kontiki_kinds::openapi::openapi_v3(kinds, group, version).to_string();
     let hash = hex(&Sha256::digest(&bytes)).to_uppercase();
     let kinds = of().cloned().collect();
     Arc::new(Document {

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use http::header::{ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{HeaderMap, StatusCode};
-use kontiki_api::Kinds;
-use kontiki_api::discovery::group_versions;
 use kontiki_apiserver::aggregation::Description;
+use kontiki_kinds::Kinds;
+use kontiki_kinds::discovery::group_versions;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -52,7 +52,7 @@ impl OpenApiV2 {
         }
         let versions = group_versions(kinds).into_iter();
         let all = versions
-            .map(|(group, version)| kontiki_api::openapi::openapi_v3(kinds, group, version));
+            .map(|(group, version)| kontiki_kinds::openapi::openapi_v3(kinds, group, version));
         // Ours comes last: nobody else says what our types are.
         let others = others.iter().filter_map(|other| of_other(other));
         let document = document(others.chain(all));

@@ -1,9 +1,10 @@
 //! Resolves URL paths to targets. The resources come from the list of kinds; only `namespaces` is special, because it is both a
 //! resource and the prefix of others.
 
-use kontiki_api::{Kinds, Subresource};
 use kontiki_apiserver::Target;
 use kontiki_base::status::{Details, Reason, Status};
+use kontiki_kinds::Kinds;
+use kontiki_scheme::kind::Subresource;
 
 use crate::urlencoded;
 

@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use kontiki_api::FieldError;
-use kontiki_api::field_error::invalid_status;
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apiserver::{
     DeleteOptions, GetOptions, ListOptions, LogOptions, RevisionMatch, WatchOptions, WriteOptions,
 };

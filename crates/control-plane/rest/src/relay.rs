@@ -52,9 +52,12 @@ struct Relay {
 pub fn router(replicas: Arc<dyn Replicas>) -> Router {
     let definitions = Definitions::follow(replicas.clone());
     let known = definitions.clone();
-    let reached = move || match known.is_current() {
-        true => Ok(()),
-        false => Err("no replica is followed".to_owned()),
+    let reached = move || {
+        if known.is_current() {
+            Ok(())
+        } else {
+            Err("no replica is followed".to_owned())
+        }
     };
     let relay = Arc::new(Relay {
         rings: Arc::new(Rings::new(replicas.clone())),

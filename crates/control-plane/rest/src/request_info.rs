@@ -2,7 +2,7 @@
 //! This is used for aggregated API servers and for resources that do not exist.
 
 use http::Method;
-use kontiki_api::selector::FieldSelector;
+use kontiki_apimachinery::selector::FieldSelector;
 use kontiki_apiserver::Context;
 use kontiki_apiserver::aggregation::RequestInfo;
 use kontiki_base::status::Status;

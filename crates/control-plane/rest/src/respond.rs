@@ -11,7 +11,7 @@ use http::header::{
     WARNING,
 };
 use http::{HeaderMap, StatusCode};
-use kontiki_api::protobuf;
+use kontiki_apimachinery::protobuf;
 use kontiki_base::status::{Reason, Status};
 use serde_json::Value;
 

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::header::UPGRADE;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
-use kontiki_api::discovery::{group_version, subresource_kind, verbs};
-use kontiki_api::field_error::invalid_status;
-use kontiki_api::{FieldError, Subresource};
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apiserver::relay::TakesOver;
 use kontiki_apiserver::{Answer, Context, DeleteOptions, PatchType, Target, Written};
 use kontiki_base::limits::AUDIT_OBJECT_BYTES;
 use kontiki_base::status::Status;
+use kontiki_kinds::discovery::{group_version, subresource_kind, verbs};
+use kontiki_scheme::kind::Subresource;
 
 use crate::accept::{self, Offer, Shape};
 use crate::codec::{self, BodyFormat, Expected};
@@ -56,9 +56,10 @@ pub async fn serve(
         .authorize_ahead(&mut context, verb, target, selector);
     if let Err(status) = asking.await {
         // The client expects to switch protocols, so what it sends next is not a request. This also closes the connection.
-        return match request.headers().contains_key(UPGRADE) {
-            true => Ok(streams::refuse(&status)),
-            false => Err(status),
+        return if request.headers().contains_key(UPGRADE) {
+            Ok(streams::refuse(&status))
+        } else {
+            Err(status)
         };
     }
     check_method(request.method(), resource)?;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use http::{Method, Uri};
-use kontiki_api::{Kinds, Subresource};
 use kontiki_apiserver::Target;
 use kontiki_base::status::Status;
+use kontiki_kinds::Kinds;
+use kontiki_scheme::kind::Subresource;
 
 use crate::path::{self, Resource};
 use crate::query::Query;

@@ -2,10 +2,10 @@
 //!
 //! Where possible, the stored bytes are copied without decoding them.
 
-use kontiki_api::Kind;
-use kontiki_api::table::{IncludeObject, column_definitions};
 use kontiki_apiserver::shown_item;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
+use kontiki_scheme::table::{IncludeObject, column_definitions};
 use kontiki_state::{Object, find_member};
 use serde::Deserialize;
 use serde_json::value::RawValue;

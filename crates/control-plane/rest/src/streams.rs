@@ -25,9 +25,9 @@ use std::time::Duration;
 use axum::extract::Request;
 use http::header::{CONNECTION, HeaderValue};
 pub use io::Io;
-use kontiki_api::Subresource;
 use kontiki_apiserver::Context;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Subresource;
 
 use crate::path::{self, Resource};
 use crate::respond::{self, Response};

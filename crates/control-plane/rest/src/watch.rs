@@ -15,7 +15,7 @@ use encoded::Form;
 use futures::stream::{self, BoxStream, Fuse};
 use futures::{Stream, StreamExt as _};
 use http::{HeaderName, StatusCode};
-use kontiki_api::protobuf;
+use kontiki_apimachinery::protobuf;
 use kontiki_apiserver::{WatchEvent, WatchStream};
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::Object;
@@ -290,7 +290,7 @@ fn write_bookmark(revision: u64, initial_end: bool, shaper: &Shaper, out: &mut V
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::kinds;
+    use kontiki_kinds::built_in;
     use kontiki_state::{Header, Key};
 
     use super::*;
@@ -305,7 +305,7 @@ mod tests {
 
     /// What a watch of these changes sends, all of them ready at once.
     async fn sent(objects: &[Arc<Object>], shape: Shape, encoded: &Arc<Encoded>) -> Vec<Bytes> {
-        let kind = kinds::by_resource("pods").unwrap().clone();
+        let kind = built_in::by_resource("pods").unwrap().clone();
         let accepted = Answer {
             shape,
             ..Answer::default()

@@ -48,9 +48,10 @@ impl<T> ByLabel<T> {
     /// All that a node with these labels may reach; each has yet to be asked.
     pub fn near<'a>(&'a self, labels: &Labels) -> impl Iterator<Item = &'a T> {
         let things = self.things.iter().filter_map(move |(key, values)| {
-            let value = match key.is_empty() {
-                true => "",
-                false => labels.get(key)?.as_str(),
+            let value = if key.is_empty() {
+                ""
+            } else {
+                labels.get(key)?.as_str()
             };
             values.get(value)
         });

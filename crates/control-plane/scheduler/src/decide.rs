@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kontiki_api::devices::entries;
-use kontiki_api::volumes::NodeRef;
+use kontiki_apimachinery::volumes::NodeRef;
+use kontiki_kinds::resource::devices::entries;
 
 use crate::evaluate::{Reserved, evaluate};
 use crate::explain::Failure;

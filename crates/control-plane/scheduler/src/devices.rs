@@ -13,8 +13,8 @@ use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClass, DeviceRequest, ResourceClaim, ResourceSlice,
 };
-use kontiki_api::devices::{Behind, CONSUMERS, behind, entries, is_reserved_for};
-use kontiki_api::volumes::NodeRef;
+use kontiki_apimachinery::volumes::NodeRef;
+use kontiki_kinds::resource::devices::{Behind, CONSUMERS, behind, entries, is_reserved_for};
 use selector::Selector;
 
 use crate::pod_info::PodInfo;

@@ -179,10 +179,7 @@ fn kinds(cycle: &Cycle<'_>, class: &Class, scorers: &[usize]) -> Kinds {
         let most = raw.iter().copied().max().unwrap_or(0);
         kinds.part(most as usize + 1, raw.iter().map(|score| *score as u32))
     });
-    match are_few {
-        true => kinds,
-        false => Kinds::each(n_slots),
-    }
+    if are_few { kinds } else { Kinds::each(n_slots) }
 }
 
 /// The total scores, in the order of `slots`.

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerImage, Node, Taint};
+use kontiki_apimachinery::pod::host_ports::HostPort;
+use kontiki_apimachinery::pod::requests::{Resources, units};
 
 use crate::column::Column;
 use crate::labels::Labels;
-use crate::pod_info::{HostPort, PodInfo};
-use crate::resources::{Resources, units};
+use crate::pod_info::PodInfo;
 use crate::sparse::Sparse;
 
 /// The number of remembered slot changes. A cache that is further behind has to be rebuilt.

@@ -10,7 +10,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_api::devices::CLAIMS as RESOURCE_CLAIMS;
+use kontiki_kinds::resource::devices::CLAIMS as RESOURCE_CLAIMS;
 use serde::de::DeserializeOwned;
 
 use crate::framework::Event;
@@ -74,9 +74,10 @@ fn typed<T>(object: &impl Object, is_there: bool) -> Option<Option<Arc<T>>>
 where
     T: DeserializeOwned + Send + Sync + 'static,
 {
-    match is_there {
-        true => object.typed().map(Some),
-        false => Some(None),
+    if is_there {
+        object.typed().map(Some)
+    } else {
+        Some(None)
     }
 }
 
@@ -92,10 +93,13 @@ impl Scheduler {
     fn dispatch(&mut self, object: &impl Object, is_there: bool, now_ms: u64) -> Option<()> {
         let (namespace, name) = (object.namespace(), object.name());
         match object.resource() {
-            "pods" => match is_there {
-                true => self.pod_upserted(object.pod()?, now_ms),
-                false => self.pod_removed(object.uid(), now_ms),
-            },
+            "pods" => {
+                if is_there {
+                    self.pod_upserted(object.pod()?, now_ms)
+                } else {
+                    self.pod_removed(object.uid(), now_ms)
+                }
+            }
             "nodes" => match typed::<Node>(object, is_there)? {
                 Some(node) => self.node_upserted(node, now_ms),
                 None => self.node_removed(name, now_ms),

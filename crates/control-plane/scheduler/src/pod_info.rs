@@ -3,34 +3,12 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ContainerPort, Pod, PodSpec};
-use kontiki_api::podspec::lasting_ports;
-use kontiki_api::volumes::claims_of;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use kontiki_apimachinery::volumes::claims_of;
 
 use crate::labels::Labels;
 use crate::rules::{Rules, ask_the_same};
 pub use crate::terms::{PodSet, Spread, Term};
-
-/// A host port in use.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HostPort {
-    /// Port number.
-    pub port: i32,
-    /// TCP, UDP or SCTP.
-    pub protocol: String,
-    /// Address; `0.0.0.0` for all.
-    pub ip: String,
-}
-
-impl HostPort {
-    /// Whether both cannot be open on one node.
-    pub fn conflicts(&self, other: &Self) -> bool {
-        let wildcard = |ip: &str| ip == "0.0.0.0";
-        self.port == other.port
-            && self.protocol == other.protocol
-            && (self.ip == other.ip || wildcard(&self.ip) || wildcard(&other.ip))
-    }
-}
 
 /// A parsed pod.
 #[derive(Debug)]
@@ -137,25 +115,4 @@ fn group(pod: &Pod) -> Arc<str> {
         text.extend(["\n", key, "=", value]);
     }
     text.into()
-}
-
-/// The ports of the machine that a pod opens.
-pub fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let on_host = spec.host_network == Some(true);
-    let ports = lasting_ports(spec).filter_map(|port| host_port(port, on_host));
-    ports.collect()
-}
-
-fn host_port(port: &ContainerPort, host_network: bool) -> Option<HostPort> {
-    let number = port.host_port.filter(|number| *number > 0);
-    let number = number.or(host_network.then_some(port.container_port))?;
-    Some(HostPort {
-        port: number,
-        protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
-        ip: port
-            .host_ip
-            .clone()
-            .filter(|ip| !ip.is_empty())
-            .unwrap_or_else(|| "0.0.0.0".into()),
-    })
 }

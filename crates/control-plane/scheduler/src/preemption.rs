@@ -181,9 +181,10 @@ impl Preemptor<'_> {
         }
         possible.map_err(|(_, why)| why)?;
         victims.sort_by_key(importance);
-        match victims.is_empty() {
-            true => Err(Rejection::unresolvable(NO_VICTIMS)),
-            false => Ok((n_exceeded, victims)),
+        if victims.is_empty() {
+            Err(Rejection::unresolvable(NO_VICTIMS))
+        } else {
+            Ok((n_exceeded, victims))
         }
     }
 }

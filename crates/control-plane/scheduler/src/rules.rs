@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::{
     Container, NodeSelectorTerm, Pod, PodAffinityTerm, PodSpec, TopologySpreadConstraint,
     WeightedPodAffinityTerm,
 };
+use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
+use kontiki_apimachinery::pod::requests::{Resources, is_infeasible, pod_requests};
 
 use crate::counters::Carry;
 use crate::labels::Labels;
-use crate::pod_info::{HostPort, host_ports};
-use crate::resources::{Resources, is_infeasible, pod_requests};
 use crate::terms::{Spread, Term};
 
 /// The parsed rules.

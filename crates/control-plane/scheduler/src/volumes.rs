@@ -7,8 +7,10 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim,
 };
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
-use kontiki_api::quantity::Quantity;
-use kontiki_api::volumes::{SELECTED_NODE, allows, class_of, refusing_nodes, requested, volume_of};
+use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::volumes::{
+    SELECTED_NODE, allows, class_of, refusing_nodes, requested, volume_of,
+};
 
 use crate::by_label::{ByLabel, Label};
 use crate::labels::{Labels, Selector};
@@ -122,9 +124,10 @@ impl Volumes {
 
     /// A driver appeared, changed or went.
     pub fn set_driver(&mut self, name: &str, driver: Option<&CSIDriver>) {
-        match driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true)) {
-            true => drop(self.telling.insert(name.to_owned())),
-            false => drop(self.telling.remove(name)),
+        if driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true)) {
+            drop(self.telling.insert(name.to_owned()))
+        } else {
+            drop(self.telling.remove(name))
         }
     }
 

@@ -9,8 +9,9 @@ mod preemption;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Sysctl, Taint};
-use kontiki_api::scheduling::{STANDING, any_tolerates, node_affinity_admits};
-use kontiki_scheduler::{HostPort, Resources, host_ports, pod_requests};
+use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
+use kontiki_apimachinery::pod::requests::{Resources, pod_requests};
+use kontiki_apimachinery::scheduling::{STANDING, any_tolerates, node_affinity_admits};
 use parking_lot::Mutex;
 pub use preemption::victims;
 use tokio::sync::Notify;

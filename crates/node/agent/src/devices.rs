@@ -17,7 +17,7 @@ use std::path::PathBuf;
 pub use drivers::Drivers;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kontiki_api::devices::{Behind, CLAIMS, behind, entries, is_reserved_for};
+use kontiki_kinds::resource::devices::{Behind, CLAIMS, behind, entries, is_reserved_for};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;

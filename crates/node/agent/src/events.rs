@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_api::time::rfc3339;
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::clock::SharedClock;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use kontiki_api::podspec::image::Reference;
+use kontiki_apimachinery::pod::image::Reference;
 use kontiki_runtime::{Error as RuntimeError, Image, Runtime};
 use parking_lot::Mutex;
 

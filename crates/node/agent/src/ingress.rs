@@ -124,9 +124,10 @@ impl Node {
         let mut is_waiting = false;
         loop {
             let retry = async {
-                match is_waiting {
-                    true => tokio::time::sleep(RETRY).await,
-                    false => std::future::pending().await,
+                if is_waiting {
+                    tokio::time::sleep(RETRY).await
+                } else {
+                    std::future::pending().await
                 }
             };
             tokio::select! {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use kontiki_api::scheduling::STANDING;
+use kontiki_apimachinery::scheduling::STANDING;
 use kontiki_proto::node::AssignmentChange;
 use kontiki_routes::{CERTIFICATES, ROUTES};
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ pub mod resource {
     /// Who serves.
     pub const ENDPOINT_SLICES: &str = "endpointslices.discovery.k8s.io";
     /// Policies that isolate pods of this node.
-    pub const POLICIES: &str = kontiki_api::isolation::RESOURCE;
+    pub const POLICIES: &str = kontiki_apimachinery::network_policy::RESOURCE;
     /// This node and its peers.
     pub const NODES: &str = "nodes";
 }

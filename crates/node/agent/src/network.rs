@@ -105,14 +105,16 @@ impl Follower {
         if news.complete && self.assigned.is_none() {
             self.assigned = Some(Instant::now());
         }
-        let configured = match news.nodes || !self.in_step {
-            true => self.configure().await,
-            false => Ok(()),
+        let configured = if news.nodes || !self.in_step {
+            self.configure().await
+        } else {
+            Ok(())
         };
         // The network remembers policies that it cannot apply yet, and applies them with the next ones.
-        let isolated = match news.isolation {
-            true => self.node.isolate().await,
-            false => Ok(()),
+        let isolated = if news.isolation {
+            self.node.isolate().await
+        } else {
+            Ok(())
         };
         let served = self.apply_services(news).await;
         served.and(isolated).and(configured)
@@ -138,9 +140,10 @@ impl Follower {
     async fn apply_services(&mut self, news: News) -> Result<()> {
         let (mirror, name) = (&self.node.mirror, &self.node.name);
         let complete = news.complete;
-        let second = match self.node.has_both_families() {
-            true => self.second_slices.follow(news.clone(), mirror, name),
-            false => Vec::new(),
+        let second = if self.node.has_both_families() {
+            self.second_slices.follow(news.clone(), mirror, name)
+        } else {
+            Vec::new()
         };
         let changes = self.slices.follow(news, mirror, name);
         if !complete && changes.is_empty() && self.in_step {

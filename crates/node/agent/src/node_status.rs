@@ -5,8 +5,8 @@ use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_api::quantity::{Format, Quantity};
-use kontiki_api::time::rfc3339;
+use kontiki_apimachinery::quantity::{Format, Quantity};
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_routes::NODE_CONDITION;
 use kontiki_runtime::{Image, Info};
 use serde_json::{Value, json};
@@ -75,9 +75,10 @@ pub async fn health(node: &Node, last: Info, images: Option<Vec<Image>>) -> Heal
         disk_pressure,
         info,
         images,
-        volumes_in_use: match node.writes_files {
-            true => node.csi.in_use(node),
-            false => BTreeSet::new(),
+        volumes_in_use: if node.writes_files {
+            node.csi.in_use(node)
+        } else {
+            BTreeSet::new()
         },
         ingress: node.ingress.serving(),
         second_ip: node.second_ip(),
@@ -229,19 +230,21 @@ fn conditions(health: &Health, ingress: Option<Serving>, now_ms: u64) -> Value {
             "lastTransitionTime": now,
         })
     };
-    let memory = match health.memory_pressure {
-        true => (
+    let memory = if health.memory_pressure {
+        (
             "KubeletHasInsufficientMemory",
             "kubelet has insufficient memory available",
-        ),
-        false => (
+        )
+    } else {
+        (
             "KubeletHasSufficientMemory",
             "kubelet has sufficient memory available",
-        ),
+        )
     };
-    let disk = match health.disk_pressure {
-        true => ("KubeletHasDiskPressure", "kubelet has disk pressure"),
-        false => ("KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
+    let disk = if health.disk_pressure {
+        ("KubeletHasDiskPressure", "kubelet has disk pressure")
+    } else {
+        ("KubeletHasNoDiskPressure", "kubelet has no disk pressure")
     };
     let pid = (
         "KubeletHasSufficientPID",

@@ -23,7 +23,7 @@ pub mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
-pub use kontiki_api::podspec::is_sidecar;
+pub use kontiki_apimachinery::pod::sidecars::is_sidecar;
 
 /// Convenient access to the fields of a pod, all of which are optional in Kubernetes' types.
 pub trait PodExt {
@@ -147,7 +147,7 @@ impl PodExt for Pod {
 
 /// `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos_class(pod: &Pod) -> &'static str {
-    kontiki_api::kinds::pod::qos_class(pod.spec())
+    kontiki_kinds::core::pod::qos_class(pod.spec())
 }
 
 /// A map of optional strings, made total.

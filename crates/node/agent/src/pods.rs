@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::{Error as RuntimeError, labels};
@@ -131,12 +131,11 @@ impl Pods {
             return;
         }
         let is_over = phase(&pod).is_some_and(|phase| matches!(phase, "Succeeded" | "Failed"));
-        let refusal = match is_over {
-            true => None,
-            false => {
-                self.make_room(workers, &pod);
-                self.node.ledger.admit(&self.node, &pod).err()
-            }
+        let refusal = if is_over {
+            None
+        } else {
+            self.make_room(workers, &pod);
+            self.node.ledger.admit(&self.node, &pod).err()
         };
         let entry = self.employ(pod, refusal);
         workers.insert(uid, entry);

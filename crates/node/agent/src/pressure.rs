@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, Taint};
-use kontiki_api::scheduling::any_tolerates;
+use kontiki_apimachinery::scheduling::any_tolerates;
 use parking_lot::Mutex;
 
 use self::rank::Candidate;

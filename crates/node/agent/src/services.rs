@@ -12,10 +12,10 @@ use std::time::Duration;
 use hints::{Hints, Place};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kontiki_api::isolation::Policy;
-use kontiki_api::meta::AUTHORITIES;
-use kontiki_api::podspec::selectors;
-use kontiki_api::scheduling::STANDING;
+use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apimachinery::network_policy::Policy;
+use kontiki_apimachinery::scheduling::STANDING;
+use kontiki_apimachinery::selector::typed;
 use kontiki_network::{
     Address, Change, Cidr, Endpoint, Host, Isolation, NodeNetwork, Peer, Port, Protocol, Second,
     Service, ServiceName, Target,
@@ -296,7 +296,7 @@ pub fn policies(mirror: &Mirror) -> Vec<Isolation> {
         let selected = pods.iter().filter(|(_, pod)| {
             pod.namespace() == namespace
                 && !pod.on_host_network()
-                && selectors::matches(&policy.pods, pod.metadata.labels.as_ref())
+                && typed::matches(&policy.pods, pod.metadata.labels.as_ref())
         });
         let selected = selected.map(|(uid, pod)| (uid.clone(), named_ports(pod)));
         Isolation {

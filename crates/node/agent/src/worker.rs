@@ -429,7 +429,7 @@ impl Worker {
             return IDLE;
         };
         let deadline_ms = (seconds.max(0) as u64).saturating_mul(1000);
-        let at_ms = kontiki_api::time::unix_ms(start).saturating_add(deadline_ms);
+        let at_ms = kontiki_apimachinery::time::unix_ms(start).saturating_add(deadline_ms);
         Duration::from_millis(at_ms.saturating_sub(self.node.now_ms()))
     }
 

@@ -241,9 +241,10 @@ async fn send(
 ) -> Result<Response<Incoming>, Response<Body>> {
     let backends = proxy.0.backends.load_full();
     let Some(endpoints) = backends.get(backend) else {
-        let code = match found.rule.is_missing_500 {
-            true => StatusCode::INTERNAL_SERVER_ERROR,
-            false => StatusCode::SERVICE_UNAVAILABLE,
+        let code = if found.rule.is_missing_500 {
+            StatusCode::INTERNAL_SERVER_ERROR
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
         };
         return Err(respond(code, "the Service or its port does not exist"));
     };

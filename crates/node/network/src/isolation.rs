@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use kontiki_api::isolation::{Peers, Policy, Port, Rule, To};
+use kontiki_apimachinery::network_policy::{Peers, Policy, Port, Rule, To};
 
 use crate::services::rules::Rules;
 use crate::{Address, Cidr, short_hash};
@@ -145,9 +145,10 @@ fn peers<A: Address>(
         };
         let except = except.iter().filter_map(|it| it.parse::<Cidr<A>>().ok());
         let except: Vec<String> = except.map(|it| it.to_string()).collect();
-        conditions.push(match except.is_empty() {
-            true => format!("{side} {block} "),
-            false => format!("{side} {block} {side} != {{ {} }} ", except.join(", ")),
+        conditions.push(if except.is_empty() {
+            format!("{side} {block} ")
+        } else {
+            format!("{side} {block} {side} != {{ {} }} ", except.join(", "))
         });
     }
     conditions

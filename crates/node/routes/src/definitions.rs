@@ -116,9 +116,10 @@ fn definition(of: &Definition, fields: Vec<(&str, Value)>) -> Value {
     let columns: Vec<Value> = columns
         .map(|(name, kind, path)| json!({"name": name, "type": kind, "jsonPath": path}))
         .collect();
-    let subresources = match of.has_status {
-        true => json!({"status": {}}),
-        false => json!({}),
+    let subresources = if of.has_status {
+        json!({"status": {}})
+    } else {
+        json!({})
     };
     let versions = of.versions.iter().enumerate().map(|(idx, name)| {
         json!({

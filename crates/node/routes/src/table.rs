@@ -104,9 +104,10 @@ impl Table {
             &rule.hosts
         };
         for listener in &rule.listeners {
-            let port = match listener.secure {
-                true => &mut self.secure,
-                false => &mut self.plain,
+            let port = if listener.secure {
+                &mut self.secure
+            } else {
+                &mut self.plain
             };
             let own = port.entry(&listener.host, HostMap::default);
             for host in hosts {

@@ -103,9 +103,10 @@ fn news<E>(
 
 /// A founder with an empty disk must not vote or answer until it is certain that it never took part before (see `replica_ids`).
 fn check_admitted(replica: &Replica) -> Result<(), TransportError> {
-    match replica.admitted.load(Ordering::Acquire) {
-        true => Ok(()),
-        false => Err(refused("this replica takes no part yet")),
+    if replica.admitted.load(Ordering::Acquire) {
+        Ok(())
+    } else {
+        Err(refused("this replica takes no part yet"))
     }
 }
 
@@ -137,9 +138,10 @@ async fn answer(replica: &Arc<Replica>, request: Request) -> Answer {
         RequestKind::ChangeMembership => {
             let change: Change = types::decode(payload).map_err(refused)?;
             let leads = replica.leadership.borrow().leader == Some(replica.config.replica_id);
-            encode(match leads {
-                true => membership::change_here(replica, &change).await,
-                false => Err(MembershipError::NoLeader),
+            encode(if leads {
+                membership::change_here(replica, &change).await
+            } else {
+                Err(MembershipError::NoLeader)
             })
         }
     }

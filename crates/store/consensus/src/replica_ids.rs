@@ -76,9 +76,10 @@ async fn standing(consensus: &Consensus, id: ReplicaId) -> Result<Standing, Call
     }
     let barrier = consensus.read_barrier().await;
     barrier.map_err(|error| CallError::Refused(error.to_string()))?;
-    Ok(match named() {
-        true => Standing::Named,
-        false => Standing::Unknown,
+    Ok(if named() {
+        Standing::Named
+    } else {
+        Standing::Unknown
     })
 }
 

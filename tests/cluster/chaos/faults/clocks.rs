@@ -1,7 +1,7 @@
 //! Wall clocks that jump, and differ from one another.
 
 use kontiki::https::Client;
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
 use kontiki_tests::eventually;
 use serde_json::json;

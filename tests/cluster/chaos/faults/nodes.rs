@@ -24,9 +24,10 @@ pub async fn kill_hollow_agents(world: &mut World) -> Happened {
     some_moment().await;
     world.hollow[idx].replace(&world.replicas.program, &world.replicas.kubeconfig());
     let mut pods = world.pods.values();
-    match pods.any(|pod| nodes.contains(&pod.node)) {
-        true => Ok(()),
-        false => Err("no pod was there"),
+    if pods.any(|pod| nodes.contains(&pod.node)) {
+        Ok(())
+    } else {
+        Err("no pod was there")
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
 use kontiki_tests::eventually;
 use nix::sys::signal::Signal;

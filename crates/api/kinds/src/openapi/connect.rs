@@ -1,11 +1,11 @@
 //! The paths of subresources that open connections: exec, attach, port-forward and the proxies. Upstream's documents list them
 //! by method, with their query parameters.
 
+use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 
 use super::operations::{Operation, Parameter, parameter};
 use super::paths::common;
-use crate::kind::{Kind, Subresource};
 
 const STREAMS: &[Parameter] = &[
     ("container", "string", "Container; the only one by default."),

@@ -1,11 +1,11 @@
 //! An operation of a path: parameters, body, responses and Kubernetes' extensions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, Status};
+use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 
 use super::schemas::{PATCH, component, definition_of};
 use crate::discovery::subresource_kind;
-use crate::kind::{Kind, Subresource};
 
 const ANSWERS: &[&str] = &[
     "application/json",

@@ -1,11 +1,11 @@
 //! The paths of a kind: collection, object, subresources.
 
+use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 
 use super::connect;
 use super::operations::{Body, Operation, parameter};
 use super::schemas::{definition, subresource_definition};
-use crate::kind::{Kind, Subresource};
 
 /// Adds the paths of a kind.
 pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {

@@ -7,16 +7,16 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::core::v1::Binding;
 use k8s_openapi::api::policy::v1::Eviction;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ListMeta, ObjectMeta, Status};
+use kontiki_apimachinery::protobuf::omitted_when_zero;
+use kontiki_apimachinery::schema::compile::{generate, reference};
+use kontiki_apimachinery::schema::{ListRule, Merge, is_atomic, rule};
+use kontiki_scheme::kind::{Gvk, Kind, Subresource};
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use super::values::values;
-use crate::kind::{Gvk, Kind, Subresource};
-use crate::kinds::KINDS;
-use crate::protobuf::omitted_when_zero;
-use crate::schema::compile::{generate, reference};
-use crate::schema::{ListRule, Merge, is_atomic, rule};
+use crate::built_in::KINDS;
 
 const GROUP_VERSION_KIND: &str = "x-kubernetes-group-version-kind";
 const COMPONENTS: &str = "#/components/schemas/";
@@ -36,7 +36,7 @@ pub(super) fn definition_of<T: JsonSchema>() -> String {
 pub(super) fn definition(kind: &Kind) -> String {
     match kind {
         Kind::BuiltIn(kind) => {
-            let (root, _) = generate(kind);
+            let (root, _) = generate(kind.definition);
             reference(&root).unwrap_or_default().to_owned()
         }
         Kind::Custom(kind) => kind.schema_name(),
@@ -77,7 +77,7 @@ impl Components {
     pub(super) fn add(&mut self, kind: &Kind) {
         let definition = match kind {
             Kind::BuiltIn(kind) => {
-                let (root, definitions) = generate(kind);
+                let (root, definitions) = generate(kind.definition);
                 self.convert_all(definitions);
                 let Some(definition) = reference(&root) else {
                     return;

@@ -1,7 +1,7 @@
 //! The backups in the output of `kontiki status`.
 
 use anyhow::Result;
-use kontiki_api::time::{human_since, rfc3339};
+use kontiki_apimachinery::time::{human_since, rfc3339};
 use kontiki_proto::cluster::{GetBackupStatusRequest, GetBackupStatusResponse};
 use serde_json::{Value, json};
 use tonic::Code;

@@ -161,9 +161,10 @@ fn title(key: &str) -> String {
 }
 
 fn cell([min, median, max]: Spread) -> String {
-    match min.total_cmp(&max).is_eq() {
-        true => short(median),
-        false => format!("{} ({} to {})", short(median), short(min), short(max)),
+    if min.total_cmp(&max).is_eq() {
+        short(median)
+    } else {
+        format!("{} ({} to {})", short(median), short(min), short(max))
     }
 }
 

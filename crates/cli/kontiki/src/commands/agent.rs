@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_agent::{
     Agent, AgentConfig as Node, Capacity, IngressPorts, NetworkConfig, Part, Thresholds,
 };
-use kontiki_api::quantity::{cpu_milli, memory_bytes};
+use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::docker::Docker;

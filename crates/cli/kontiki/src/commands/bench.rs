@@ -65,9 +65,10 @@ pub async fn run(args: Args) -> Result<()> {
         Some(bench) => in_process(bench, &args)?,
         None => of_cluster(args).await?,
     };
-    match as_json {
-        true => output::json(&report.to_json()),
-        false => report.print(),
+    if as_json {
+        output::json(&report.to_json())
+    } else {
+        report.print()
     }
     Ok(())
 }

@@ -79,9 +79,10 @@ pub async fn run(args: Args) -> Result<()> {
     match args.action {
         Action::Status { json: as_json } => {
             let status = status(which).await?;
-            match as_json {
-                true => output::json(&to_json(&status)),
-                false => print(&status),
+            if as_json {
+                output::json(&to_json(&status))
+            } else {
+                print(&status)
             }
         }
         Action::Renew => {

@@ -49,9 +49,10 @@ pub async fn run(args: Args) -> Result<()> {
     match args.action {
         Action::Status { json: as_json } => {
             let status = status(&mut cluster).await?;
-            match as_json {
-                true => output::json(&to_json(&status)),
-                false => print(&status),
+            if as_json {
+                output::json(&to_json(&status))
+            } else {
+                print(&status)
             }
         }
         Action::Rotate { wait } => rotate(&mut cluster, Duration::from_secs(wait)).await?,

@@ -7,7 +7,7 @@ mod workload;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use kontiki_api::k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::Pod;
 use kontiki_scheduler::{NodeReport, Report};
 use serde_json::{Value, json};
 
@@ -103,9 +103,10 @@ fn state(pod: &Value) -> String {
         text(&pod["metadata"]["name"])
     );
     if let Some(node) = pod["spec"]["nodeName"].as_str().filter(|it| !it.is_empty()) {
-        let ready = match troubles::is_ready(pod) {
-            true => " and ready",
-            false => "",
+        let ready = if troubles::is_ready(pod) {
+            " and ready"
+        } else {
+            ""
         };
         return format!("{name} is on {node}{ready}.");
     }

@@ -77,14 +77,16 @@ async fn sample() -> Result<()> {
 
 async fn load(args: Load) -> Result<()> {
     let client = Client::new(args.which.serving_access().await?)?;
-    let nodes = match args.nodes.is_empty() {
-        true => nodes(&client).await?,
-        false => args.nodes,
+    let nodes = if args.nodes.is_empty() {
+        nodes(&client).await?
+    } else {
+        args.nodes
     };
     for source in &args.sources {
-        let image = match Path::new(source).is_file() {
-            true => None,
-            false => Some(Local::find(source).await?),
+        let image = if Path::new(source).is_file() {
+            None
+        } else {
+            Some(Local::find(source).await?)
         };
         let mut sent = sent(&client, &nodes, source, image.as_ref());
         while let Some(line) = sent.try_next().await? {
@@ -162,22 +164,24 @@ async fn send(client: &Client, node: &str, source: &str, image: Option<&Local>) 
     let answer = answer.json()?;
     let loaded = answer["loaded"].as_array().into_iter().flatten();
     let loaded: Vec<&str> = loaded.filter_map(Value::as_str).collect();
-    match loaded.is_empty() {
-        true => bail!("there is no image in it"),
-        false => Ok(format!("{node}: loaded {}", loaded.join(", "))),
+    if loaded.is_empty() {
+        bail!("there is no image in it")
+    } else {
+        Ok(format!("{node}: loaded {}", loaded.join(", ")))
     }
 }
 
 /// Whether a node's list has an image under this name.
 fn has(list: &Value, reference: &str, id: &str) -> bool {
-    let with_tag = match reference
+    let with_tag = if reference
         .rsplit('/')
         .next()
         .unwrap_or(reference)
         .contains(':')
     {
-        true => reference.to_owned(),
-        false => format!("{reference}:latest"),
+        reference.to_owned()
+    } else {
+        format!("{reference}:latest")
     };
     let images = list["images"].as_array().into_iter().flatten();
     images.filter(|image| image["id"] == id).any(|image| {

@@ -74,9 +74,10 @@ async fn plan(args: &Args) -> Result<bool> {
         changes.push(Change::plan(&mut objects, manifest, current, &namespace).await?);
     }
     let changed = changes.iter().any(Change::is_one);
-    let forecast = match changed {
-        true => Forecast::make(&mut objects, &changes).await?,
-        false => Forecast::default(),
+    let forecast = if changed {
+        Forecast::make(&mut objects, &changes).await?
+    } else {
+        Forecast::default()
     };
     if args.json {
         output::json(&json!({

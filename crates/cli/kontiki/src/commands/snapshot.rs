@@ -168,9 +168,10 @@ fn status(snapshot: &LocalSnapshot, as_json: bool) -> Result<()> {
         "cluster {}, revision {}, saved {created}",
         summary.cluster_id, summary.revision
     );
-    match summary.keys.is_empty() {
-        true => println!("it holds no keys: nodes and users of a cluster made of it start anew"),
-        false => println!("it holds the cluster's keys: keep it as secret as them"),
+    if summary.keys.is_empty() {
+        println!("it holds no keys: nodes and users of a cluster made of it start anew")
+    } else {
+        println!("it holds the cluster's keys: keep it as secret as them")
     }
     Ok(())
 }

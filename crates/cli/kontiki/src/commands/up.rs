@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
 use serde_json::Value;
 
@@ -71,9 +71,10 @@ pub async fn run(args: Args) -> Result<()> {
     let starting = layout.lock()?;
     let mut steps = Steps::default();
     let is_new = !layout.has_cluster()?;
-    let settings = match is_new {
-        true => new_settings(&args, &layout)?,
-        false => settings_of_before(&args, &layout)?,
+    let settings = if is_new {
+        new_settings(&args, &layout)?
+    } else {
+        settings_of_before(&args, &layout)?
     };
     let mut pod_listen = None;
     if settings.nodes > 0 {

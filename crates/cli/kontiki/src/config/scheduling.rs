@@ -26,9 +26,10 @@ pub struct ProfileConfig {
 impl ProfileConfig {
     /// The profile that it describes.
     pub fn profile(&self) -> Result<Profile> {
-        let strategy = match self.pack {
-            true => Strategy::MostAllocated,
-            false => Strategy::LeastAllocated,
+        let strategy = if self.pack {
+            Strategy::MostAllocated
+        } else {
+            Strategy::LeastAllocated
         };
         let profile = Profile::new(&self.name, strategy, &self.disable, &self.weights);
         profile.map_err(|why| anyhow!("[[scheduler-profiles]] {:?}: {why}", self.name))

@@ -34,9 +34,10 @@ pub fn file_of(layout: &Layout) -> Option<PathBuf> {
 /// Adds the entries in `own`, and selects their context. Returns whether that was possible.
 pub fn add(file: &Path, own: &Path) -> Result<bool> {
     let own = read(own)?;
-    let mut all = match file.exists() {
-        true => read(file)?,
-        false => json!({"apiVersion": "v1", "kind": "Config"}),
+    let mut all = if file.exists() {
+        read(file)?
+    } else {
+        json!({"apiVersion": "v1", "kind": "Config"})
     };
     let before = all.clone();
     let there = part(&all, PARTS[0])["cluster"]["server"].as_str();

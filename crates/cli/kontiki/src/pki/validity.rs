@@ -78,7 +78,7 @@ pub fn check_kubeconfig_dates(cert_pem: &str) -> Result<()> {
 
 /// Formats seconds since the Unix epoch as RFC 3339.
 pub fn date(unix_s: i64) -> String {
-    kontiki_api::time::rfc3339(u64::try_from(unix_s).unwrap_or(0).saturating_mul(1000))
+    kontiki_apimachinery::time::rfc3339(u64::try_from(unix_s).unwrap_or(0).saturating_mul(1000))
 }
 
 impl Authority {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kontiki_api::Subresource;
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::admission::{ControllerWrite, Operation};
 use kontiki_controller_manager::Admission;
 use kontiki_controllers::Write;
+use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Op};
 use serde_json::Value;
 

@@ -4,11 +4,11 @@ mod file;
 
 use anyhow::{Context as _, Result, bail};
 use file::{LogFile, Rotation};
-use kontiki_api::audit::Policy;
 use kontiki_apiserver::audit::{Auditor, Entries};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_policy::audit::Policy;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 

@@ -54,9 +54,10 @@ impl Components for Replicas {
                 .any(|answer| matches!(answer, Ok(body) if **body == *LEADS));
             let loops = LOOPS.map(|name| Component {
                 name: name.to_owned(),
-                health: match leads {
-                    true => Ok("ok".to_owned()),
-                    false => Err("no replica leads that answers".to_owned()),
+                health: if leads {
+                    Ok("ok".to_owned())
+                } else {
+                    Err("no replica leads that answers".to_owned())
                 },
             });
             let stores = members

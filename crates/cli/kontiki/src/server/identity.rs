@@ -112,9 +112,10 @@ impl Identity {
     /// Notes that there is a store.
     pub fn note_store(data_dir: &Path) -> Result<()> {
         let note = data_dir.join(HAD_STORE);
-        match note.exists() {
-            true => Ok(()),
-            false => files::write_private(&note, b""),
+        if note.exists() {
+            Ok(())
+        } else {
+            files::write_private(&note, b"")
         }
     }
 

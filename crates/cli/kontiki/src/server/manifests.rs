@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use bytes::Bytes;
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
 use kontiki_consensus::Leadership;
 use serde_json::json;

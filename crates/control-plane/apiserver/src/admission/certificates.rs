@@ -3,9 +3,9 @@
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kontiki_api::Subresource;
-use kontiki_api::rbac::Ask;
 use kontiki_base::status::Status;
+use kontiki_policy::rbac::Ask;
+use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
 use super::{Effects, On, Plugin, Request};

@@ -1,8 +1,8 @@
 //! `PersistentVolumeClaimResize`: a claim can only grow if it is bound and its class allows it.
 
 use futures::future::BoxFuture;
-use kontiki_api::kinds::persistent_volume_claim::check_growth;
 use kontiki_base::status::Status;
+use kontiki_kinds::core::persistent_volume_claim::check_growth;
 use serde_json::Value;
 
 use super::{Effects, On, Plugin, Request};

@@ -3,9 +3,9 @@
 //! A controller's create is defaulted, tracked and admitted by its kind already (`kontiki-controllers`' `commit`), so
 //! only the plugins are asked. What they add to the transaction is shared by all writes of one plan.
 
-use kontiki_api::Kind;
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::Op;
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub struct ControllerWrite<'a> {
     /// The kind, in its stored version.
     pub kind: Kind,
     /// The part that is write.
-    pub subresource: Option<kontiki_api::Subresource>,
+    pub subresource: Option<kontiki_scheme::kind::Subresource>,
     /// Namespace and name, the name as far as it is known.
     pub namespace: &'a str,
     /// See `namespace`.

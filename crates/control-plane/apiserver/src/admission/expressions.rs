@@ -3,12 +3,11 @@
 
 use std::fmt;
 
-use kontiki_api::Subresource;
-use kontiki_api::cel::{
-    self, Authorizer, Authz, Budget, Check, Decision, EvalError, Program, Type, Value as Cel,
-    Variables,
+use kontiki_cel::{
+    Authorizer, Authz, Budget, Check, Decision, EvalError, Program, Type, Value as Cel, Variables,
 };
-use kontiki_api::rbac::Ask;
+use kontiki_policy::rbac::Ask;
+use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
 use super::Request;
@@ -33,11 +32,11 @@ struct Condition {
 
 impl Conditions {
     /// From `matchConditions`.
-    pub(super) fn new(conditions: &Value, environment: &cel::Environment) -> Self {
+    pub(super) fn new(conditions: &Value, environment: &kontiki_cel::Environment) -> Self {
         let conditions = conditions.as_array().into_iter().flatten();
         let compiled = conditions.map(|condition| {
             let source = condition["expression"].as_str().unwrap_or_default();
-            let program = cel::admission::condition(source, environment);
+            let program = kontiki_cel::admission::condition(source, environment);
             Condition {
                 name: condition["name"].as_str().unwrap_or_default().to_owned(),
                 program: program.map_err(|why| format!("compilation error: {why}")),
@@ -53,7 +52,7 @@ impl Conditions {
 
     /// Whether all hold. One that does not decides, whatever became of the others.
     pub(super) fn hold<'a>(&'a self, variables: &Variables<'a>) -> Result<bool, String> {
-        let mut budget = Budget::units(cel::MATCH_CONDITIONS_UNITS);
+        let mut budget = Budget::units(kontiki_cel::MATCH_CONDITIONS_UNITS);
         let mut errors = Vec::new();
         for condition in &self.0 {
             match condition.evaluate(variables, &mut budget) {
@@ -86,9 +85,9 @@ pub(super) fn limited<T>(
     budget: &mut Budget,
     evaluate: impl FnOnce(&mut Budget) -> Result<T, EvalError>,
 ) -> Result<T, EvalError> {
-    let mut part = budget.part(cel::PER_CALL_UNITS);
+    let mut part = budget.part(kontiki_cel::PER_CALL_UNITS);
     let value = evaluate(&mut part);
-    budget.settle(cel::PER_CALL_UNITS, &part);
+    budget.settle(kontiki_cel::PER_CALL_UNITS, &part);
     value
 }
 

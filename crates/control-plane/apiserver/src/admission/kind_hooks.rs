@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kontiki_api::admission::{Admission, Denied, Objects, Requester};
 use kontiki_base::status::Status;
+use kontiki_scheme::admission::{Admission, Denied, Objects, Requester};
 use kontiki_state::Snapshot;
 use serde_json::Value;
 

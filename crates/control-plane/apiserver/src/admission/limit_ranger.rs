@@ -2,10 +2,11 @@
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::LimitRange;
-use kontiki_api::meta::Meta;
-use kontiki_api::size::Budget;
-use kontiki_api::{Subresource, limit_ranger};
+use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::size::Budget;
 use kontiki_base::status::Status;
+use kontiki_policy::limit_ranger;
+use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
 use super::{Effects, On, Plugin, Request};

@@ -1,9 +1,9 @@
 //! Decides whether a webhook or an admission policy applies to a request: by rules, selectors, and equivalent resources in
 //! other versions.
 
-use kontiki_api::selector::{LabelSelector, Lookup};
-use kontiki_api::{Kind, Subresource};
+use kontiki_apimachinery::selector::{LabelSelector, Lookup};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::{Kind, Subresource};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Declares the requests that a plugin checks: operations on a resource or subresource.
 
-use kontiki_api::Subresource;
+use kontiki_scheme::kind::Subresource;
 
 use super::{Operation, Request};
 

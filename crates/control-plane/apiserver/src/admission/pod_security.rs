@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
-use kontiki_api::Subresource;
-use kontiki_api::meta::Meta;
-use kontiki_api::podsecurity::{Checked, Level, Policy, Standard, Violations, evaluate};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_policy::pod_security::{Checked, Level, Policy, Standard, Violations, evaluate};
+use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
 use super::{Effects, Operation, Plugin, Request};
@@ -244,7 +244,7 @@ fn namespace(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Resul
 fn refuse(
     request: &Request<'_>,
     new: &Value,
-    errors: &[kontiki_api::FieldError],
+    errors: &[kontiki_apimachinery::field_error::FieldError],
 ) -> Result<(), Status> {
     if errors.is_empty() {
         return Ok(());

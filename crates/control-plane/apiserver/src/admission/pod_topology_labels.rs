@@ -3,11 +3,11 @@
 //! The scheduler's bindings come another way and get the same labels there (`kontiki-controller-manager`).
 
 use futures::future::BoxFuture;
-use kontiki_api::Subresource;
-use kontiki_api::kinds::node::TOPOLOGY_LABELS;
-use kontiki_api::meta::metadata_mut;
-use kontiki_api::selector::Lookup as _;
+use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::selector::Lookup as _;
 use kontiki_base::status::Status;
+use kontiki_kinds::core::node::TOPOLOGY_LABELS;
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{Effects, On, Plugin, Request};

@@ -12,9 +12,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ResourceQuota;
-use kontiki_api::Subresource;
-use kontiki_api::quota::{self, Change, Owned};
 use kontiki_base::status::Status;
+use kontiki_policy::quota;
+use kontiki_policy::quota::{Change, Owned};
+use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Object, Op, Precondition};
 use serde_json::{Value, json};
 
@@ -87,13 +88,13 @@ fn charge(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(
         for (name, amount) in charge.used {
             value["status"]["used"][name] = json!(amount.to_string());
         }
-        let kind = kontiki_api::by_resource(QUOTAS)
+        let kind = kontiki_kinds::by_resource(QUOTAS)
             .ok_or_else(|| Status::internal("ResourceQuota is no kind"))?;
         let op = Op::Update {
             key: object.key.clone(),
             pre: Precondition::revision(object.revision),
             header: header_of(kind, &value),
-            bytes: kontiki_api::stored::canonical(value),
+            bytes: kontiki_scheme::stored::canonical(value),
         };
         effects.ops.retain(|other| other.key() != &object.key);
         effects.ops.push(op);

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use kontiki_api::{Kind, Subresource};
+use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 
 use super::matching::{name_of, namespace_of};

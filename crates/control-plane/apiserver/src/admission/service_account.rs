@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kontiki_api::Subresource;
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Subresource;
 use kontiki_state::Interest;
 use serde_json::{Value, json};
 use tokio::sync::Notify;

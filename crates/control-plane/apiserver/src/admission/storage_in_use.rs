@@ -2,8 +2,8 @@
 //! while they are in use. A controller removes it (`protection` in `kontiki-controllers`).
 
 use futures::future::BoxFuture;
-use kontiki_api::meta::add_finalizer;
-use kontiki_api::volumes::{ATTRIBUTES_CLASS_IN_USE, CLAIM_IN_USE, VOLUME_IN_USE};
+use kontiki_apimachinery::meta::add_finalizer;
+use kontiki_apimachinery::volumes::{ATTRIBUTES_CLASS_IN_USE, CLAIM_IN_USE, VOLUME_IN_USE};
 use kontiki_base::status::Status;
 use serde_json::Value;
 

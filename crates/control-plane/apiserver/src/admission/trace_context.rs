@@ -5,7 +5,7 @@
 //! if its manifest was read from one that had.
 
 use futures::future::BoxFuture;
-use kontiki_api::meta::{metadata_mut, object_mut};
+use kontiki_apimachinery::meta::{metadata_mut, object_mut};
 use kontiki_base::status::Status;
 use kontiki_base::trace;
 use serde_json::Value;

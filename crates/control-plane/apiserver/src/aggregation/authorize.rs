@@ -1,7 +1,7 @@
 //! Authorization for resources that this server does not know, based on the URL alone.
 
-use kontiki_api::rbac::Ask;
 use kontiki_base::status::Status;
+use kontiki_policy::rbac::Ask;
 
 use crate::authz::Attributes;
 use crate::options::Context;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::audit::{Decision, Stage};
-use kontiki_api::time;
+use kontiki_apimachinery::time;
+use kontiki_policy::audit::{Decision, Stage};
 use serde_json::{Map, Value, json};
 
 use super::Received;

@@ -9,12 +9,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::Subresource;
-use kontiki_api::audit::{Decision, Level, Stage};
-use kontiki_api::meta::Meta;
-use kontiki_api::request_info::{RequestInfo, Resource, Subject};
+use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::request_info::{RequestInfo, Resource, Subject};
 use kontiki_base::limits::AUDIT_OBJECT_BYTES;
 use kontiki_base::status::{Reason, Status};
+use kontiki_policy::audit::{Decision, Level, Stage};
+use kontiki_scheme::kind::Subresource;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

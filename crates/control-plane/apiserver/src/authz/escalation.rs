@@ -5,8 +5,9 @@
 //! binding names, unless he may `bind` it.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
-use kontiki_api::rbac::{self as rules, GROUP};
 use kontiki_base::status::Status;
+use kontiki_policy::rbac as rules;
+use kontiki_policy::rbac::GROUP;
 use serde_json::Value;
 
 use super::index::rules_of;
@@ -102,7 +103,7 @@ fn covered(
     missing.dedup();
     let mut why = format!(
         "user {} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
-        kontiki_api::field_error::go_quote(&user.name),
+        kontiki_apimachinery::field_error::go_quote(&user.name),
         rules::quoted(&user.groups),
         missing.join("\n")
     );

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use kontiki_api::meta::Meta;
-use kontiki_api::rbac::Ask;
+use kontiki_apimachinery::meta::Meta;
+use kontiki_policy::rbac::Ask;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 

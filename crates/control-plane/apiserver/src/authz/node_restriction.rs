@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
 use serde_json::Value;
 
@@ -59,7 +59,7 @@ pub(super) fn check(
     };
     let subresource = target
         .subresource
-        .map_or("", kontiki_api::Subresource::name);
+        .map_or("", kontiki_scheme::kind::Subresource::name);
     match (target.kind.group(), target.kind.plural(), subresource) {
         ("", "pods", "") => this.pod(),
         ("", "pods", "status") => this.pod_status(),

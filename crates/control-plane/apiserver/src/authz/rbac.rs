@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
-use kontiki_api::rbac::allows;
+use kontiki_policy::rbac::allows;
 
 use super::index::Index;
 use super::{Attributes, Decision, Why};

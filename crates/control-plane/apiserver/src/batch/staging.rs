@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kontiki_api::meta::metadata_mut;
+use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::status::Status;
 use kontiki_consensus::{Lane, ProposeError, ReadError};
 use kontiki_state::{Object, Op, OpResult, Proposal, Revision, Store};

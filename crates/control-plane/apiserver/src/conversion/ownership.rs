@@ -5,9 +5,9 @@
 //! null, its result is discarded, and it runs again after the webhook has answered. So there is one call for each version of
 //! each compared object, as in upstream.
 
-use kontiki_api::Kind;
-use kontiki_api::managed_fields::{Convert, Writer};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
+use kontiki_scheme::managed_fields::{Convert, Writer};
 use parking_lot::Mutex;
 use serde_json::Value;
 

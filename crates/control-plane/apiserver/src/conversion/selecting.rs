@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use kontiki_api::Kind;
 use kontiki_base::limits::CONVERTED_OBJECTS;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::Object;
 use tokio::time::Instant;
 

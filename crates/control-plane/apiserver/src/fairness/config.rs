@@ -5,12 +5,12 @@ use std::sync::Arc;
 use k8s_openapi::api::flowcontrol::v1::{
     FlowSchema, FlowSchemaSpec, PriorityLevelConfiguration, PriorityLevelConfigurationSpec,
 };
-use kontiki_api::flowcontrol::classify::{Schema, sort};
-use kontiki_api::flowcontrol::{
+use kontiki_apimachinery::request_info::RequestInfo;
+use kontiki_base::metrics::{FAMILIES, Family, Histogram, Metric};
+use kontiki_kinds::flow_control::bootstrap::classify::{Schema, sort};
+use kontiki_kinds::flow_control::bootstrap::{
     flow_schemas, mandatory_flow_schema, mandatory_priority_level, priority_levels,
 };
-use kontiki_api::request_info::RequestInfo;
-use kontiki_base::metrics::{FAMILIES, Family, Histogram, Metric};
 use kontiki_state::Snapshot;
 
 use super::levels::{self, Levels, Limit};

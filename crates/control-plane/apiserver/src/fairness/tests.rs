@@ -17,8 +17,14 @@ async fn server(n_seats: u32) -> ApiServer {
     };
     let server = testing::server_with_options(Memory::default(), options).await;
     for (resource, objects) in [
-        (config::LEVELS, kontiki_api::flowcontrol::priority_levels()),
-        (config::SCHEMAS, kontiki_api::flowcontrol::flow_schemas()),
+        (
+            config::LEVELS,
+            kontiki_kinds::flow_control::bootstrap::priority_levels(),
+        ),
+        (
+            config::SCHEMAS,
+            kontiki_kinds::flow_control::bootstrap::flow_schemas(),
+        ),
     ] {
         for (name, spec) in objects {
             let object = json!({"metadata": {"name": name}, "spec": spec});

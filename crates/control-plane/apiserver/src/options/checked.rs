@@ -1,7 +1,6 @@
 //! The rules for options of writes and deletions (upstream's `meta/v1/validation`), whichever protocol they come by.
 
-use kontiki_api::FieldError;
-use kontiki_api::field_error::invalid_status;
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_base::status::Status;
 use serde::Deserialize;
 use serde_json::Value;

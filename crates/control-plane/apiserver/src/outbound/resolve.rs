@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_state::Snapshot;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@
 //! insertion at the front of a list shifts all of its items. So every operation is checked before it is applied.
 
 use json_patch::{Patch, PatchOperation};
-use kontiki_api::size::{Budget, MAX_OBJECTS, Size, TooLarge};
+use kontiki_apimachinery::size::{Budget, MAX_OBJECTS, Size, TooLarge};
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use serde::Deserialize as _;

@@ -5,10 +5,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use kontiki_api::managed_fields::Shape;
-use kontiki_api::size::{Budget, MAX_OBJECTS, Size};
+use kontiki_apimachinery::size::{Budget, MAX_OBJECTS, Size};
 use kontiki_base::limits::REQUEST_BYTES;
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::managed_fields::Shape;
 use serde_json::{Map, Value};
 
 use super::order;
@@ -274,7 +274,7 @@ fn bad(message: impl Into<String>) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::kinds;
+    use kontiki_kinds::built_in;
     use serde_json::json;
 
     use super::*;
@@ -284,7 +284,7 @@ mod tests {
     }
 
     fn patched(original: &Value, patch: &Value) -> Result<Value, Status> {
-        let kind = kinds::by_resource("pods").unwrap();
+        let kind = built_in::by_resource("pods").unwrap();
         let mut document = original.clone();
         apply(Shape::of(kind.schema()), &mut document, patch)?;
         Ok(document)

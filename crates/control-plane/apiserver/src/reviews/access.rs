@@ -1,10 +1,9 @@
 //! SubjectAccessReview and its two variants, LocalSubjectAccessReview and SelfSubjectAccessReview.
 
-use kontiki_api::FieldError;
-use kontiki_api::field_error::invalid_status;
-use kontiki_api::meta::Meta;
-use kontiki_api::rbac::Ask;
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_policy::rbac::Ask;
 use serde_json::{Value, json};
 
 use crate::authz::{Attributes, Decision};

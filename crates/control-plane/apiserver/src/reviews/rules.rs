@@ -1,8 +1,8 @@
 //! SelfSubjectRulesReview: lists what the user may do in a namespace. It is meant for user interfaces, not for authorization
 //! decisions.
 
-use kontiki_api::rbac::ALL;
 use kontiki_base::status::Status;
+use kontiki_policy::rbac::ALL;
 use serde_json::{Value, json};
 
 use crate::authz::node::node_of;

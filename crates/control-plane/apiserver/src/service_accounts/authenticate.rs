@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::meta::Meta;
-use kontiki_api::time;
+use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::time;
 use kontiki_state::{Object, Snapshot};
 
 use super::claims::{Claims, Reference};

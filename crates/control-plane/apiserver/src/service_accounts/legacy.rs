@@ -6,11 +6,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::kinds::secret::{
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
+use kontiki_base::status::Status;
+use kontiki_kinds::core::secret::{
     SERVICE_ACCOUNT_NAME, SERVICE_ACCOUNT_TOKEN, SERVICE_ACCOUNT_UID,
 };
-use kontiki_api::meta::{Meta, metadata_mut};
-use kontiki_base::status::Status;
 use kontiki_state::{Object, Snapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -60,7 +60,7 @@ impl ApiServer {
         if account.is_empty() || secret["data"]["token"].is_string() {
             return Ok(());
         }
-        let kind = kontiki_api::by_resource("serviceaccounts")
+        let kind = kontiki_kinds::by_resource("serviceaccounts")
             .ok_or_else(|| Status::internal("a kind is missing"))?;
         let found = Target::object(kind, target.namespace.as_str(), account.as_str());
         let Ok(found) = self.current(context, &found).await else {

@@ -1,7 +1,7 @@
 //! TokenRequest: POST to `serviceaccounts/NAME/token` (upstream `pkg/registry/core/serviceaccount/storage/token.go`).
 
-use kontiki_api::field_error::invalid_status;
-use kontiki_api::{FieldError, time};
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::time;
 use kontiki_base::status::{Details, Reason, Status};
 use kontiki_state::Object;
 use serde::{Deserialize, Serialize};
@@ -163,7 +163,7 @@ impl ApiServer {
                 return Err(Status::bad_request(message));
             }
         };
-        let kind = kontiki_api::by_resource(resource)
+        let kind = kontiki_kinds::by_resource(resource)
             .ok_or_else(|| Status::internal("a kind is missing"))?;
         let object = self
             .current(

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::meta::Meta;
-use kontiki_api::{FieldError, Kind};
+use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::random::Random;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{Header, Key, Op, Precondition, Snapshot};
 use serde_json::{Value, json};
 

@@ -1,9 +1,9 @@
 //! Chooses the IP families of a Service from those that it requests and those that the cluster has (the part of upstream's
 //! `initIPFamilyFields` that depends on the cluster).
 
-use kontiki_api::FieldError;
-use kontiki_api::kinds::service::other_family;
+use kontiki_apimachinery::field_error::FieldError;
 use kontiki_base::status::Status;
+use kontiki_kinds::core::service::other_family;
 use serde_json::{Value, json};
 
 use super::claims::Pool;

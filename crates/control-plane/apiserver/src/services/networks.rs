@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use kontiki_api::ip::Cidr;
+use kontiki_apimachinery::ip::Cidr;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 
@@ -22,11 +22,12 @@ pub(super) struct Network {
 /// The networks of a family, `IPv4` or `IPv6`: the cluster's own first.
 pub(super) fn networks(options: &Options, snapshot: &Snapshot, family: &str) -> Vec<Network> {
     let is_v4 = family == "IPv4";
-    let own = match is_v4 {
-        true => Some((options.service_cidr.0.into(), options.service_cidr.1)),
-        false => options
+    let own = if is_v4 {
+        Some((options.service_cidr.0.into(), options.service_cidr.1))
+    } else {
+        options
             .second_service_cidr
-            .map(|(address, prefix)| (address.into(), prefix)),
+            .map(|(address, prefix)| (address.into(), prefix))
     };
     // A ServiceCIDR adds addresses and no family: nodes serve those of the cluster's settings.
     let Some(own) = own else {

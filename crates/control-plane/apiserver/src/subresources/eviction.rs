@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use kontiki_api::kinds::pod_disruption_budget::update_condition;
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::meta::Meta;
-use kontiki_api::selector::LabelSelector;
-use kontiki_api::{Subresource, by_resource};
+use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::status::{Cause, Details, Reason, Status};
+use kontiki_kinds::by_resource;
+use kontiki_kinds::cluster::pod_disruption_budget::update_condition;
+use kontiki_scheme::kind::Subresource;
+use kontiki_scheme::managed_fields::Writer;
 use kontiki_state::{Object, Op};
 use serde_json::{Value, json};
 
@@ -57,9 +58,10 @@ impl ApiServer {
         delete.dry_run |= options.dry_run;
         let now = self.now_text();
         let judge = |pod: &mut Value| {
-            let ops = match ignores_budgets(pod) {
-                true => Vec::new(),
-                false => self.ask_budget(pod, &now, delete.dry_run)?,
+            let ops = if ignores_budgets(pod) {
+                Vec::new()
+            } else {
+                self.ask_budget(pod, &now, delete.dry_run)?
             };
             if !delete.dry_run {
                 note_eviction(pod, &now);

@@ -88,7 +88,7 @@ impl ApiServer {
         options: RemoteOptions,
     ) -> Result<OnNode, Status> {
         self.authorize_connection(context, target, verb).await?;
-        let is_exec = target.subresource == Some(kontiki_api::Subresource::Exec);
+        let is_exec = target.subresource == Some(kontiki_scheme::kind::Subresource::Exec);
         let mut admitted = options.to_object(is_exec);
         self.admit_connect(context, target, &mut admitted).await?;
         let options = RemoteOptions::of_object(&admitted);

@@ -1,9 +1,8 @@
 //! Create: POST to a collection, or to a subresource that acts (binding, eviction).
 
-use kontiki_api::Subresource;
-use kontiki_api::kind::Review;
-use kontiki_api::meta::{Meta, metadata_mut};
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::{Review, Subresource};
 use kontiki_state::{Op, OpResult};
 use serde_json::Value;
 

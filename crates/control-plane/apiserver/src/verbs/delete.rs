@@ -7,9 +7,10 @@
 //!                 └─ namespace ─▶ Terminating ─▶ contents deleted ─▶ finalize ────▶ gone
 //! ```
 
-use kontiki_api::deletion;
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::deletion;
 use kontiki_state::{Object, Op, OpResult, Precondition};
 use serde_json::{Value, json};
 
@@ -158,7 +159,7 @@ impl ApiServer {
     /// Marks the object for deletion as the options say.
     fn marked(&self, target: &Target, options: &DeleteOptions, old: &Value) -> Marked {
         let mut new = old.clone();
-        let is_told = Meta::of(old).finalizers().contains(&deletion::FOREGROUND);
+        let is_told = Meta::of(old).finalizers().contains(&meta::FOREGROUND);
         let orphans = target.kind.orphans_dependents() && !is_told;
         let default = orphans.then_some(Propagation::Orphan);
         if let Some(propagation) = options.propagation.or(default) {

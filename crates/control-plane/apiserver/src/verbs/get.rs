@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kontiki_api::Subresource;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Subresource;
 use kontiki_state::Object;
 
 use crate::errors::not_found;

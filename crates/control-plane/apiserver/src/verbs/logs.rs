@@ -1,8 +1,8 @@
 //! Logs of a container, through the tunnel to its node.
 
-use kontiki_api::field_error::invalid_status;
-use kontiki_api::{FieldError, Subresource};
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
 use crate::options::{Context, Target};

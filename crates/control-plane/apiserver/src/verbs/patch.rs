@@ -1,10 +1,10 @@
 //! Patch: the four formats, with the same read-modify-write loop. Server-side apply creates objects that do not exist.
 
-use kontiki_api::field_error::invalid_status;
-use kontiki_api::managed_fields::{Shape, repeated};
-use kontiki_api::meta::Meta;
-use kontiki_api::{FieldError, Subresource};
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::{Cause, Details, Reason, Status};
+use kontiki_scheme::kind::Subresource;
+use kontiki_scheme::managed_fields::{Shape, repeated};
 use serde_json::Value;
 
 use crate::body::Body;

@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
-use kontiki_api::field_error::{FieldError, invalid_status};
-use kontiki_api::meta::{Meta, metadata_mut};
-use kontiki_api::{Kind, Subresource};
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Op;
 use serde_json::Value;
 

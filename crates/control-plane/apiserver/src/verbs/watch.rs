@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use kontiki_api::Kind;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::places::{Place, Places};
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{Relay, Revision, Snapshot};
 use tokio::time::Instant;
 

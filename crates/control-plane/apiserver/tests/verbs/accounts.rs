@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::testing::{self, collection, create, object, pod};
 use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{get, post};

@@ -1,9 +1,9 @@
 //! Admission that looks beyond the object: priorities, default classes, who asks for a certificate.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::testing::{self, admin, collection, create, jane, object, pod};
 use kontiki_apiserver::{Body, DeleteOptions, WriteOptions};
 use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{get, post, put};

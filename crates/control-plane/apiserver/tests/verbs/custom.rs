@@ -1,8 +1,6 @@
 //! Kinds that users define: their objects through every verb.
 
 use futures::StreamExt as _;
-use kontiki_api::Subresource;
-use kontiki_api::custom::DEFINITIONS;
 use kontiki_apiserver::PatchType::{Json, Merge, Strategic};
 use kontiki_apiserver::testing::{self, admin, define, object};
 use kontiki_apiserver::{
@@ -10,6 +8,8 @@ use kontiki_apiserver::{
     WriteOptions, shown_item,
 };
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{apply, delete, get, patch, post, put};

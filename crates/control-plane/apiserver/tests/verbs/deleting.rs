@@ -1,10 +1,10 @@
 //! Delete: at once, gracefully, by finalizers, of namespaces, of collections.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::PatchType::Merge;
 use kontiki_apiserver::testing::{self, admin, collection, create, object, pod};
 use kontiki_apiserver::{Body, DeleteOptions, ListOptions, Propagation, WriteOptions};
 use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{delete, get, patch, post, put};

@@ -1,9 +1,9 @@
 //! Evictions and the budgets that they ask.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::testing::{self, Memory, admin, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, WriteOptions};
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{get, put};
@@ -178,13 +178,13 @@ async fn an_eviction_that_another_overtakes_counts_again() {
         .unwrap();
     let mut taken = stored.value();
     taken["status"]["disruptionsAllowed"] = json!(0);
-    let kind = kontiki_api::by_resource(BUDGETS).unwrap();
+    let kind = kontiki_kinds::by_resource(BUDGETS).unwrap();
     memory.overtake_next(kontiki_state::Proposal::batch(vec![
         kontiki_state::Op::Update {
             key: stored.key.clone(),
             pre: kontiki_state::Precondition::NONE,
             header: kontiki_apiserver::write::header_of(kind, &taken),
-            bytes: kontiki_api::stored::canonical(taken),
+            bytes: kontiki_scheme::stored::canonical(taken),
         },
     ]));
     let refused = evict(&server, "a").await.unwrap_err();

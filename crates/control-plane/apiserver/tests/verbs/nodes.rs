@@ -1,12 +1,12 @@
 //! Foreign nodes: what a kubelet's certificate opens, and what it does not (hostile inputs 27 to 29).
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::testing::{self, admin, collection, create, jane, object, pod};
 use kontiki_apiserver::{
     ApiServer, Body, Context, DeleteOptions, GetOptions, ListOptions, PatchType, Target,
     WriteOptions,
 };
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::get;

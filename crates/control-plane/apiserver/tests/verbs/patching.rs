@@ -1,9 +1,9 @@
 //! Patch: the three formats that change a tree.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::PatchType::{Json, Merge, Strategic};
 use kontiki_apiserver::testing::{self, create, deployment, object, pod};
 use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
 use serde_json::json;
 
 use super::{patch, revision};

@@ -1,9 +1,9 @@
 //! What pods have of their own: binding and logs.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::testing::{self, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, LogOptions, PatchType, WriteOptions};
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::quotas::quota;

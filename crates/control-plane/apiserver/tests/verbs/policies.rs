@@ -1,9 +1,9 @@
 //! LimitRanges, Pod Security, external addresses and the namespaces that stay.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::testing::{self, Memory, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Options};
 use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{delete, get, post, put};

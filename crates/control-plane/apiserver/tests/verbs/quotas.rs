@@ -1,11 +1,11 @@
 //! Quotas hold whatever comes at once: charged in the write's own transaction.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::admission::{ControllerWrite, Operation as Op};
 use kontiki_apiserver::testing::{self, Memory, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, Operation, Outcome, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::{get, post, put};
@@ -105,7 +105,7 @@ async fn who_is_overtaken_counts_again() {
         key: stored.key.clone(),
         pre: kontiki_state::Precondition::NONE,
         header: stored.header.clone(),
-        bytes: kontiki_api::stored::canonical(taken),
+        bytes: kontiki_scheme::stored::canonical(taken),
     };
     memory.overtake_next(kontiki_state::Proposal::batch(vec![update]));
     let status = post(&server, &collection("pods", "default"), pod("p"))
@@ -186,7 +186,7 @@ async fn writes_of_one_plan_are_charged_together() {
         let write = ControllerWrite {
             controller: "replicaset-controller",
             operation: Op::Create,
-            kind: kontiki_api::by_resource("pods").unwrap().clone(),
+            kind: kontiki_kinds::by_resource("pods").unwrap().clone(),
             subresource: None,
             namespace: "default",
             name,

@@ -1,10 +1,10 @@
 //! Addresses of Services: chosen, asked for, taken, given back.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::PatchType::Merge;
 use kontiki_apiserver::testing::{self, Memory, collection, create, object};
 use kontiki_apiserver::{ApiServer, Options};
 use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Op, Precondition, Proposal};
 use serde_json::{Value, json};
 

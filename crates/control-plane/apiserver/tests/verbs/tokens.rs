@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::Subresource;
 use kontiki_apiserver::authn::Credentials;
 use kontiki_apiserver::testing::{self, admin, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, DeleteOptions, User, WriteOptions};
 use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
 use super::delete;

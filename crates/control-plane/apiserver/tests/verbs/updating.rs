@@ -1,9 +1,9 @@
 //! Update: optimistic concurrency, no-ops, status and scale.
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::testing::{self, admin, create, deployment, object};
 use kontiki_apiserver::{Body, PatchType, WriteOptions};
 use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
 use serde_json::json;
 
 use super::{get, put, revision};

@@ -1,12 +1,12 @@
 //! One stored kind, several served versions: each verb speaks the version that it is asked in.
 
 use futures::StreamExt as _;
-use kontiki_api::kinds::by_path;
 use kontiki_apiserver::testing::{admin, create, server};
 use kontiki_apiserver::{
     ApiServer, DeleteOptions, ListOptions, PatchType, Target, WatchEvent, WatchOptions, shown_item,
 };
 use kontiki_base::status::Reason;
+use kontiki_kinds::built_in::by_path;
 use serde_json::{Value, json};
 
 use crate::{apply, delete, get, patch, post, put};
@@ -128,7 +128,7 @@ async fn apply_speaks_the_asked_version() {
 async fn statuses_are_written_in_each_version() {
     let server = server_with_autoscaler().await;
     let status = |version| Target {
-        subresource: Some(kontiki_api::Subresource::Status),
+        subresource: Some(kontiki_scheme::kind::Subresource::Status),
         ..autoscaler(version, "web")
     };
     let change = json!({"status": {"currentReplicas": 2, "desiredReplicas": 3,

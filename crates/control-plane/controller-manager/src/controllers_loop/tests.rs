@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use kontiki_api::custom::DEFINITIONS;
-use kontiki_api::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SeededRandom;
 use kontiki_controllers::commit::{Stamp, commit};
 use kontiki_controllers::{Question, Settings, Write};
+use kontiki_scheme::custom::DEFINITIONS;
 use kontiki_state::{Command, Header, Key, Store};
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::kinds::node::TOPOLOGY_LABELS;
-use kontiki_api::selector::Lookup as _;
+use kontiki_apimachinery::selector::Lookup as _;
+use kontiki_kinds::core::node::TOPOLOGY_LABELS;
 use kontiki_state::{Header, Members, Object, Op, Precondition, Snapshot};
 use serde_json::json;
 

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_api::Kinds;
-use kontiki_api::devices::{CLAIMS, CONSUMERS, FINALIZER};
-use kontiki_api::meta::add_finalizer;
+use kontiki_apimachinery::meta::add_finalizer;
 use kontiki_controllers::Write;
 use kontiki_controllers::commit::{Stamp, commit};
+use kontiki_kinds::Kinds;
+use kontiki_kinds::resource::devices::{CLAIMS, CONSUMERS, FINALIZER};
 use kontiki_scheduler::{Grant, PodRef};
 use kontiki_state::{Key, Op, Revision, Snapshot};
 use serde_json::{Value, json};

@@ -1,10 +1,10 @@
 //! Writes the selected node to claims that wait for their first consumer, before the pod is bound.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kontiki_api::Kinds;
-use kontiki_api::volumes::{SELECTED_NODE, claims_of};
+use kontiki_apimachinery::volumes::{SELECTED_NODE, claims_of};
 use kontiki_controllers::commit::{Stamp, commit};
 use kontiki_controllers::{PartialPod, Write};
+use kontiki_kinds::Kinds;
 use kontiki_state::{Object, Op, Snapshot};
 use serde_json::json;
 

@@ -4,11 +4,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use kontiki_api::{by_resource, stored};
 use kontiki_base::clock::Clock;
 use kontiki_base::random::SeededRandom;
 use kontiki_controllers::Settings;
 use kontiki_controllers::commit::header_of;
+use kontiki_kinds::by_resource;
+use kontiki_scheme::stored;
 use kontiki_state::{Command, Key, Op, Origin, Precondition, State, Store};
 use serde_json::{Value, json};
 use tokio::time::Instant;

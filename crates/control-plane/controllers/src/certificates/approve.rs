@@ -1,7 +1,7 @@
 //! Approves the requests of nodes for their own certificates (upstream `pkg/controller/certificates/approver`).
 
-use kontiki_api::kinds::certificate_signing_request::pem;
-use kontiki_api::rbac::Ask;
+use kontiki_kinds::auth::certificate_signing_request::pem;
+use kontiki_policy::rbac::Ask;
 
 use super::{NODE_CLIENT_SIGNER, Request, add_condition, has, is_issued, rights, sign};
 use crate::Error;

@@ -1,6 +1,6 @@
 //! Decides when a request can be deleted (upstream `pkg/controller/certificates/cleaner`).
 
-use kontiki_api::kinds::certificate_signing_request::pem;
+use kontiki_kinds::auth::certificate_signing_request::pem;
 
 use super::{Request, certificate, condition_ms, is_issued};
 use crate::view::ms_of;

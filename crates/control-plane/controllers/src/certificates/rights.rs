@@ -1,7 +1,7 @@
 //! Whether RBAC allows the requester of a certificate to have it approved automatically. Only cluster-wide bindings count.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Subject};
-use kontiki_api::rbac::{Ask, allows};
+use kontiki_policy::rbac::{Ask, allows};
 
 use crate::Error;
 use crate::view::View;

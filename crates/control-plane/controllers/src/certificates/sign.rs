@@ -5,7 +5,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::kinds::certificate_signing_request::{CLIENT_SIGNER, pem};
+use kontiki_kinds::auth::certificate_signing_request::{CLIENT_SIGNER, pem};
 
 use super::{NODE_CLIENT_SIGNER, Request, add_condition, has, is_issued};
 use crate::plan::Plan;

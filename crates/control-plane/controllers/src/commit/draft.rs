@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
-use kontiki_api::admission::{Admission, Objects, Requester};
-use kontiki_api::managed_fields::Writer;
-use kontiki_api::meta::{Meta, metadata_mut};
-use kontiki_api::{Kind, Kinds, time};
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
+use kontiki_apimachinery::time;
+use kontiki_kinds::Kinds;
+use kontiki_scheme::admission::{Admission, Objects, Requester};
+use kontiki_scheme::kind::Kind;
+use kontiki_scheme::managed_fields::Writer;
 use kontiki_state::{Key, Snapshot};
 use serde_json::{Value, json};
 

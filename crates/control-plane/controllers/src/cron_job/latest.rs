@@ -1,6 +1,6 @@
 //! Computes the latest scheduled time that has passed, without iterating over all earlier ones.
 
-use kontiki_api::cron::Schedule;
+use kontiki_kinds::batch::cron::Schedule;
 
 /// The latest moment of the schedule in `(from, now]` and about how many there were.
 pub fn latest(schedule: &Schedule, from_ms: u64, now_ms: u64) -> Option<(u64, u64)> {

@@ -9,7 +9,7 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kontiki_api::volumes::{
+use kontiki_apimachinery::volumes::{
     attachment_name, claims_of, is_attachment_name, is_for, used_volume_name, volume_of,
 };
 use kontiki_state::Object;

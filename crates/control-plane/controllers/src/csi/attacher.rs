@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
-use kontiki_api::meta::{add_finalizer, remove_finalizer};
+use kontiki_apimachinery::meta::{add_finalizer, remove_finalizer};
 use kontiki_state::Object;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kontiki_api::scheduling::{any_tolerates, node_affinity_admits};
+use kontiki_apimachinery::scheduling::{any_tolerates, node_affinity_admits};
 
 use super::template::NODE_FIELD;
 use crate::pods::is_finished;

@@ -202,7 +202,7 @@ fn without_hash(mut template: PodTemplateSpec) -> Value {
 
 fn defaulted(template: Value) -> Value {
     let mut set = json!({ "metadata": {}, "spec": { "template": template } });
-    if let Some(kind) = kontiki_api::by_resource("replicasets.apps") {
+    if let Some(kind) = kontiki_kinds::by_resource("replicasets.apps") {
         kind.renew(&mut set);
         kind.default(&mut set);
     }

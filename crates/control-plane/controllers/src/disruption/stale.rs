@@ -1,7 +1,7 @@
 //! Removes the condition `DisruptionTarget` from pods that were not deleted within a while after it was set.
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_api::time::rfc3339;
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_state::Object;
 use serde_json::{Value, json};
 
@@ -71,8 +71,9 @@ impl Controller for StaleTargets {
 /// Only pods with the condition are reconciled, which are few.
 fn if_target(view: &View<'_>, pod: &Object) -> Vec<WorkKey> {
     let partial = pod.typed::<PartialPod>();
-    match partial.is_ok_and(|pod| condition(&pod, CONDITION).is_some()) {
-        true => itself(view, pod),
-        false => Vec::new(),
+    if partial.is_ok_and(|pod| condition(&pod, CONDITION).is_some()) {
+        itself(view, pod)
+    } else {
+        Vec::new()
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForNode, ForZone};
-use kontiki_api::quantity;
+use kontiki_apimachinery::quantity;
 
 use super::ZONE;
 use crate::view::View;

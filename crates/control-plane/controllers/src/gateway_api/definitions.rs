@@ -2,9 +2,9 @@
 //!
 //! Existing definitions are never changed, even if they are from another release of the Gateway API. Missing ones are created.
 
-use kontiki_api::custom::DEFINITIONS;
 use kontiki_routes::gateway::{CLASSES, CONTROLLER};
 use kontiki_routes::{definitions, ingress};
+use kontiki_scheme::custom::DEFINITIONS;
 use serde_json::json;
 
 use crate::plan::Plan;

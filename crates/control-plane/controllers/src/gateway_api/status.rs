@@ -164,14 +164,15 @@ fn listener_conditions(
         ),
         Some(why) => ("ResolvedRefs", false, why.reason, why.message.as_str()),
     };
-    let programmed: Condition<'_> = match state.is_served() {
-        true => (
+    let programmed: Condition<'_> = if state.is_served() {
+        (
             "Programmed",
             true,
             "Programmed",
             "the nodes take its requests",
-        ),
-        false => ("Programmed", false, "Invalid", "see the other conditions"),
+        )
+    } else {
+        ("Programmed", false, "Invalid", "see the other conditions")
     };
     let conflicted = (
         "Conflicted",

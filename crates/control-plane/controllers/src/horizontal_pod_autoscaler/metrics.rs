@@ -8,8 +8,8 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
-use kontiki_api::quantity::Quantity;
-use kontiki_api::selector::LabelSelector;
+use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::selector::LabelSelector;
 
 use super::readings::{Readings, Trouble, milli};
 use super::replicas::{self, Aim, Samples, Usage};

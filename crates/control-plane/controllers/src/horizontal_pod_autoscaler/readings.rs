@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
-use kontiki_api::quantity::Quantity;
-use kontiki_api::selector::LabelSelector;
-use kontiki_api::time;
+use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_apimachinery::time;
 use serde_json::Value;
 
 use super::PERIOD_MS;
@@ -138,9 +138,10 @@ impl<'a> Readings<'a> {
             let kind = self.view.kinds.by_gvk(version, &of.kind);
             let unknown = || format!("no matches for kind {:?} in version {version:?}", of.kind);
             let kind = kind.ok_or_else(|| about(unknown().into()))?;
-            let within = match kind.namespaced() {
-                true => format!("/namespaces/{}", self.namespace),
-                false => String::new(),
+            let within = if kind.namespaced() {
+                format!("/namespaces/{}", self.namespace)
+            } else {
+                String::new()
             };
             let (resource, name) = (kind.resource(), &of.name);
             format!(

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
-use kontiki_api::podspec::lasting_containers;
+use kontiki_apimachinery::pod::sidecars::lasting_containers;
 
 use super::metrics::Tolerance;
 use crate::pods::{condition, is_ready, phase};
@@ -177,9 +177,10 @@ pub fn by_pods(
     let grows = usage.ratio > 1.0;
     let waits_for_unready = grows && !groups.unready.is_empty();
     if !waits_for_unready && groups.missing.is_empty() {
-        let replicas = match tolerance.covers(usage.ratio) {
-            true => current,
-            false => count(usage.ratio * groups.n_ready as f64),
+        let replicas = if tolerance.covers(usage.ratio) {
+            current
+        } else {
+            count(usage.ratio * groups.n_ready as f64)
         };
         return Ok((replicas, usage));
     }
@@ -237,9 +238,10 @@ pub fn by_value(
 /// The number by which a value meets its aim for each replica, and the present share of one.
 pub fn by_share(value: i64, aim: i64, running: i32, tolerance: Tolerance) -> (i32, i64) {
     let ratio = value as f64 / (aim as f64 * f64::from(running));
-    let replicas = match tolerance.covers(ratio) {
-        true => running,
-        false => count(value as f64 / aim as f64),
+    let replicas = if tolerance.covers(ratio) {
+        running
+    } else {
+        count(value as f64 / aim as f64)
     };
     (replicas, (value as f64 / f64::from(running)).ceil() as i64)
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_api::selector::LabelSelector;
-use kontiki_api::{Kind, Subresource};
+use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Object;
 use serde_json::{Value, json};
 

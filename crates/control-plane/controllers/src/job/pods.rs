@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
-use kontiki_api::meta::{add_finalizer, remove_finalizer};
+use kontiki_apimachinery::meta::{add_finalizer, remove_finalizer};
 
 use super::count::tracked;
 use super::failure_policy::Verdict;
@@ -58,9 +58,10 @@ impl Work<'_> {
 
     /// Lets a pod go, and ends it if it runs.
     pub fn let_go(&mut self, pod: &Found<Pod>) {
-        match is_active(pod) {
-            true => self.dismiss(pod),
-            false => release(pod, &mut self.plan),
+        if is_active(pod) {
+            self.dismiss(pod)
+        } else {
+            release(pod, &mut self.plan)
         }
     }
 

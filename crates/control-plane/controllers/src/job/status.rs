@@ -172,9 +172,10 @@ impl Work<'_> {
 
     /// Notes the end; the final condition waits for the last pod.
     pub fn finish(&mut self, ending: &Ending) {
-        let (target, last) = match ending.success {
-            true => ("SuccessCriteriaMet", "Complete"),
-            false => ("FailureTarget", "Failed"),
+        let (target, last) = if ending.success {
+            ("SuccessCriteriaMet", "Complete")
+        } else {
+            ("FailureTarget", "Failed")
         };
         self.set_condition(target, true, &ending.reason, &ending.message);
         if self.lags || !self.active().is_empty() || self.terminating() > 0 {

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kontiki_api::meta::remove_finalizer;
-use kontiki_api::volumes::{NodeRef, SELECTED_NODE, best, class_of, is_for, mismatch, volume_of};
+use kontiki_apimachinery::meta::remove_finalizer;
+use kontiki_apimachinery::volumes::{
+    NodeRef, SELECTED_NODE, best, class_of, is_for, mismatch, volume_of,
+};
 use kontiki_state::Object;
 use serde_json::{Value, json};
 

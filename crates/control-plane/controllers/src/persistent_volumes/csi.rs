@@ -6,7 +6,7 @@ mod make;
 
 pub use grow::grow;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
-use kontiki_api::volumes::VOLUME_IN_USE;
+use kontiki_apimachinery::volumes::VOLUME_IN_USE;
 pub use make::{BEING_MADE, is_being_made, make};
 use serde_json::json;
 

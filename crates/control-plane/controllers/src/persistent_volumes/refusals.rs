@@ -4,9 +4,9 @@
 //! Drivers don't notify us when they have capacity again, so all nodes are tried again after a while.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kontiki_api::meta::metadata_mut;
-use kontiki_api::time;
-use kontiki_api::volumes::{REFUSING_NODES, SELECTED_NODE, refusing_nodes};
+use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::time;
+use kontiki_apimachinery::volumes::{REFUSING_NODES, SELECTED_NODE, refusing_nodes};
 use serde_json::Value;
 
 use crate::plan::Plan;

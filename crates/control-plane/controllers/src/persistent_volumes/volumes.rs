@@ -1,7 +1,7 @@
 //! The phase of a volume, and what happens to it after its claim is deleted.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kontiki_api::volumes::volume_of;
+use kontiki_apimachinery::volumes::volume_of;
 use kontiki_state::Object;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! A VolumeAttributesClass is in use if any volume or claim has or requests it.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kontiki_api::volumes::ATTRIBUTES_CLASS_IN_USE;
+use kontiki_apimachinery::volumes::ATTRIBUTES_CLASS_IN_USE;
 use kontiki_state::Object;
 
 use super::protect;

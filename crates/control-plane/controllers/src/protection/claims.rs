@@ -2,7 +2,7 @@
 //! with a claim that is being deleted.
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_api::volumes::{CLAIM_IN_USE, claims_of};
+use kontiki_apimachinery::volumes::{CLAIM_IN_USE, claims_of};
 use kontiki_state::Object;
 
 use super::protect;

@@ -2,7 +2,7 @@
 //! nobody would know of the storage that is left.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kontiki_api::volumes::VOLUME_IN_USE;
+use kontiki_apimachinery::volumes::VOLUME_IN_USE;
 
 use super::protect;
 use crate::csi::{ATTACHMENTS, is_attached, volume_of_attachment, volumes_of_driver};

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use k8s_openapi::api::rbac::v1::{PolicyRule, Subject};
-use kontiki_api::rbac::GROUP;
+use kontiki_policy::rbac::GROUP;
 
 const ROLES: &str = include_str!("roles.policy");
 const CONTROLLERS: &str = include_str!("controllers.policy");
@@ -162,7 +162,7 @@ fn subject(text: &str) -> Option<Subject> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use kontiki_api::by_resource;
+    use kontiki_kinds::by_resource;
 
     use super::*;
     use crate::plan::to_value;

@@ -1,6 +1,6 @@
 //! What a new leader makes of the default roles, from nothing and from what people changed.
 
-use kontiki_api::Kinds;
+use kontiki_kinds::Kinds;
 use kontiki_state::{Command, Proposal, Store};
 
 use super::*;

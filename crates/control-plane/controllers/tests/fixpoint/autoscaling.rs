@@ -52,7 +52,7 @@ fn loaded(hpa: Value) -> (World, Rc<Load>) {
     let (told, now_ms) = (load.clone(), world.now_ms);
     world.api = Some(Box::new(move |question| {
         let value = format!("{}m", told.used.get());
-        let at = kontiki_api::time::rfc3339(now_ms + 3_600_000);
+        let at = kontiki_apimachinery::time::rfc3339(now_ms + 3_600_000);
         let item = |name: &Value| {
             json!({"metadata": {"name": name}, "timestamp": at, "window": "10s",
                 "containers": [{"name": "c", "usage": {"cpu": value}}]})

@@ -46,7 +46,7 @@ pub fn ask(world: &mut World, name: &str, signer: &str, usage: &str) {
 }
 
 pub fn decide(world: &mut World, name: &str, word: &str) {
-    let now = kontiki_api::time::rfc3339(world.now_ms);
+    let now = kontiki_apimachinery::time::rfc3339(world.now_ms);
     world.edit(REQUESTS, "", name, |request| {
         let condition = json!({"type": word, "status": "True", "lastUpdateTime": now});
         request["status"] = json!({"conditions": [condition]});

@@ -233,9 +233,12 @@ fn a_volume_whose_claim_goes_while_it_is_made_goes_too() {
     with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
     let is_late = Rc::new(Cell::new(true));
     let late = Rc::clone(&is_late);
-    let calls = listen(&mut world, move |_, _| match late.get() {
-        true => Err("no answer in time".to_owned()),
-        false => Ok(json!({"volume": {"volume_id": "disk-1"}})),
+    let calls = listen(&mut world, move |_, _| {
+        if late.get() {
+            Err("no answer in time".to_owned())
+        } else {
+            Ok(json!({"volume": {"volume_id": "disk-1"}}))
+        }
     });
     world.create(CLAIMS, claim());
     world.settle();
@@ -272,9 +275,10 @@ fn a_claim_goes_though_its_class_or_secret_went_first() {
             });
         });
         listen(&mut world, |_, request| {
-            match request["secrets"] == json!({}) {
-                true => Ok(json!({"error": {"code": 3, "message": "no key"}})),
-                false => Err("no answer in time".to_owned()),
+            if request["secrets"] == json!({}) {
+                Ok(json!({"error": {"code": 3, "message": "no key"}}))
+            } else {
+                Err("no answer in time".to_owned())
             }
         });
         world.create(CLAIMS, claim());
@@ -371,9 +375,10 @@ fn a_driver_that_fails_is_asked_again_and_the_claim_says_why() {
     let is_full = Rc::new(RefCell::new(true));
     let full = Rc::clone(&is_full);
     world.api = Some(Box::new(move |_: &Question| {
-        Ok(match *full.borrow() {
-            true => json!({"error": {"code": 8, "message": "no room"}}),
-            false => json!({"volume": {"volume_id": "disk-1"}}),
+        Ok(if *full.borrow() {
+            json!({"error": {"code": 8, "message": "no room"}})
+        } else {
+            json!({"volume": {"volume_id": "disk-1"}})
         })
     }));
     world.create(CLAIMS, claim());

@@ -1,7 +1,7 @@
 //! Kinds that users define: names, owners, namespaces, and their end.
 
-use kontiki_api::custom::DEFINITIONS;
 use kontiki_controllers::Propagation;
+use kontiki_scheme::custom::DEFINITIONS;
 use serde_json::{Value, json};
 
 use crate::world::World;

@@ -63,7 +63,7 @@ fn a_pod_that_is_to_be_evicted_counts_as_gone_for_a_while() {
     world.settle();
     let pods = world.list("pods", "default");
     let name = pods[0]["metadata"]["name"].as_str().unwrap();
-    let now = kontiki_api::time::rfc3339(world.now_ms);
+    let now = kontiki_apimachinery::time::rfc3339(world.now_ms);
     world.edit(BUDGETS, "default", "web", |budget| {
         budget["status"]["disruptedPods"] = json!({name: now});
     });

@@ -1,9 +1,9 @@
 //! Ingresses and the Gateway API: classes, kinds, addresses and conditions.
 
-use kontiki_api::Kinds;
-use kontiki_api::custom::DEFINITIONS;
-use kontiki_api::managed_fields::Writer;
+use kontiki_kinds::Kinds;
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL, definitions, gateway};
+use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::managed_fields::Writer;
 use serde_json::{Value, json};
 
 use crate::world::World;

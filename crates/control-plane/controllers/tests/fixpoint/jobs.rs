@@ -1,8 +1,8 @@
 //! Indexed jobs whose indexes fail or suffice by themselves.
 
-use kontiki_api::kinds::cron_job::RESCHEDULED;
-use kontiki_api::time::rfc3339;
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_controllers::Propagation;
+use kontiki_kinds::batch::cron_job::RESCHEDULED;
 use serde_json::{Value, json};
 
 use crate::world::{World, template};

@@ -1,7 +1,7 @@
 //! Managed fields of what controllers write.
 
-use kontiki_api::by_resource;
-use kontiki_api::managed_fields::Writer;
+use kontiki_kinds::by_resource;
+use kontiki_scheme::managed_fields::Writer;
 use serde_json::{Value, json};
 
 use crate::with_node;

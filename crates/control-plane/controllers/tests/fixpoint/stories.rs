@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use kontiki_api::custom::DEFINITIONS;
-use kontiki_api::time::rfc3339;
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_controllers::Propagation;
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL, gateway};
+use kontiki_scheme::custom::DEFINITIONS;
 use serde_json::{Value, json};
 
 use crate::certificates::{self, Says};

@@ -6,12 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::{Kinds, by_resource, stored, time};
+use kontiki_apimachinery::time;
 use kontiki_controllers::commit::{Stamp, draft, header_of, settle};
 use kontiki_controllers::{
     Answer, Answers, CONTROLLERS, Error, Plan, Propagation, Question, Settings, View, Write,
     defined,
 };
+use kontiki_kinds::{Kinds, by_resource};
+use kontiki_scheme::stored;
 use kontiki_state::{
     Command, Key, Object, Op, OpResult, Origin, Precondition, Proposal, Snapshot, State,
 };
@@ -154,9 +156,10 @@ impl World {
                 Write::Create { resource, .. } => Some(&**resource),
                 _ => None,
             };
-            match created.is_some() && created == self.refuses {
-                true => drafts.refuse(write, "it is refused".to_owned()),
-                false => drafts.writes.push(write),
+            if created.is_some() && created == self.refuses {
+                drafts.refuse(write, "it is refused".to_owned())
+            } else {
+                drafts.writes.push(write)
             }
         }
         let committed = settle(&self.kinds, &snapshot, drafts, manager, self.now_ms);
@@ -297,9 +300,10 @@ impl World {
             Some(only) => only.contains(&name),
             None => name != "gateway-api-controller",
         };
-        let mut jobs = match everything {
-            true => all(&view),
-            false => self.news.take(&view),
+        let mut jobs = if everything {
+            all(&view)
+        } else {
+            self.news.take(&view)
         };
         jobs.retain(|(idx, _)| {
             let name = CONTROLLERS[*idx].name();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
-use kontiki_api::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::{CallError, CallHandler, CallStream, Consensus, ReplicaId};
 use kontiki_proto::cluster as proto;

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::fmt;
 
-use kontiki_api::size::Size;
+use kontiki_apimachinery::size::Size;
 use kontiki_apiserver::Body;
 use kontiki_base::limits::{NESTING_DEPTH, REQUEST_BYTES};
 use kontiki_base::status::Status;

@@ -2,7 +2,7 @@
 //! measure it, then while it is sent. This costs CPU time, but the list never has to fit into memory.
 
 use http::StatusCode;
-use kontiki_api::protobuf::{Form, write_tail};
+use kontiki_apimachinery::protobuf::{Form, write_tail};
 use kontiki_apiserver::{Page, Walk};
 use kontiki_base::status::Status;
 use kontiki_state::Object;

@@ -7,15 +7,15 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kontiki_api::Kinds;
-use kontiki_api::custom::DEFINITIONS;
-use kontiki_api::kinds::by_resource;
 use kontiki_apiserver::feed::{Fed, Start};
 use kontiki_apiserver::relay::Replicas;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_kinds::Kinds;
+use kontiki_kinds::built_in::by_resource;
+use kontiki_scheme::custom::DEFINITIONS;
 use kontiki_state::{EventKind, Object};
 
 /// Pauses between attempts to follow.

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kontiki_api::Kind;
 use kontiki_apiserver::feed::{Feed, Start};
 use kontiki_apiserver::relay::Replicas;
 use kontiki_base::backoff::Backoff;
@@ -17,6 +16,7 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_scheme::kind::Kind;
 use kontiki_state::{History as _, Relay};
 use tokio::sync::OnceCell;
 

@@ -6,11 +6,11 @@ use axum::body::Body;
 use futures::StreamExt as _;
 use http::header::UPGRADE;
 use http::{HeaderMap, Method};
-use kontiki_api::Kind;
 use kontiki_apiserver::relay::Watches;
 use kontiki_apiserver::{Target, WatchOptions};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use kontiki_state::Revision;
 
 use super::rings::Ring;

@@ -54,9 +54,10 @@ impl Places {
 
     /// The place that a connection keeps after its handshake; `None` if it cannot stay.
     pub(super) fn after_handshake(&self, mut place: Place, has_cert: bool) -> Option<Place> {
-        match has_cert {
-            true => place.uncertified = None,
-            false => place.stranger = Some(take(&self.strangers)?),
+        if has_cert {
+            place.uncertified = None
+        } else {
+            place.stranger = Some(take(&self.strangers)?)
         }
         Some(place)
     }

@@ -70,9 +70,12 @@ impl Listener {
         chunks: BoxStream<'static, Bytes>,
     ) -> Response {
         let is_base64 = self.protocol == BASE64;
-        let message = move |chunk: Bytes| match is_base64 {
-            true => Message::Text(STANDARD.encode(chunk).into()),
-            false => Message::Binary(chunk),
+        let message = move |chunk: Bytes| {
+            if is_base64 {
+                Message::Text(STANDARD.encode(chunk).into())
+            } else {
+                Message::Binary(chunk)
+            }
         };
         // Like upstream, begin with an empty message, so that the client notices immediately that it is connected.
         let first = futures::stream::iter([message(Bytes::new())]);

@@ -1,6 +1,6 @@
 //! Protobuf over HTTP: bodies, answers, lists long and short, watch frames, failures.
 
-use kontiki_api::protobuf;
+use kontiki_apimachinery::protobuf;
 
 use super::*;
 

@@ -8,8 +8,8 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, Device, DeviceAllocationConfiguration, DeviceAllocationResult,
     DeviceAttribute, DeviceRequestAllocationResult, ResourceSliceSpec,
 };
-use kontiki_api::scheduling::node_terms_match;
-use kontiki_api::volumes::NodeRef;
+use kontiki_apimachinery::scheduling::node_terms_match;
+use kontiki_apimachinery::volumes::NodeRef;
 
 use super::{Choice, Claim, DeviceId, Devices, Needs, Offer};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceSelector};
-use kontiki_api::cel::{Budget, Program, Value, Variables};
-use kontiki_api::devices::{DEVICE, compile};
-use kontiki_api::semver::Version;
+use kontiki_apimachinery::semver::Version;
+use kontiki_cel::{Budget, Program, Value, Variables};
+use kontiki_kinds::resource::devices::{DEVICE, compile};
 
 /// A selector, or what is wrong with it.
 #[derive(Debug)]

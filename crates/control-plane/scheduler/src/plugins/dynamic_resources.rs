@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use kontiki_api::scheduling::node_terms_match;
-use kontiki_api::volumes::NodeRef;
+use kontiki_apimachinery::scheduling::node_terms_match;
+use kontiki_apimachinery::volumes::NodeRef;
 
 use crate::devices::{Needs, allocate};
 use crate::framework::{Cycle, Event, Plugin, Rejection, Scope};

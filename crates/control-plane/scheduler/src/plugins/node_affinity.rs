@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
-use kontiki_api::scheduling::{node_affinity_admits, node_term_matches};
+use kontiki_apimachinery::scheduling::{node_affinity_admits, node_term_matches};
 
 use crate::framework::{Cycle, PLUGINS, Plugin, Rejection, Scope, default_normalize};
 use crate::labels::Labels;
@@ -76,9 +76,10 @@ impl Plugin for NodeAffinity {
     }
 
     fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
-        match admits(&cycle.cache.table, cycle.pod, slot) {
-            true => Ok(()),
-            false => Err(Rejection::unresolvable(MISMATCH)),
+        if admits(&cycle.cache.table, cycle.pod, slot) {
+            Ok(())
+        } else {
+            Err(Rejection::unresolvable(MISMATCH))
         }
     }
 

@@ -23,9 +23,10 @@ impl Plugin for NodePorts {
     fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
         let used = &cycle.cache.table.ports[slot];
         let mut ports = cycle.pod.ports.iter();
-        match ports.any(|port| used.iter().any(|other| other.conflicts(port))) {
-            true => Err(Rejection::resolvable(TAKEN)),
-            false => Ok(()),
+        if ports.any(|port| used.iter().any(|other| other.conflicts(port))) {
+            Err(Rejection::resolvable(TAKEN))
+        } else {
+            Ok(())
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
+use kontiki_apimachinery::pod::requests::Resources;
+
 use crate::framework::{Cycle, Event, MAX_SCORE, Plugin, Rejection, Scope};
 use crate::profile::Strategy;
-use crate::resources::Resources;
 
 /// The plugin.
 pub struct NodeResourcesFit;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::Taint;
-use kontiki_api::scheduling::any_tolerates;
+use kontiki_apimachinery::scheduling::any_tolerates;
 
 use crate::framework::{Cycle, Plugin, Rejection, Scope};
 use crate::plugins::taint_toleration::tolerations;

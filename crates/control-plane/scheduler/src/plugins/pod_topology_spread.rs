@@ -155,9 +155,10 @@ impl<'a> Soft<'a> {
                     && is_scored(slot)
                     && cycle.eligible[slot] & wants == wants
             };
-            let pods = match scores_all && wants_all(cycle, wants) {
-                true => Cow::Borrowed(pods),
-                false => count_on(cycle, place, column, counted),
+            let pods = if scores_all && wants_all(cycle, wants) {
+                Cow::Borrowed(pods)
+            } else {
+                count_on(cycle, place, column, counted)
             };
             let ids = scored().map(|slot| column.ids[*slot as usize]);
             let size = n_domains(column, n_nodes, ids);
@@ -279,9 +280,10 @@ impl Plugin for PodTopologySpread {
 
     fn pre_score(&self, cycle: &mut Cycle<'_>, feasible: &[u32]) {
         let needs_all = cycle.asked.defaults.is_empty();
-        let spreads = match needs_all {
-            true => &cycle.pod.soft_spread,
-            false => &cycle.asked.defaults,
+        let spreads = if needs_all {
+            &cycle.pod.soft_spread
+        } else {
+            &cycle.asked.defaults
         };
         let places = &cycle.asked.soft;
         let columns = columns(cycle, places);

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
-use kontiki_api::scheduling::any_tolerates;
+use kontiki_apimachinery::scheduling::any_tolerates;
 
 use crate::framework::{Cycle, Plugin, Rejection, Scope, default_normalize};
 use crate::node_table::NodeTable;
@@ -46,9 +46,10 @@ impl Plugin for TaintToleration {
     }
 
     fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
-        match tolerates(&cycle.cache.table, cycle.pod, slot) {
-            true => Ok(()),
-            false => Err(Rejection::unresolvable(TAINTED)),
+        if tolerates(&cycle.cache.table, cycle.pod, slot) {
+            Ok(())
+        } else {
+            Err(Rejection::unresolvable(TAINTED))
         }
     }
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kontiki_api::volumes::{NodeRef, best, is_reachable};
+use kontiki_apimachinery::volumes::{NodeRef, best, is_reachable};
 
 use crate::framework::{Cycle, Event, Plugin, Rejection, Scope};
 use crate::labels::Labels;

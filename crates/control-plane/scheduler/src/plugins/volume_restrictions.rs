@@ -91,9 +91,10 @@ impl Plugin for VolumeRestrictions {
         {
             return Err(Rejection::resolvable(NO_DISK));
         }
-        match is_taken(cycle) {
-            true => Err(Rejection::resolvable(IN_USE)),
-            false => Ok(()),
+        if is_taken(cycle) {
+            Err(Rejection::resolvable(IN_USE))
+        } else {
+            Ok(())
         }
     }
 

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_scheduler::{Resources, pod_requests};
+use kontiki_apimachinery::pod::requests::{Resources, pod_requests};
 
 use super::Lack;
 use crate::pod::{PodExt as _, qos_class};

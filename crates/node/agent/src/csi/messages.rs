@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
-use kontiki_api::volumes::driver_access_mode;
+use kontiki_apimachinery::volumes::driver_access_mode;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tonic::Status;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
-use kontiki_api::time::rfc3339;
-use kontiki_api::volumes::attachment_name;
+use kontiki_apimachinery::time::rfc3339;
+use kontiki_apimachinery::volumes::attachment_name;
 use serde_json::{Map, Value, json};
 
 use super::messages::{Driver, Publish, Stage};
@@ -60,9 +60,10 @@ async fn publish_one(
     let driver = node.csi.get(&wanted.driver)?;
     let spec = driver_spec(&node.objects, &wanted.driver).await?;
     let is_attached = spec.attach_required != Some(false) && !wanted.is_inline;
-    let publish_context = match is_attached {
-        true => attached(node, &wanted).await?,
-        false => BTreeMap::new(),
+    let publish_context = if is_attached {
+        attached(node, &wanted).await?
+    } else {
+        BTreeMap::new()
     };
     let staged = (driver.stages && !wanted.is_inline)
         .then(|| node.csi.staging(&wanted.driver, &wanted.handle));

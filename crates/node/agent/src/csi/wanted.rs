@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Pod, Secret, SecretReference, Volume};
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
-use kontiki_api::volumes::LOCAL_PATH;
+use kontiki_apimachinery::volumes::LOCAL_PATH;
 
 use super::hex;
 use super::messages::Capability;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
-use kontiki_api::podspec::image::Reference;
+use kontiki_apimachinery::pod::image::Reference;
 use kontiki_runtime::Credentials;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

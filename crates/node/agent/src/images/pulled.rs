@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use kontiki_api::podspec::image::Reference;
+use kontiki_apimachinery::pod::image::Reference;
 use kontiki_runtime::Image;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

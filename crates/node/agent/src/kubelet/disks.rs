@@ -210,9 +210,10 @@ fn space(path: &Path, is_directory: bool) -> Option<Space> {
     Some(Space {
         capacity_bytes,
         available_bytes: found.blocks_available() * block,
-        used_bytes: match is_directory {
-            true => pressure::disk::size(path),
-            false => capacity_bytes.saturating_sub(free),
+        used_bytes: if is_directory {
+            pressure::disk::size(path)
+        } else {
+            capacity_bytes.saturating_sub(free)
         },
         inodes: found.files(),
         inodes_free: found.files_free(),

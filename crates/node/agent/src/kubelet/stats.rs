@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use serde_json::{Value, json};
 
 use super::disks::{Space, VolumeUsed};

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
-use kontiki_api::volumes::{LOCAL_PATH, NODE_ATTRIBUTE, is_for, volume_of};
+use kontiki_apimachinery::volumes::{LOCAL_PATH, NODE_ATTRIBUTE, is_for, volume_of};
 
 use super::volumes::make_dir;
 use super::{PodExt as _, host_path};

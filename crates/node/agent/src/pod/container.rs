@@ -111,9 +111,12 @@ pub fn container(
         let words = words.iter().map(|word| expand(word, known));
         Some(words.collect::<Vec<_>>())
     };
-    let host_or_sandbox = |is_host: bool| match is_host {
-        true => Namespace::Host,
-        false => Namespace::Of(sandbox.to_owned()),
+    let host_or_sandbox = |is_host: bool| {
+        if is_host {
+            Namespace::Host
+        } else {
+            Namespace::Of(sandbox.to_owned())
+        }
     };
     let host_pid = pod.spec().host_pid == Some(true);
     let shares_pid = host_pid || pod.spec().share_process_namespace == Some(true);
@@ -134,9 +137,10 @@ pub fn container(
         cdi_devices: devices::ids(node, pod, container),
         network: host_or_sandbox(pod.on_host_network()),
         ipc: host_or_sandbox(pod.spec().host_ipc == Some(true)),
-        pid: match shares_pid {
-            true => host_or_sandbox(host_pid),
-            false => Namespace::Private,
+        pid: if shares_pid {
+            host_or_sandbox(host_pid)
+        } else {
+            Namespace::Private
         },
         share: share::share(pod, container)?,
         oom_score_adj: share::oom_score(node, pod, container),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
-use kontiki_api::quantity::memory_bytes;
+use kontiki_apimachinery::quantity::memory_bytes;
 use nix::mount::{MsFlags, mount};
 
 use super::PodExt as _;

@@ -1,7 +1,7 @@
 //! The downward API: a pod's fields and a container's resources as text.
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
-use kontiki_api::quantity::{cpu_milli, memory_bytes};
+use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 
 use super::{PodExt as _, total};
 use crate::node::Node;
@@ -103,7 +103,7 @@ pub fn resource(
         .and_then(|map| map.get(name).cloned())
         .map(|quantity| quantity.0);
     let whole = &node.allocatable;
-    let wrong = |error: kontiki_api::quantity::Error| error.to_string();
+    let wrong = |error: kontiki_apimachinery::quantity::Error| error.to_string();
     let is_limit = kind == "limits";
     let amount = match (name, text) {
         ("cpu", Some(text)) => cpu_milli(&text).map_err(wrong)?,

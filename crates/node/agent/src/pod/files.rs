@@ -95,9 +95,10 @@ pub fn resolvers(pod: &Pod, read: impl Fn(&str) -> String) -> String {
     let is_systemds = own
         .lines()
         .any(|line| line.trim() == "nameserver 127.0.0.53");
-    let behind = match is_systemds && !pod.on_host_network() {
-        true => read("/run/systemd/resolve/resolv.conf"),
-        false => String::new(),
+    let behind = if is_systemds && !pod.on_host_network() {
+        read("/run/systemd/resolve/resolv.conf")
+    } else {
+        String::new()
     };
     if behind.is_empty() { own } else { behind }
 }

@@ -29,12 +29,13 @@ pub(super) fn ensure(path: &str, kind: &str) -> Result<(), String> {
         "BlockDevice" => (is(FileTypeExt::is_block_device), "a block device"),
         other => return Err(format!("{other} is an invalid volume type")),
     };
-    match is_right {
-        true => Ok(()),
-        false => Err(format!(
+    if is_right {
+        Ok(())
+    } else {
+        Err(format!(
             "hostPath type check failed: {} is not {wanted}",
             path.display()
-        )),
+        ))
     }
 }
 

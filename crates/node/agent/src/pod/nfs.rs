@@ -43,9 +43,10 @@ impl Share {
             arguments.push("-o".into());
             arguments.push(options.join(",").into());
         }
-        let source = match server.contains(':') && !server.starts_with('[') {
-            true => format!("[{server}]:{path}"),
-            false => format!("{server}:{path}"),
+        let source = if server.contains(':') && !server.starts_with('[') {
+            format!("[{server}]:{path}")
+        } else {
+            format!("{server}:{path}")
         };
         // What users name is no option, whatever it begins with.
         arguments.push("--".into());

@@ -77,9 +77,10 @@ impl Share {
         }
         let mut left = vec![PathBuf::new()];
         while let Some(within) = left.pop() {
-            let folder = match within.as_os_str().is_empty() {
-                true => Ok(root.try_clone()?.into()),
-                false => sub_path::open_plain(&root, &within, OFlag::O_RDONLY | OFlag::O_DIRECTORY),
+            let folder = if within.as_os_str().is_empty() {
+                Ok(root.try_clone()?.into())
+            } else {
+                sub_path::open_plain(&root, &within, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
             };
             // What has moved since it was listed is somebody's at work.
             let Ok(folder) = folder else { continue };

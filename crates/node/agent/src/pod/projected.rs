@@ -125,9 +125,10 @@ impl Projection<'_> {
     ) -> Result<(), String> {
         let is_optional = optional == Some(true);
         let Some(data) = data else {
-            return match is_optional {
-                true => Ok(()),
-                false => Err(format!("{object} not found")),
+            return if is_optional {
+                Ok(())
+            } else {
+                Err(format!("{object} not found"))
             };
         };
         let Some(items) = items.filter(|items| !items.is_empty()) else {
@@ -180,9 +181,10 @@ impl Projection<'_> {
         let token = self.node.tokens.get(self.pod, source);
         let token = token.ok_or("failed to fetch token")?;
         let owner = only_user(self.pod);
-        let mode = match owner.is_some() || self.pod.fs_group().is_some() {
-            true => PRIVATE_MODE,
-            false => self.mode as u32,
+        let mode = if owner.is_some() || self.pod.fs_group().is_some() {
+            PRIVATE_MODE
+        } else {
+            self.mode as u32
         };
         let file = File {
             owner,

@@ -120,9 +120,10 @@ fn seccomp(node: &Node, profile: Option<SeccompProfile>) -> Result<Seccomp, Stri
                 .components()
                 .all(|part| matches!(part, Component::Normal(_)));
             let path = node.data_dir.join(PROFILES).join(&name);
-            let text = match is_within && !name.is_empty() {
-                true => std::fs::read_to_string(&path).map_err(|error| error.to_string()),
-                false => Err("it must stay within the folder of profiles".to_owned()),
+            let text = if is_within && !name.is_empty() {
+                std::fs::read_to_string(&path).map_err(|error| error.to_string())
+            } else {
+                Err("it must stay within the folder of profiles".to_owned())
             };
             let text = text.map_err(|error| {
                 format!("cannot load seccomp profile {:?}: {error}", path.display())

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kontiki_api::quantity::{self, cpu_milli, memory_bytes};
+use kontiki_apimachinery::quantity;
+use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_runtime::Share;
 
 use super::{PodExt as _, qos_class};

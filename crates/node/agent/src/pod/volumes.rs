@@ -44,9 +44,10 @@ fn ensure_one(node: &Node, pod: &Pod, place: &Place, volume: &Volume) -> Result<
     // A volume that an earlier agent has written to disk remains there, because containers have mounted it.
     let is_secret = volume.secret.is_some() || volume.projected.is_some();
     let is_new = !atomic_writer::has_written(&root);
-    let placed = match is_secret && is_new {
-        true => empty_dir::in_memory(node, &root),
-        false => Ok(()),
+    let placed = if is_secret && is_new {
+        empty_dir::in_memory(node, &root)
+    } else {
+        Ok(())
     };
     let written = placed.and_then(|()| atomic_writer::write(&root, &files, group));
     written.map_err(|error| error.to_string())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kontiki_api::quantity::memory_bytes;
+use kontiki_apimachinery::quantity::memory_bytes;
 use kontiki_runtime::labels;
 
 use crate::node::Node;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_scheduler::pod_requests;
+use kontiki_apimachinery::pod::requests::pod_requests;
 
 use crate::pod::PodExt as _;
 

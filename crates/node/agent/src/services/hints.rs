@@ -35,9 +35,10 @@ impl Hint {
         if names.peek().is_none() {
             return Self::Silent;
         }
-        match names.any(|name| name == own) {
-            true => Self::Here,
-            false => Self::Elsewhere,
+        if names.any(|name| name == own) {
+            Self::Here
+        } else {
+            Self::Elsewhere
         }
     }
 }

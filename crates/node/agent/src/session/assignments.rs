@@ -33,9 +33,10 @@ impl Assignments {
         }
         self.last = Some(message.sequence);
         let begun = self.parts.take();
-        let begun = match message.complete {
-            true => Some(Vec::new()),
-            false => begun,
+        let begun = if message.complete {
+            Some(Vec::new())
+        } else {
+            begun
         };
         let complete = begun.is_some();
         let mut changes = begun.unwrap_or_default();

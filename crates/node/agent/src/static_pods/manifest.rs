@@ -70,7 +70,7 @@ fn pod(node_name: &str, path: &str, text: &str) -> Result<Pod, String> {
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
         return Err("its kind is not Pod of v1".to_owned());
     }
-    let kind = kontiki_api::by_resource("pods").ok_or("pods are not known")?;
+    let kind = kontiki_kinds::by_resource("pods").ok_or("pods are not known")?;
     kind.check(&mut value)?;
     let mut hash = Sha256::new();
     for part in [node_name, path, &value.to_string()] {

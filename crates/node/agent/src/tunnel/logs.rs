@@ -54,9 +54,10 @@ async fn send(node: &Node, request: &LogRequest, outbound: &Outbound) -> Result<
 async fn container_id(node: &Node, request: &LogRequest) -> Result<String, Failure> {
     let container = &request.container;
     let attempts = containers::attempts(node, &request.pod_uid, container).await?;
-    let found = match request.previous {
-        true => last_ended(node, request).filter(|id| attempts.contains(id)),
-        false => attempts.into_iter().next(),
+    let found = if request.previous {
+        last_ended(node, request).filter(|id| attempts.contains(id))
+    } else {
+        attempts.into_iter().next()
     };
     if let Some(id) = found {
         return Ok(id);

@@ -16,9 +16,10 @@ impl Worker {
         if !self.memory.was_final || self.is_reclaimed {
             return Ok(());
         }
-        let reclaimed = match is_evicted(&self.last) {
-            true => self.remove_evicted().await,
-            false => self.remove_volumes(),
+        let reclaimed = if is_evicted(&self.last) {
+            self.remove_evicted().await
+        } else {
+            self.remove_volumes()
         };
         // Also after a failure: the node must be able to evict further pods.
         self.mailbox.note_settled();

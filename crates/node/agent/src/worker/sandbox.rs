@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
-use kontiki_api::podspec::lasting_ports;
+use kontiki_apimachinery::pod::sidecars::lasting_ports;
 use kontiki_network::{HostPort, PodPort};
 use kontiki_runtime::{Error as RuntimeError, labels};
 

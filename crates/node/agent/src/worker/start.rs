@@ -112,9 +112,10 @@ impl Worker {
         let mut work = pin!(work);
         let mut is_lost = false;
         let done = loop {
-            let pause = match is_lost {
-                true => super::RETRY,
-                false => self.until_deadline().min(self.until_volumes()),
+            let pause = if is_lost {
+                super::RETRY
+            } else {
+                self.until_deadline().min(self.until_volumes())
             };
             tokio::select! {
                 biased;
@@ -140,9 +141,10 @@ impl Worker {
             }
         };
         // The messages processed here may require further steps.
-        match is_lost {
-            true => mailbox.relist(),
-            false => mailbox.poke(),
+        if is_lost {
+            mailbox.relist()
+        } else {
+            mailbox.poke()
         }
         done
     }

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
     Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
     ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodCondition, PodIP, PodStatus,
 };
-use kontiki_api::time::time;
+use kontiki_apimachinery::time::time;
 use kontiki_runtime::{Container, Run, labels};
 
 use super::instances::{Instance as _, Instances, initialized};

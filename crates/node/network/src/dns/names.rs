@@ -124,9 +124,10 @@ impl Zone {
                 let second = self.second.as_ref();
                 let is_there = self.first.has_namespace(namespace)
                     || second.is_some_and(|second| second.has_namespace(namespace));
-                match is_there {
-                    true => Answer::NoData,
-                    false => Answer::NoName,
+                if is_there {
+                    Answer::NoData
+                } else {
+                    Answer::NoName
                 }
             }
             [inner @ .., service, namespace, "svc"] => {
@@ -304,9 +305,10 @@ impl Asked<'_> {
             [label] => {
                 let hosts = service.hosts.iter().filter(|host| host.label() == *label);
                 let ips: Vec<A> = hosts.map(|host| host.ip).collect();
-                match ips.is_empty() {
-                    true => Answer::NoName,
-                    false => self.addresses(ips),
+                if ips.is_empty() {
+                    Answer::NoName
+                } else {
+                    self.addresses(ips)
                 }
             }
             [port, protocol] => {

@@ -107,9 +107,10 @@ fn told(answer: &[u8]) -> String {
     });
     let mut records: Vec<String> = records.collect();
     records.sort();
-    match records.is_empty() {
-        true => format!("{:?}", answer.rcode()),
-        false => records.join(" "),
+    if records.is_empty() {
+        format!("{:?}", answer.rcode())
+    } else {
+        records.join(" ")
     }
 }
 

@@ -201,9 +201,10 @@ fn seconds(reply: &Reply) -> u32 {
         RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
         _ => None,
     });
-    let shortest = match reply.answers.is_empty() {
-        false => reply.answers.iter().map(|record| record.ttl).min(),
-        true => none.min(),
+    let shortest = if !reply.answers.is_empty() {
+        reply.answers.iter().map(|record| record.ttl).min()
+    } else {
+        none.min()
     };
     shortest.unwrap_or(0).min(CACHE_SECONDS)
 }

@@ -51,9 +51,10 @@ impl<A: Address> Frame<A> {
         // A pod that connects to itself through a service must see another source address.
         let own = (0..self.n_pods).filter_map(|offset| self.pod_cidr.at(offset));
         let own: Vec<String> = own.map(to_itself).collect();
-        let own = match own.is_empty() {
-            true => String::new(),
-            false => format!("elements = {{ {} }}", own.join(", ")),
+        let own = if own.is_empty() {
+            String::new()
+        } else {
+            format!("elements = {{ {} }}", own.join(", "))
         };
         format!(
             "  set hairpin {{ type {kind} . {kind}; {own} }}

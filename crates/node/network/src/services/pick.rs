@@ -99,9 +99,10 @@ impl Pick {
     /// Its rules.
     pub fn rules<A: Address>(self, cluster_cidr: Cidr<A>) -> Vec<String> {
         let ip = A::WORD;
-        let (key, map) = match self.on_node {
-            true => (String::new(), "node_endpoints"),
-            false => (format!("{ip} daddr . "), "endpoints"),
+        let (key, map) = if self.on_node {
+            (String::new(), "node_endpoints")
+        } else {
+            (format!("{ip} daddr . "), "endpoints")
         };
         // `nft` 1.0 takes no rule with a random number in a key once the map is there; a mark it does.
         let dnat = |n: usize, first: u32| {

@@ -188,9 +188,10 @@ fn of_match(found: &HttpRouteMatch) -> Match {
     let value = path.map_or("/", |path| path.value.as_str());
     let is_exact = path.is_some_and(|path| path.r#type.as_deref() == Some("Exact"));
     Match {
-        path: match is_exact {
-            true => PathMatch::Exact(value.to_owned()),
-            false => PathMatch::prefix(value),
+        path: if is_exact {
+            PathMatch::Exact(value.to_owned())
+        } else {
+            PathMatch::prefix(value)
         },
         method: found.method.clone(),
         headers: found.headers.iter().map(Condition::header).collect(),

@@ -159,9 +159,10 @@ fn root_dir(found: &SystemInfo) -> String {
         .as_ref()
         .and_then(|it| it.address.as_deref());
     let (socket, folder) = CONTAINERD;
-    match is_by_containerd && address == Some(socket) {
-        true => folder.to_owned(),
-        false => found.docker_root_dir.clone().unwrap_or_default(),
+    if is_by_containerd && address == Some(socket) {
+        folder.to_owned()
+    } else {
+        found.docker_root_dir.clone().unwrap_or_default()
     }
 }
 

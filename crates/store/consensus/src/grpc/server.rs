@@ -386,9 +386,10 @@ fn read(request: proto::PeerRequest) -> Result<transport::Request, Status> {
 }
 
 fn check(payload: &[u8], sum: u32) -> Result<(), Status> {
-    match crc32fast::hash(payload) == sum {
-        true => Ok(()),
-        false => Err(Status::invalid_argument("checksum differs")),
+    if crc32fast::hash(payload) == sum {
+        Ok(())
+    } else {
+        Err(Status::invalid_argument("checksum differs"))
     }
 }
 

@@ -67,9 +67,10 @@ impl Keyring {
             }
         }
         self.settled = None;
-        match self.keys.len() <= KEYS {
-            true => Ok(()),
-            false => Err(Refusal::TooManyKeys),
+        if self.keys.len() <= KEYS {
+            Ok(())
+        } else {
+            Err(Refusal::TooManyKeys)
         }
     }
 
@@ -132,9 +133,10 @@ fn key(text: &str) -> Result<SealingKey, String> {
     let secret = secret_from_hex(secret).ok_or("the secret is not 64 hex digits")?;
     let created = created.parse().map_err(|_| "CREATED is not a number")?;
     let key = SealingKey::new(secret, created);
-    match key.id.to_string() == id {
-        true => Ok(key),
-        false => Err(format!("the secret is not that of key {id}")),
+    if key.id.to_string() == id {
+        Ok(key)
+    } else {
+        Err(format!("the secret is not that of key {id}"))
     }
 }
 

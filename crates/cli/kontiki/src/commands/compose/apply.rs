@@ -241,9 +241,10 @@ fn is(object: &Value, condition: Condition) -> bool {
         _ => (
             number("replicas"),
             // While old pods are left, they may be those that are available.
-            match number("replicas") > number("updatedReplicas") {
-                true => 0,
-                false => number("availableReplicas"),
+            if number("replicas") > number("updatedReplicas") {
+                0
+            } else {
+                number("availableReplicas")
             },
             object["spec"]["replicas"].as_i64().unwrap_or(1),
         ),

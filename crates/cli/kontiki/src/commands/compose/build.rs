@@ -41,16 +41,18 @@ pub fn take(service: &mut Keys<'_>, names: &Names, image: &str) -> Result<Option
     };
     let context = build.text("context")?.unwrap_or_else(|| ".".to_owned());
     let is_far = context.contains("://") || context.starts_with("git@");
-    let context = match is_far {
-        true => context,
-        false => names.folder.join(context).display().to_string(),
+    let context = if is_far {
+        context
+    } else {
+        names.folder.join(context).display().to_string()
     };
     let mut args = vec!["build".to_owned(), "--tag".to_owned(), image.to_owned()];
     if let Some(file) = build.text("dockerfile")? {
         // Docker looks for it in the context if that is somewhere else.
-        let file = match is_far {
-            true => file,
-            false => Path::new(&context).join(file).display().to_string(),
+        let file = if is_far {
+            file
+        } else {
+            Path::new(&context).join(file).display().to_string()
         };
         args.extend(["--file".to_owned(), file]);
     }

@@ -164,9 +164,10 @@ fn granted(
 ) -> Result<()> {
     let source = keys.text("source")?.context("source is missing")?;
     let target = keys.text("target")?.unwrap_or_else(|| source.clone());
-    let path = match target.starts_with('/') {
-        true => target,
-        false => format!("{folder}{target}"),
+    let path = if target.starts_with('/') {
+        target
+    } else {
+        format!("{folder}{target}")
     };
     let mut item = json!({"key": "content", "path": "content"});
     if let Some(mode) = keys.text("mode")? {

@@ -61,9 +61,10 @@ fn addresses(service: &Value) -> Vec<String> {
     let Some(ip) = service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str() else {
         return Vec::new();
     };
-    let host = match ip.contains(':') {
-        true => format!("[{ip}]"),
-        false => ip.to_owned(),
+    let host = if ip.contains(':') {
+        format!("[{ip}]")
+    } else {
+        ip.to_owned()
     };
     let ports = service["spec"]["ports"].as_array().into_iter().flatten();
     ports

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use kontiki_api::selector::LabelSelector;
+use kontiki_apimachinery::selector::LabelSelector;
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -6,11 +6,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::Result;
-use kontiki_api::k8s_openapi::api::core::v1::ResourceQuota;
-use kontiki_api::k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kontiki_api::k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_api::podspec::selectors;
-use kontiki_api::quota::{Change as Use, Owned, charge};
+use k8s_openapi::api::core::v1::ResourceQuota;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kontiki_apimachinery::selector::typed;
+use kontiki_policy::quota::{Change as Use, Owned, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
 use serde_json::{Value, json};
 
@@ -315,7 +315,7 @@ async fn forget(
     placement::list(objects, "pods", |other| {
         let labels = serde_json::from_value(other["metadata"]["labels"].clone()).ok();
         if other["metadata"]["namespace"] == *namespace
-            && selectors::matches(&selector, labels.as_ref())
+            && typed::matches(&selector, labels.as_ref())
         {
             let uid = other["metadata"]["uid"].as_str().unwrap_or_default();
             scheduler.pod_removed(uid, 0);

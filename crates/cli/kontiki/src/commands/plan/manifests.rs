@@ -38,9 +38,10 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
 
 /// A file, or the manifests of a folder.
 fn expand(path: &Path) -> Result<Vec<PathBuf>> {
-    match path.is_dir() {
-        true => in_folder(path),
-        false => Ok(vec![path.to_owned()]),
+    if path.is_dir() {
+        in_folder(path)
+    } else {
+        Ok(vec![path.to_owned()])
     }
 }
 

@@ -1,7 +1,7 @@
 //! The pods that the controller of a changed object would create.
 
 use anyhow::Result;
-use kontiki_api::k8s_openapi::api::core::v1::PodSpec;
+use k8s_openapi::api::core::v1::PodSpec;
 use kontiki_controllers::tolerate;
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use kontiki_api::time;
+use kontiki_apimachinery::time;
 use kontiki_base::clock::SharedClock;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;

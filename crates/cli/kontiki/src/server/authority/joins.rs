@@ -15,8 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kontiki_api::kinds::by_resource;
-use kontiki_api::meta::names::dns1123_subdomain;
+use kontiki_apimachinery::meta::names::dns1123_subdomain;
 use kontiki_apiserver::revocation::{OpenConnections, Record};
 use kontiki_apiserver::{
     Answer, ApiServer, Context, DeleteOptions, GetOptions, ListOptions, Target, User, WriteOptions,
@@ -27,6 +26,7 @@ use kontiki_grpc::{
     ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
     ServerIdentity, TokenInfo,
 };
+use kontiki_kinds::built_in::by_resource;
 use kontiki_proto::cluster as proto;
 use serde_json::{Value, json};
 use sha2::Digest as _;
@@ -382,9 +382,10 @@ fn is_alive(node: &Value) -> bool {
 /// replicas.
 fn check_host(host: &str, service_ip: &str) -> Result<(), String> {
     if let Ok(address) = host.parse::<IpAddr>() {
-        return match address.to_canonical().to_string() == service_ip {
-            true => Err("is an address of the replicas".to_owned()),
-            false => Ok(()),
+        return if address.to_canonical().to_string() == service_ip {
+            Err("is an address of the replicas".to_owned())
+        } else {
+            Ok(())
         };
     }
     if host == "kubernetes" || host.starts_with("kubernetes.") {

@@ -1,7 +1,7 @@
 //! Evaluating a policy once: the failures of its validations, and its audit annotations.
 
-use kontiki_api::cel::{self, Budget, Value as Cel, Variables, admission};
 use kontiki_base::status::Reason;
+use kontiki_cel::{Budget, Value as Cel, Variables, admission};
 use serde_json::Value;
 
 use super::super::expressions::limited;
@@ -50,7 +50,7 @@ impl Policy {
                 return decision;
             }
         }
-        let mut budget = Budget::units(cel::TOTAL_UNITS);
+        let mut budget = Budget::units(kontiki_cel::TOTAL_UNITS);
         for (i, validation) in self.validations.iter().enumerate() {
             let verdict = self.validate(validation, &variables, &mut budget);
             decision

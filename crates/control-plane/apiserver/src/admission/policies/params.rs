@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_api::selector::LabelSelector;
+use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_state::Object;
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! A ValidatingAdmissionPolicy, compiled once for each of its revisions.
 
-use kontiki_api::cel::admission::{condition, policy, policy_conditions, without_authorizer};
-use kontiki_api::cel::{CompileError, Environment, Program, Type};
 use kontiki_base::status::Reason;
+use kontiki_cel::admission::{condition, policy, policy_conditions, without_authorizer};
+use kontiki_cel::{CompileError, Environment, Program, Type};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::meta::Meta;
+use kontiki_apimachinery::meta::Meta;
 use serde_json::Value;
 
 use super::items;

@@ -1,8 +1,8 @@
 //! Sends a review to a webhook and decodes the response.
 
 use bytes::Bytes;
-use kontiki_api::Kind;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
 use super::super::Request;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kontiki_api::Kind;
-use kontiki_api::cel::admission;
 use kontiki_base::status::Status;
+use kontiki_cel::admission;
+use kontiki_scheme::kind::Kind;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! Applies the patch of a webhook in the version that was sent to it, and converts the result back.
 
-use kontiki_api::Kind;
-use kontiki_api::size::Size;
+use kontiki_apimachinery::size::Size;
 use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
 use serde_json::Value;
 
 use super::super::Request;

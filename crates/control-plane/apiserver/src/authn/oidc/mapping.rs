@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::cel::{self, Budget, Environment, Program, Type, Variables};
-use kontiki_api::meta::names::dns1123_subdomain;
+use kontiki_apimachinery::meta::names::dns1123_subdomain;
+use kontiki_cel::{Budget, Environment, Program, Type, Variables};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -345,8 +345,8 @@ impl Expression {
     }
 
     fn evaluate(&self, input: &Value) -> Result<Value, Rejection> {
-        let variables = Variables::new().with(self.variable, cel::Value::json(input));
-        let mut budget = Budget::units(cel::PER_CALL_UNITS);
+        let variables = Variables::new().with(self.variable, kontiki_cel::Value::json(input));
+        let mut budget = Budget::units(kontiki_cel::PER_CALL_UNITS);
         let value = self.program.evaluate(&variables, &mut budget);
         let value = value.map_err(|error| self.rejection(&error.to_string()))?;
         value

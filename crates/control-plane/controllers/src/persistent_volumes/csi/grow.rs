@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod,
 };
-use kontiki_api::volumes::{LOCAL_PATH, capacity, claims_of, requested};
+use kontiki_apimachinery::volumes::{LOCAL_PATH, capacity, claims_of, requested};
 use serde_json::{Value, json};
 
 use super::RETRY_MS;
@@ -61,9 +61,10 @@ fn is_pending(claim: &PersistentVolumeClaim) -> bool {
 impl Work<'_> {
     /// What both calls say of the volume, or `None` when a secret is missing.
     fn request(&mut self, on_node: bool) -> Result<Option<Value>, Error> {
-        let secret = match on_node {
-            true => &self.source.node_expand_secret_ref,
-            false => &self.source.controller_expand_secret_ref,
+        let secret = if on_node {
+            &self.source.node_expand_secret_ref
+        } else {
+            &self.source.controller_expand_secret_ref
         };
         let secrets = match secrets(self.view, secret.as_ref())? {
             Ok(secrets) => secrets,

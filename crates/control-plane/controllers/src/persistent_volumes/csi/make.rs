@@ -15,9 +15,9 @@ use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, SecretReference,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
-use kontiki_api::meta::{add_finalizer, remove_finalizer};
-use kontiki_api::quantity::{Format, Quantity};
-use kontiki_api::volumes::{allows, class_of, requested};
+use kontiki_apimachinery::meta::{add_finalizer, remove_finalizer};
+use kontiki_apimachinery::quantity::{Format, Quantity};
+use kontiki_apimachinery::volumes::{allows, class_of, requested};
 use serde_json::{Value, json};
 
 use super::{DELETION_SECRET, RETRY_MS};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kontiki_api::Subresource;
 use kontiki_apiserver::{Body, DeleteOptions, PatchType, WriteOptions};
+use kontiki_scheme::kind::Subresource;
 
 use super::*;
 

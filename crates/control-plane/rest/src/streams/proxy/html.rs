@@ -269,8 +269,8 @@ fn attribute_values(tag: &[u8], mut at: usize) -> Vec<(String, std::ops::Range<u
 #[cfg(test)]
 mod tests {
     use http::HeaderMap;
-    use kontiki_api::Kinds;
     use kontiki_apiserver::Target;
+    use kontiki_kinds::Kinds;
 
     use super::*;
 

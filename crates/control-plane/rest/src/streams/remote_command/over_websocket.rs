@@ -82,10 +82,7 @@ async fn say_all<W: AsyncWrite + Unpin>(
     loop {
         let said = tokio::select! {
             biased;
-            answer = asked.recv() => match writer.answer(answer).await? {
-                true => continue,
-                false => return Ok(()),
-            },
+            answer = asked.recv() => if writer.answer(answer).await? { continue } else { return Ok(()) },
             said = from_node.next() => said,
         };
         let (number, data) = match said {

@@ -27,12 +27,13 @@ impl crate::tokens::Issuer for (Numbers, SharedClock) {
             (request.pod_uid.as_str(), request.service_account.as_str()),
             ("u1", "robot")
         );
-        let answer = match self.0.is_away.load(Ordering::SeqCst) {
-            true => Err(tonic::Status::unavailable("away")),
-            false => Ok(RequestTokenResponse {
+        let answer = if self.0.is_away.load(Ordering::SeqCst) {
+            Err(tonic::Status::unavailable("away"))
+        } else {
+            Ok(RequestTokenResponse {
                 token: format!("t{}", self.0.n_issued.fetch_add(1, Ordering::SeqCst) + 1),
                 expires_unix_ms: (self.1.unix_ms() + LIFE_MS) as i64,
-            }),
+            })
         };
         Box::pin(std::future::ready(answer))
     }

@@ -28,11 +28,12 @@ pub fn network(folder: &Path) -> Result<Value> {
     let text = fs::read(path).map_err(failed)?;
     let network: Value = serde_json::from_slice(&text)
         .map_err(|error| failed(format!("{}: {error}", path.display())))?;
-    let mut network = match network["plugins"].is_array() {
-        true => network,
-        false => json!({
+    let mut network = if network["plugins"].is_array() {
+        network
+    } else {
+        json!({
             "cniVersion": network["cniVersion"], "name": network["name"], "plugins": [network],
-        }),
+        })
     };
     // Of the versions that it is written for, the newest that is known here.
     let versions = network["cniVersions"].as_array().into_iter().flatten();

@@ -1,6 +1,6 @@
 //! Renews the certificates of nodes, gateways and administrators, who authenticate with their current one.
 
-use kontiki_api::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::relay::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apiserver::revocation::{NODE_PREFIX, voiding_record};

@@ -1,6 +1,6 @@
 //! What a review says of a request: subresources with objects of their own, streams, the options as they were sent.
 
-use kontiki_api::Subresource;
+use kontiki_scheme::kind::Subresource;
 
 use super::*;
 use crate::options::{FieldValidation, PatchType, Propagation};

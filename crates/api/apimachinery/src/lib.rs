@@ -1,0 +1,25 @@
+//! The building blocks of the Kubernetes API, named after upstream's `k8s.io/apimachinery`: metadata, quantities, selectors,
+//! field errors, schemas and the protobuf encoding, and helpers for pods, volumes and scheduling that several components share.
+//!
+//! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the store.
+
+pub mod conditions;
+pub mod field_error;
+pub mod field_path;
+pub mod ip;
+pub mod json;
+pub mod meta;
+pub mod names;
+pub mod network_policy;
+pub mod pattern;
+pub mod pod;
+pub mod protobuf;
+pub mod quantity;
+pub mod request_info;
+pub mod scheduling;
+pub mod schema;
+pub mod selector;
+pub mod semver;
+pub mod size;
+pub mod time;
+pub mod volumes;

@@ -1,0 +1,7 @@
+//! Kinds of the API group `apps`.
+
+pub mod controller_revision;
+pub mod daemon_set;
+pub mod deployment;
+pub mod replica_set;
+pub mod stateful_set;

@@ -1,0 +1,9 @@
+//! Kinds of the API groups for authentication, authorization and certificates.
+
+pub mod certificate_signing_request;
+pub mod local_subject_access_review;
+pub mod self_subject_access_review;
+pub mod self_subject_review;
+pub mod self_subject_rules_review;
+pub mod subject_access_review;
+pub mod token_review;

@@ -1,0 +1,222 @@
+//! The list of kinds, one file each, and lookups in it.
+//!
+//! To add a kind: a file in `kinds/` and a line in `KINDS`. Routes, discovery, key prefixes, tables and OpenAPI
+//! follow from it.
+
+use kontiki_scheme::kind::Kind;
+
+use crate::admissionregistration::{
+    mutating_webhook_configuration, validating_admission_policy,
+    validating_admission_policy_binding, validating_webhook_configuration,
+};
+use crate::apps::{controller_revision, daemon_set, deployment, replica_set, stateful_set};
+use crate::auth::{
+    certificate_signing_request, local_subject_access_review, self_subject_access_review,
+    self_subject_review, self_subject_rules_review, subject_access_review, token_review,
+};
+use crate::autoscaling::horizontal_pod_autoscaler;
+use crate::batch::{cron_job, job};
+use crate::cluster::{lease, pod_disruption_budget, priority_class, runtime_class};
+use crate::core::{
+    binding, component_status, config_map, endpoints, event, limit_range, namespace, node,
+    persistent_volume, persistent_volume_claim, pod, pod_template, replication_controller,
+    resource_quota, secret, service, service_account,
+};
+use crate::extensions::{api_service, custom_resource_definition};
+use crate::flow_control::{flow_schema, priority_level_configuration};
+use crate::metrics::{node_metrics, pod_metrics};
+use crate::networking::{
+    endpoint_slice, ingress, ingress_class, ip_address, network_policy, service_cidr,
+};
+use crate::rbac::{cluster_role, cluster_role_binding, role, role_binding};
+use crate::resource::{device_class, resource_claim, resource_claim_template, resource_slice};
+use crate::storage::{
+    csi_driver, csi_node, csi_storage_capacity, storage_class, volume_attachment,
+    volume_attributes_class,
+};
+
+/// All kinds in all served versions, in the order of discovery: groups as upstream lists them, the preferred version of
+/// a group first.
+pub static KINDS: &[&Kind] = &[
+    &binding::KIND,
+    &component_status::KIND,
+    &config_map::KIND,
+    &endpoints::KIND,
+    &event::KIND,
+    &limit_range::KIND,
+    &namespace::KIND,
+    &node::KIND,
+    &persistent_volume_claim::KIND,
+    &persistent_volume::KIND,
+    &pod::KIND,
+    &pod_template::KIND,
+    &replication_controller::KIND,
+    &resource_quota::KIND,
+    &secret::KIND,
+    &service_account::KIND,
+    &service::KIND,
+    &api_service::KIND,
+    &controller_revision::KIND,
+    &daemon_set::KIND,
+    &deployment::KIND,
+    &replica_set::KIND,
+    &stateful_set::KIND,
+    &event::events_v1::KIND,
+    &self_subject_review::KIND,
+    &token_review::KIND,
+    &local_subject_access_review::KIND,
+    &self_subject_access_review::KIND,
+    &self_subject_rules_review::KIND,
+    &subject_access_review::KIND,
+    &horizontal_pod_autoscaler::KIND,
+    &horizontal_pod_autoscaler::v1::KIND,
+    &cron_job::KIND,
+    &job::KIND,
+    &certificate_signing_request::KIND,
+    &ingress::KIND,
+    &ingress_class::KIND,
+    &ip_address::KIND,
+    &network_policy::KIND,
+    &service_cidr::KIND,
+    &pod_disruption_budget::KIND,
+    &cluster_role_binding::KIND,
+    &cluster_role::KIND,
+    &role_binding::KIND,
+    &role::KIND,
+    &csi_driver::KIND,
+    &csi_node::KIND,
+    &csi_storage_capacity::KIND,
+    &storage_class::KIND,
+    &volume_attachment::KIND,
+    &volume_attributes_class::KIND,
+    &mutating_webhook_configuration::KIND,
+    &validating_admission_policy::KIND,
+    &validating_admission_policy_binding::KIND,
+    &validating_webhook_configuration::KIND,
+    &custom_resource_definition::KIND,
+    &priority_class::KIND,
+    &lease::KIND,
+    &runtime_class::KIND,
+    &endpoint_slice::KIND,
+    &device_class::KIND,
+    &resource_claim::KIND,
+    &resource_claim_template::KIND,
+    &resource_slice::KIND,
+    &flow_schema::KIND,
+    &priority_level_configuration::KIND,
+    &node_metrics::KIND,
+    &pod_metrics::KIND,
+];
+
+/// The kinds in the versions that are stored: each resource of the store once.
+pub fn stored() -> impl Iterator<Item = &'static Kind> {
+    KINDS.iter().copied().filter(|kind| kind.is_stored())
+}
+
+/// The stored kind of a resource id such as `pods` or `deployments.apps`.
+pub fn by_resource(id: &str) -> Option<&'static Kind> {
+    let (plural, group) = id.split_once('.').unwrap_or((id, ""));
+    stored().find(|kind| kind.plural() == plural && kind.group() == group)
+}
+
+/// The kind that a URL names.
+pub fn by_path(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
+    KINDS
+        .iter()
+        .copied()
+        .find(|kind| kind.plural() == plural && kind.group() == group && kind.version() == version)
+}
+
+/// The kind of `apiVersion` and `kind`.
+pub fn by_gvk(api_version: &str, kind: &str) -> Option<&'static Kind> {
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let mut kinds = KINDS.iter().copied();
+    kinds.find(|known| known.kind() == kind && known.group() == group && known.version() == version)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn lookups_agree() {
+        for kind in KINDS {
+            assert_eq!(by_resource(kind.resource()), Some(kind.stored()));
+            assert_eq!(
+                by_path(kind.group(), kind.version(), kind.plural()),
+                Some(*kind)
+            );
+            assert_eq!(by_gvk(kind.api_version(), kind.kind()), Some(*kind));
+            assert_eq!(
+                kind.stored().in_version(kind.api_version()).as_ref(),
+                Some(*kind)
+            );
+        }
+        assert_eq!(
+            &**by_gvk("apps/v1", "Deployment").unwrap().resource(),
+            "deployments.apps"
+        );
+        assert!(by_path("", "v1", "deployments").is_none());
+    }
+
+    #[test]
+    fn a_new_object_has_the_status_that_go_gives_it() {
+        for (resource, status) in [
+            ("deployments.apps", json!({})),
+            ("replicasets.apps", json!({"replicas": 0})),
+            (
+                "volumeattachments.storage.k8s.io",
+                json!({"attached": false}),
+            ),
+        ] {
+            let mut made = json!({"metadata": {"name": "x"}, "status": {"replicas": 9}});
+            by_resource(resource).unwrap().prepare_create(&mut made);
+            assert_eq!(made["status"], status, "{resource}");
+        }
+    }
+
+    #[test]
+    fn amounts_that_were_stored_more_exactly_hinder_no_update() {
+        let resources = json!({"limits": {"cpu": "1u"}});
+        let container = json!({"name": "a", "image": "b", "resources": resources});
+        let spec = json!({"restartPolicy": "Never", "containers": [container]});
+        let job = json!({"metadata": {"uid": "u"}, "spec": {"template": {"spec": spec}}});
+        for (resource, object, at) in [
+            ("pods", json!({"spec": spec}), "/spec"),
+            ("jobs.batch", job, "/spec/template/spec"),
+        ] {
+            let kind = by_resource(resource).unwrap();
+            let old = crate::testing::created(kind, &object);
+            let mut new = old.clone();
+            kontiki_apimachinery::schema::check(kind.schema(), &mut new).unwrap();
+            let cpu = format!("{at}/containers/0/resources/limits/cpu");
+            assert_eq!(new.pointer(&cpu), Some(&json!("1m")));
+            assert_eq!(kind.validate(&new, Some(&old)), [], "{resource}");
+            *new.pointer_mut(&cpu).unwrap() = json!("2m");
+            assert_ne!(kind.validate(&new, Some(&old)), [], "{resource}");
+        }
+    }
+
+    #[test]
+    fn static_data_is_coherent() {
+        for kind in KINDS {
+            assert_eq!(kind.singular(), kind.kind().to_lowercase(), "{kind:?}");
+            let empty = json!({"metadata": {"name": "x"}});
+            assert_eq!(kind.row(&empty, 0).len(), kind.n_columns(), "{kind:?}");
+            let fields: Vec<&str> = kind.fields(&empty).iter().map(|(name, _)| *name).collect();
+            let selectable: Vec<&str> = (kind.selectable().into_iter())
+                .map(|field| kind.stored_field(field))
+                .collect();
+            if kind.is_stored() {
+                assert_eq!(fields, selectable, "{kind:?}");
+            } else {
+                assert!(
+                    selectable.iter().all(|field| fields.contains(field)),
+                    "{kind:?}"
+                );
+            }
+        }
+    }
+}

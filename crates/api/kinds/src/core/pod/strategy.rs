@@ -1,0 +1,373 @@
+//! Defaults of a pod, and the preparation of creates and status updates (upstream `registry/core/pod/strategy.go`).
+
+use std::collections::HashSet;
+
+use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
+use kontiki_apimachinery::field_path::Given;
+use kontiki_apimachinery::json::{
+    Fields, each, ensure, find, into_object, or, or_pointer, or_zero, text, unset,
+};
+use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::size::{Budget, Size};
+use kontiki_base::limits::OBJECT_BYTES;
+use serde_json::{Value, json};
+
+use super::admission;
+use crate::pod_spec::{annotations, defaults, of_pod};
+
+/// Defaults of a pod: those of its spec and a few that templates do not get.
+pub fn default(pod: &mut Value) {
+    let spec = ensure(into_object(pod), "spec");
+    defaults::pod_spec(spec);
+    or_pointer(spec, "enableServiceLinks", true);
+    let host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
+    for list in ["containers", "initContainers"] {
+        for container in each(spec, list) {
+            defaults::requests_from_limits(container);
+            for port in each(container, "ports").filter(|_| host_network) {
+                let number = port.get("containerPort").and_then(Value::as_i64);
+                or_zero(port, "hostPort", number.unwrap_or_default());
+            }
+        }
+    }
+    of_pod::default(spec);
+}
+
+/// A pod begins pending, with its quality of service fixed for life.
+pub fn prepare_create(pod: &mut Value) {
+    annotations::fill_in_app_armor(pod);
+    let spec = ensure(into_object(pod), "spec");
+    admission::admit(spec);
+    if spec.contains_key("topologySpreadConstraints") || spec.contains_key("affinity") {
+        let labels = find(pod, "/metadata/labels").cloned().unwrap_or_default();
+        merge_label_keys(ensure(into_object(pod), "spec"), &labels);
+    }
+    let created = find(pod, "/metadata/creationTimestamp").cloned();
+    let spec = ensure(into_object(pod), "spec");
+    let gated = spec
+        .get("schedulingGates")
+        .and_then(Value::as_array)
+        .is_some_and(|g| !g.is_empty());
+    let mut status = json!({"phase": "Pending", "qosClass": qos_class_of_tree(spec)});
+    if gated {
+        status["conditions"] = json!([{
+            "type": "PodScheduled",
+            "status": "False",
+            "lastTransitionTime": created,
+            "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
+        }]);
+    }
+    into_object(pod).insert("status".to_owned(), status);
+}
+
+/// A status update that leaves out the quality of service keeps it, and tells the pod's address both ways.
+pub fn prepare_status(new: &mut Value, old: &Value) {
+    agree_on_address(new);
+    let class = find(old, "/status/qosClass").cloned().unwrap_or_default();
+    let status = ensure(into_object(new), "status");
+    if unset(status, "qosClass") && !class.is_null() {
+        or(status, "qosClass", class);
+    }
+}
+
+/// `podIP` is the first of `podIPs`, whichever of them a node tells; where they differ, `podIP` counts, which the oldest
+/// nodes know. Endpoints and the node's network read the list.
+fn agree_on_address(pod: &mut Value) {
+    let first = text(pod, "/status/podIPs/0/ip");
+    let (field, value) = match text(pod, "/status/podIP") {
+        ip if ip == first => return,
+        "" => ("podIP", json!(first)),
+        ip => ("podIPs", json!([{"ip": ip}])),
+    };
+    ensure(into_object(pod), "status").insert(field.to_owned(), value);
+}
+
+/// Translates `matchLabelKeys` and `mismatchLabelKeys` into requirements of the selector, with the values of the pod's labels.
+fn merge_label_keys(spec: &mut Fields, labels: &Value) {
+    // Once the requirements alone exceed the limit of an object, the pod will be refused, and no more are added.
+    let budget = &mut Budget::new("the label requirements", OBJECT_BYTES, usize::MAX);
+    for constraint in each(spec, "topologySpreadConstraints") {
+        merge_into_selector(constraint, labels, "matchLabelKeys", "In", budget);
+    }
+    let Some(affinity) = spec.get_mut("affinity").and_then(Value::as_object_mut) else {
+        return;
+    };
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        let Some(terms) = affinity.get_mut(kind).and_then(Value::as_object_mut) else {
+            continue;
+        };
+        let mut merge = |term: &mut Fields| {
+            merge_into_selector(term, labels, "matchLabelKeys", "In", budget);
+            merge_into_selector(term, labels, "mismatchLabelKeys", "NotIn", budget);
+        };
+        each(terms, "requiredDuringSchedulingIgnoredDuringExecution").for_each(&mut merge);
+        for weighted in each(terms, "preferredDuringSchedulingIgnoredDuringExecution") {
+            if let Some(term) = weighted
+                .get_mut("podAffinityTerm")
+                .and_then(Value::as_object_mut)
+            {
+                merge(term);
+            }
+        }
+    }
+}
+
+fn merge_into_selector(
+    term: &mut Fields,
+    labels: &Value,
+    keys: &str,
+    operator: &str,
+    budget: &mut Budget,
+) {
+    let keys = term
+        .get(keys)
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default();
+    let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else {
+        return;
+    };
+    // A create that is tried again comes with what the first attempt made.
+    let present = selector.get("matchExpressions").and_then(Value::as_array);
+    let mut present: HashSet<Value> = present.into_iter().flatten().cloned().collect();
+    let mut seen = HashSet::new();
+    for key in keys
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|key| seen.insert(*key))
+    {
+        if budget.is_exceeded() {
+            return;
+        }
+        let Some(value) = labels.get(key) else {
+            continue;
+        };
+        let list = selector
+            .entry("matchExpressions")
+            .or_insert_with(|| json!([]));
+        let requirement = json!({"key": key, "operator": operator, "values": [value]});
+        if let Some(list) = list.as_array_mut()
+            && present.insert(requirement.clone())
+        {
+            // The requirement that exceeds the budget is added too, so that the pod is too large to be stored.
+            let _ = budget.charge(Size::of(&requirement));
+            list.push(requirement);
+        }
+    }
+}
+
+/// Cpu and memory that a container asks for; an amount of nothing is none.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Asked {
+    requests: [Option<Quantity>; 2],
+    limits: [Option<Quantity>; 2],
+}
+
+impl Asked {
+    /// `amount` returns the quantity of a resource in `requests` or `limits`.
+    fn of<'a>(amount: impl Fn(&str, &str) -> Option<&'a str>) -> Self {
+        let amounts = |list: &str| {
+            ["cpu", "memory"].map(|name| {
+                let amount: Quantity = amount(list, name)?.parse().ok()?;
+                (amount.sign() > 0).then_some(amount)
+            })
+        };
+        Self {
+            requests: amounts("requests"),
+            limits: amounts("limits"),
+        }
+    }
+}
+
+/// The quality of service class that follows from requests and limits.
+pub fn qos_class(spec: &PodSpec) -> &'static str {
+    let asked = |resources: &ResourceRequirements| {
+        Asked::of(|list, name| {
+            let amounts = match list {
+                "limits" => &resources.limits,
+                _ => &resources.requests,
+            };
+            Some(amounts.as_ref()?.get(name)?.0.as_str())
+        })
+    };
+    let whole = spec.resources.as_ref();
+    if let Some(whole) = whole.filter(|it| it.limits.is_some() || it.requests.is_some()) {
+        return qos_class_by(std::iter::once(asked(whole)));
+    }
+    let none = ResourceRequirements::default();
+    let containers = spec.init_containers.given().iter().chain(&spec.containers);
+    let resources = containers.map(|container| container.resources.as_ref());
+    qos_class_by(resources.map(|resources| asked(resources.unwrap_or(&none))))
+}
+
+/// The same of a spec that is no `PodSpec` yet: to make one takes longer than this.
+fn qos_class_of_tree(spec: &Fields) -> &'static str {
+    let asked =
+        |resources: &Value| Asked::of(|list, name| resources.get(list)?.get(name)?.as_str());
+    let is_given =
+        |resources: &&Value| !resources["limits"].is_null() || !resources["requests"].is_null();
+    if let Some(whole) = spec.get("resources").filter(is_given) {
+        return qos_class_by(std::iter::once(asked(whole)));
+    }
+    let lists = ["initContainers", "containers"].into_iter();
+    let containers = lists
+        .filter_map(|list| spec.get(list)?.as_array())
+        .flatten();
+    qos_class_by(containers.map(|container| asked(&container["resources"])))
+}
+
+fn qos_class_by(all: impl Iterator<Item = Asked>) -> &'static str {
+    let add = |sum: &mut [Option<Quantity>; 2], more: [Option<Quantity>; 2]| {
+        for (sum, more) in sum.iter_mut().zip(more) {
+            *sum = match (*sum, more) {
+                (Some(sum), Some(more)) => Some(sum.plus(more)),
+                (sum, more) => sum.or(more),
+            };
+        }
+    };
+    let (mut sum, mut is_limited) = (Asked::default(), true);
+    for asked in all {
+        is_limited &= asked.limits.iter().all(Option::is_some);
+        add(&mut sum.requests, asked.requests);
+        add(&mut sum.limits, asked.limits);
+    }
+    if sum == Asked::default() {
+        "BestEffort"
+    } else if is_limited && sum.requests == sum.limits {
+        "Guaranteed"
+    } else {
+        "Burstable"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_apimachinery::json::typed;
+
+    use super::*;
+    use crate::core::pod::KIND;
+    use crate::testing::{created, texts};
+
+    #[test]
+    fn quality_of_service_follows_requests_and_limits() {
+        let both = json!({"cpu": "500m", "memory": "1Gi"});
+        for (resources, class) in [
+            (json!({}), "BestEffort"),
+            (json!({"requests": {"cpu": "0"}}), "BestEffort"),
+            (json!({"requests": {"cpu": "100m"}}), "Burstable"),
+            (
+                json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}),
+                "Burstable",
+            ),
+            (json!({"limits": both, "requests": both}), "Guaranteed"),
+            (
+                json!({"limits": both, "requests": {"cpu": "0.5", "memory": "1024Mi"}}),
+                "Guaranteed",
+            ),
+            (
+                json!({"limits": both, "requests": {"cpu": "100m", "memory": "1Gi"}}),
+                "Burstable",
+            ),
+        ] {
+            let spec = json!({"containers": [{"name": "a", "resources": resources}]});
+            assert_eq!(qos_class(&typed(Some(&spec))), class, "{resources}");
+            let tree = spec.as_object().unwrap();
+            assert_eq!(qos_class_of_tree(tree), class, "{resources}");
+        }
+    }
+
+    #[test]
+    fn labels_that_a_spread_goes_by_join_its_selector_once() {
+        let constraint = json!({
+            "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": {"matchLabels": {"app": "a"}}, "matchLabelKeys": ["v"],
+        });
+        let pod = json!({
+            "metadata": {"labels": {"v": "1"}},
+            "spec": {
+                "topologySpreadConstraints": [constraint],
+                "containers": [{"name": "a", "image": "x"}],
+            },
+        });
+        let first = created(&KIND, &pod);
+        let selector = "/spec/topologySpreadConstraints/0/labelSelector/matchExpressions";
+        let own = json!([{"key": "v", "operator": "In", "values": ["1"]}]);
+        assert_eq!(first.pointer(selector), Some(&own));
+        assert_eq!(texts(&KIND.validate(&first, None)), [""; 0]);
+        assert_eq!(texts(&KIND.validate(&first, Some(&first))), [""; 0]);
+        let mut again = first;
+        KIND.prepare_create(&mut again);
+        assert_eq!(again.pointer(selector), Some(&own));
+    }
+
+    /// Otherwise, writing an unchanged object back would change the pod, which is mostly immutable.
+    #[test]
+    fn a_create_stores_what_an_update_reads() {
+        let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "1Gi"}}}});
+        let mut pod = json!({"spec": {
+            "hostNetwork": true,
+            "volumes": [
+                {"name": "a"},
+                {"name": "b", "hostPath": {"path": "/b"}},
+                {"name": "c", "ephemeral": {"volumeClaimTemplate": claim}},
+                {"name": "d", "azureDisk": {"diskName": "d", "diskURI": "d"}},
+            ],
+            "containers": [{
+                "name": "a", "image": "x",
+                "ports": [{"containerPort": 80}],
+                "env": [{"name": "X", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}}}],
+                "livenessProbe": {"grpc": {"port": 1}},
+                "resources": {"limits": {"cpu": "1000m"}},
+            }],
+        }});
+        KIND.check(&mut pod).unwrap();
+        let stored = created(&KIND, &pod);
+        let mut read = stored.clone();
+        assert_eq!(KIND.check(&mut read), Ok(Vec::new()));
+        assert_eq!(read, stored);
+    }
+
+    #[test]
+    fn a_new_pod_is_pending_and_its_host_ports_follow_the_hosts_network() {
+        let mut pod = json!({"spec": {
+            "hostNetwork": true,
+            "schedulingGates": [{"name": "wait"}],
+            "containers": [{
+                "name": "a", "image": "x",
+                "ports": [{"containerPort": 80}],
+                "resources": {"limits": {"cpu": "1"}},
+            }],
+        }});
+        default(&mut pod);
+        prepare_create(&mut pod);
+        assert_eq!(pod["spec"]["containers"][0]["ports"][0]["hostPort"], 80);
+        assert_eq!(
+            pod["spec"]["containers"][0]["resources"]["requests"]["cpu"],
+            "1"
+        );
+        assert_eq!(pod["spec"]["enableServiceLinks"], true);
+        assert_eq!(pod["status"]["phase"], "Pending");
+        assert_eq!(pod["status"]["qosClass"], "Burstable");
+        assert_eq!(pod["status"]["conditions"][0]["reason"], "SchedulingGated");
+    }
+
+    #[test]
+    fn a_pods_address_is_told_both_ways() {
+        let ips = |ip: &str| json!({"podIP": ip, "podIPs": [{"ip": ip}]});
+        for (told, kept) in [
+            (json!({"podIP": "10.0.0.1"}), ips("10.0.0.1")),
+            (json!({"podIPs": [{"ip": "10.0.0.1"}]}), ips("10.0.0.1")),
+            (
+                json!({"podIP": "10.0.0.2", "podIPs": [{"ip": "10.0.0.1"}]}),
+                ips("10.0.0.2"),
+            ),
+            (json!({}), json!({})),
+        ] {
+            let mut pod = json!({"status": told});
+            prepare_status(&mut pod, &json!({}));
+            assert_eq!(pod["status"], kept);
+        }
+    }
+}

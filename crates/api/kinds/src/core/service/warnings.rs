@@ -1,0 +1,78 @@
+//! Upstream's warnings about Services (`pkg/api/service/warnings.go`): addresses that later versions will reject, and fields
+//! that have no effect on headless Services.
+
+use kontiki_apimachinery::ip;
+use kontiki_apimachinery::json::{list, text};
+use serde_json::Value;
+
+use super::is_headless;
+
+/// Warnings of a Service, new or changed.
+pub fn of(service: &Value, _: Option<&Value>) -> Vec<String> {
+    let each = |field: &str, warn: fn(&str, &str) -> Vec<String>| -> Vec<String> {
+        let items = list(service, &format!("/spec/{field}")).iter().enumerate();
+        let items = items.filter_map(|(i, item)| Some((i, item.as_str()?)));
+        items
+            .flat_map(|(i, item)| warn(&format!("spec.{field}[{i}]"), item))
+            .collect()
+    };
+    let mut warnings = each("clusterIPs", ip::warnings);
+    if list(service, "/spec/clusterIPs").is_empty() {
+        // The list of a new Service is made of this one later.
+        let first = text(service, "/spec/clusterIP");
+        warnings.extend(ip::warnings("spec.clusterIPs[0]", first));
+    }
+    if is_headless(service) {
+        warnings.extend(ignored(service));
+    }
+    warnings.extend(each("externalIPs", ip::warnings));
+    let balancer = text(service, "/spec/loadBalancerIP");
+    warnings.extend(ip::warnings("spec.loadBalancerIP", balancer));
+    warnings.extend(each("loadBalancerSourceRanges", ip::cidr_warnings));
+    warnings
+}
+
+/// Fields that do nothing for a headless Service, as upstream spells them.
+fn ignored(service: &Value) -> Vec<String> {
+    let affinity = text(service, "/spec/sessionAffinity");
+    let fields = [
+        (
+            "loadBalancerIP",
+            !text(service, "/spec/loadBalancerIP").is_empty(),
+        ),
+        (
+            "externalIPs",
+            !list(service, "/spec/externalIPs").is_empty(),
+        ),
+        ("SessionAffinity", !matches!(affinity, "" | "None")),
+    ];
+    let set = fields.into_iter().filter(|(_, is_set)| *is_set);
+    set.map(|(field, _)| format!("spec.{field} is ignored when spec.clusterIP is \"None\""))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_is_ignored_or_will_be_refused_is_told() {
+        let headless = json!({"spec": {
+            "clusterIP": "None", "externalIPs": ["010.0.0.1"], "sessionAffinity": "ClientIP"}});
+        assert_eq!(
+            of(&headless, None),
+            [
+                "spec.externalIPs is ignored when spec.clusterIP is \"None\"",
+                "spec.SessionAffinity is ignored when spec.clusterIP is \"None\"",
+                "spec.externalIPs[0]: non-standard IP address \"010.0.0.1\" will be considered invalid in a future \
+                 Kubernetes release: use \"10.0.0.1\"",
+            ]
+        );
+        let spelled = of(&json!({"spec": {"clusterIP": "FD00::7"}}), None);
+        assert!(spelled[0].starts_with("spec.clusterIPs[0]: IPv6 address \"FD00::7\" should be"));
+        let plain = json!({"spec": {"clusterIP": "10.96.0.7", "sessionAffinity": "None"}});
+        assert_eq!(of(&plain, None), [""; 0]);
+    }
+}

@@ -1,0 +1,4 @@
+//! Kinds of the API group `metrics.k8s.io`.
+
+pub mod node_metrics;
+pub mod pod_metrics;

@@ -1,0 +1,8 @@
+//! Kinds of the API group `resource.k8s.io`.
+
+pub(crate) mod common;
+pub mod device_class;
+pub mod devices;
+pub mod resource_claim;
+pub mod resource_claim_template;
+pub mod resource_slice;

@@ -1,0 +1,30 @@
+//! Managed fields of custom kinds.
+
+use kontiki_scheme::managed_fields::Writer;
+use serde_json::json;
+
+use crate::served::Kinds;
+
+#[test]
+fn a_create_owns_what_it_sets_but_no_metadata_as_such() {
+    let spec = json!({"type": "object", "properties": {"size": {"type": "integer"}}});
+    let schema = json!({"type": "object", "properties": {"spec": spec}});
+    let version = json!({"name": "v1", "served": true, "storage": true,
+            "schema": {"openAPIV3Schema": schema}});
+    let definition = json!({
+        "metadata": {"name": "widgets.example.com"},
+        "spec": {"group": "example.com", "names": {"plural": "widgets"}, "versions": [version]},
+        "status": {"acceptedNames": {"kind": "Widget"},
+            "conditions": [{"type": "Established", "status": "True"}]},
+    });
+    let read = || Some(definition.clone());
+    let kinds = Kinds::built_in().with([("widgets.example.com", 1, read)]);
+    let kind = kinds.by_path("example.com", "v1", "widgets").unwrap();
+    let mut widget = json!({"apiVersion": "example.com/v1", "kind": "Widget",
+            "metadata": {"name": "a", "labels": {"x": "1"}}, "spec": {"size": 1}});
+    Writer::new(kind, "me", "t").update(None, &mut widget);
+    assert_eq!(
+        widget["metadata"]["managedFields"][0]["fieldsV1"],
+        json!({"f:metadata": {"f:labels": {".": {}, "f:x": {}}}, "f:spec": {".": {}, "f:size": {}}})
+    );
+}

@@ -1,0 +1,30 @@
+//! Graceful deletion of pods.
+
+use kontiki_apimachinery::time;
+use kontiki_scheme::deletion::*;
+use serde_json::json;
+
+use crate::core::pod;
+
+#[test]
+fn a_running_pod_remains_until_its_grace_has_passed() {
+    let mut running = json!({"kind": "Pod", "metadata": {"name": "a"}, "spec": {"nodeName": "n"}});
+    let mut pending = json!({"kind": "Pod", "metadata": {"name": "b"}, "spec": {}});
+    mark(&pod::KIND, &mut pending, None, 0);
+    assert!(is_finished(&pending), "no node has to stop it");
+    let running_grace = [
+        (Some(60), 60),
+        (None, 60),
+        (Some(90), 60),
+        (Some(5), 5),
+        (Some(0), 0),
+    ];
+    for (grace, remaining) in running_grace {
+        mark(&pod::KIND, &mut running, grace, 0);
+        let metadata = &running["metadata"];
+        assert_eq!(metadata["deletionGracePeriodSeconds"], remaining);
+        let end = metadata["deletionTimestamp"].as_str().unwrap();
+        assert_eq!(time::parse(end), Some(remaining * 1000));
+        assert_eq!(is_finished(&running), remaining == 0);
+    }
+}

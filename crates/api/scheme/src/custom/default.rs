@@ -1,0 +1,163 @@
+//! Defaulting along a structural schema (upstream's `schema/defaulting`).
+
+use kontiki_apimachinery::size::{Budget, Size, TooLarge};
+use serde_json::Value;
+
+use super::structural::Structural;
+
+/// Drops nulls where null is no value, then fills in what is absent and has a default, as deep as the object goes. If the
+/// defaults exceed the budget, the value stays as it is.
+pub fn default(
+    schema: &Structural,
+    value: &mut Value,
+    budget: &mut Budget,
+) -> Result<(), TooLarge> {
+    measure(schema, value, budget)?;
+    fill(schema, value);
+    Ok(())
+}
+
+/// Charges what `fill` would add, without allocating it. Defaults get defaults too, so they can grow exponentially.
+pub(crate) fn measure(
+    schema: &Structural,
+    value: &Value,
+    budget: &mut Budget,
+) -> Result<(), TooLarge> {
+    if !schema.has_defaults {
+        return Ok(());
+    }
+    match value {
+        Value::Object(fields) => {
+            let mut is_empty = fields.is_empty();
+            for (name, of, default) in defaulted(schema) {
+                let given = fields.get(name);
+                if given.is_none_or(|given| given.is_null() && !of.nullable) {
+                    budget.charge(Size {
+                        n_objects: usize::from(std::mem::take(&mut is_empty)),
+                        ..Size::flat(name.len() + 3)
+                    })?;
+                    budget.charge(Size::of(default))?;
+                    measure(of, default, budget)?;
+                }
+            }
+            for (name, value) in fields {
+                if let Some(of) = schema.field(name) {
+                    measure(of, value, budget)?;
+                }
+            }
+        }
+        Value::Array(items) => {
+            let Some(of) = &schema.items else {
+                return Ok(());
+            };
+            for item in items {
+                let default = item_default(of, item);
+                if let Some(default) = default {
+                    budget.charge(Size::of(default))?;
+                }
+                measure(of, default.unwrap_or(item), budget)?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn fill(schema: &Structural, value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, value| !value.is_null() || takes_null(schema.field(name)));
+            for (name, _, default) in defaulted(schema) {
+                if !fields.contains_key(name) {
+                    fields.insert(name.to_owned(), default.clone());
+                }
+            }
+            for (name, value) in fields.iter_mut() {
+                if let Some(of) = schema.field(name) {
+                    fill(of, value);
+                }
+            }
+        }
+        Value::Array(items) => {
+            let Some(of) = &schema.items else { return };
+            for item in items {
+                if let Some(default) = item_default(of, item) {
+                    *item = default.clone();
+                }
+                fill(of, item);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The properties that have a default: name, schema and default.
+fn defaulted(schema: &Structural) -> impl Iterator<Item = (&str, &Structural, &Value)> {
+    schema.defaulted.iter().filter_map(|name| {
+        let of = schema.properties.get(name)?;
+        Some((&**name, of, of.default.as_ref()?))
+    })
+}
+
+/// The default that replaces an item of a list, if the item is a null that its schema does not allow.
+fn item_default<'a>(schema: &'a Structural, item: &Value) -> Option<&'a Value> {
+    let is_replaced = item.is_null() && !schema.nullable;
+    schema.default.as_ref().filter(|_| is_replaced)
+}
+
+/// Whether null may stand here: where nothing is known of the field, it stays as it was sent.
+fn takes_null(schema: Option<&Structural>) -> bool {
+    schema.is_none_or(|schema| schema.nullable)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn defaults_fill_what_is_absent_and_nulls_that_are_no_values() {
+        let schema = Structural::of(&json!({"type": "object", "properties": {
+            "spec": {"type": "object", "default": {}, "properties": {
+                "foo": {"type": "string", "default": "d"},
+                "bar": {"type": "string", "nullable": true, "default": "e"},
+                "baz": {"type": "string"},
+                "list": {"type": "array", "items": {"type": "object",
+                    "properties": {"x": {"type": "integer", "default": 1}}}},
+                "map": {"type": "object", "additionalProperties": {"type": "object",
+                    "properties": {"y": {"type": "boolean", "default": true}}}},
+            }},
+        }}));
+        for (sent, expected) in [
+            (json!({}), json!({"spec": {"foo": "d", "bar": "e"}})),
+            (
+                json!({"spec": {"foo": null, "bar": null, "baz": null}}),
+                json!({"spec": {"foo": "d", "bar": null}}),
+            ),
+            (
+                json!({"spec": {"foo": "", "bar": "", "list": [{}, {"x": 2}], "map": {"k": {}}}}),
+                json!({"spec": {"foo": "", "bar": "", "list": [{"x": 1}, {"x": 2}],
+                    "map": {"k": {"y": true}}}}),
+            ),
+        ] {
+            let mut object = sent;
+            default(&schema, &mut object, &mut Budget::for_defaults()).unwrap();
+            assert_eq!(object, expected);
+        }
+    }
+
+    #[test]
+    fn defaults_that_grow_exponentially_are_refused_unbuilt() {
+        let mut schema = json!({"type": "string", "default": "x"});
+        for _ in 0..15 {
+            let item = json!({"type": "object", "properties": {"a": schema}});
+            schema = json!({"type": "array", "default": vec![json!({}); 10], "items": item});
+        }
+        let mut list = json!([{}]);
+        let budget = &mut Budget::for_defaults();
+        let error = default(&Structural::of(&schema), &mut list, budget).unwrap_err();
+        assert!(error.0.starts_with("the defaults of the object"), "{error}");
+        assert_eq!(list, json!([{}]));
+    }
+}

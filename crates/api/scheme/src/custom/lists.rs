@@ -1,0 +1,111 @@
+//! Sets and keyed lists (upstream's `schema/listtype`): checks that their items are unique, and finds an item's old value.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+
+use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::field_path::Path;
+use kontiki_apimachinery::schema::{Key, ListKind};
+use serde_json::Value;
+
+use super::structural::Structural;
+use super::validate::MAX_TOLD;
+
+/// The items of sets and maps that come twice.
+pub fn validate(schema: &Structural, value: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    walk(&Path::EMPTY, schema, value, &mut errors);
+    errors
+}
+
+fn walk(at: &Path<'_>, schema: &Structural, value: &Value, errors: &mut Vec<FieldError>) {
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                if let Some(of) = schema.properties.get(name.as_str()) {
+                    walk(&at.child(name), of, value, errors);
+                } else if let Some(of) = schema.additional_schema() {
+                    walk(&at.key(name), of, value, errors);
+                }
+            }
+        }
+        Value::Array(items) => {
+            for (idx, shown) in duplicates(schema, items, MAX_TOLD - errors.len()) {
+                errors.push(FieldError::duplicate(at.index(idx).to_string(), shown));
+            }
+            if let Some(of) = &schema.items {
+                for (idx, item) in items.iter().enumerate() {
+                    walk(&at.index(idx), of, item, errors);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Up to `limit` duplicates of a list: their index, and their value or key.
+fn duplicates(schema: &Structural, items: &[Value], limit: usize) -> Vec<(usize, Value)> {
+    match &schema.list {
+        Some(ListKind::Set) => second_occurrences(items.iter().enumerate())
+            .take(limit)
+            .map(|idx| (idx, items[idx].clone()))
+            .collect(),
+        Some(ListKind::Map(keys)) => {
+            let identities = (items.iter().enumerate())
+                .filter(|(_, item)| item.is_object())
+                .map(|(idx, item)| (idx, keys.iter().map(|key| key.of(item)).collect::<Vec<_>>()));
+            let shown = |item: &Value| -> Value {
+                (keys.iter())
+                    .filter_map(|key| Some((key.name.to_string(), key.of(item)?.clone())))
+                    .collect()
+            };
+            second_occurrences(identities)
+                .take(limit)
+                .map(|idx| (idx, shown(&items[idx])))
+                .collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The indexes at which an identity occurs for the second time, so that each duplicate is reported once.
+fn second_occurrences<T: Hash + Eq>(
+    identities: impl Iterator<Item = (usize, T)>,
+) -> impl Iterator<Item = usize> {
+    let mut counts: HashMap<T, usize> = HashMap::new();
+    identities.filter_map(move |(idx, identity)| {
+        let count = counts.entry(identity).or_default();
+        *count += 1;
+        (*count == 2).then_some(idx)
+    })
+}
+
+/// The items of a list before an update, by their keys. Items of other lists than keyed ones have no old value.
+#[derive(Default)]
+pub(super) struct OldItems<'a> {
+    keys: &'a [Key],
+    by_key: HashMap<Vec<&'a Value>, &'a Value>,
+}
+
+impl<'a> OldItems<'a> {
+    pub(super) fn of(schema: &'a Structural, old: Option<&'a Value>) -> Self {
+        let (Some(ListKind::Map(keys)), Some(Value::Array(items))) = (&schema.list, old) else {
+            return Self::default();
+        };
+        // Reversed, so that the first of two items with one key wins.
+        let by_key = (items.iter().rev())
+            .filter_map(|item| Some((key_of(keys, item)?, item)))
+            .collect();
+        Self { keys, by_key }
+    }
+
+    /// The old value of an item.
+    pub(super) fn find(&self, item: &'a Value) -> Option<&'a Value> {
+        self.by_key.get(&key_of(self.keys, item)?).copied()
+    }
+}
+
+/// `None` if a field of the key is missing.
+fn key_of<'a>(keys: &'a [Key], item: &'a Value) -> Option<Vec<&'a Value>> {
+    keys.iter().map(|key| key.of(item)).collect()
+}

@@ -1,0 +1,320 @@
+//! Decides which names a definition gets, and computes its conditions (upstream's naming, establishing, non-structural-schema
+//! and API-approval controllers).
+//!
+//! Pure: the controller brings the other definitions of the group, and stores what comes out.
+
+use std::collections::BTreeSet;
+
+use kontiki_apimachinery::meta::{Meta, add_finalizer};
+use serde_json::{Value, json};
+
+use super::CLEANUP_FINALIZER;
+
+/// The annotation that lets a group under `k8s.io` be defined.
+pub const APPROVED: &str = "api-approved.kubernetes.io";
+
+/// The status that a definition should have.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Conditions {
+    /// `status.acceptedNames`.
+    pub accepted_names: Value,
+    /// `status.conditions`.
+    pub conditions: Vec<Value>,
+}
+
+/// Names in use by other definitions of a group.
+#[derive(Debug, Default)]
+struct Taken<'a> {
+    resources: BTreeSet<&'a str>,
+    kinds: BTreeSet<&'a str>,
+}
+
+fn texts(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+}
+
+impl<'a> Taken<'a> {
+    fn by(others: &'a [&'a Value]) -> Self {
+        let mut taken = Self::default();
+        for other in others {
+            let names = &other["status"]["acceptedNames"];
+            let text = |name: &str| names[name].as_str().filter(|text| !text.is_empty());
+            taken.resources.extend(text("plural"));
+            taken.resources.extend(text("singular"));
+            taken.resources.extend(texts(&names["shortNames"]));
+            taken.kinds.extend(text("kind"));
+            taken.kinds.extend(text("listKind"));
+        }
+        taken
+    }
+}
+
+/// The status of a definition among the others of its group.
+pub fn conditions_of(definition: &Value, others: &[&Value], now: &str) -> Conditions {
+    let (accepted_names, conflict) = accept(definition, &Taken::by(others));
+    let before = definition["status"]["conditions"].as_array();
+    let mut conditions = before.cloned().unwrap_or_default();
+    let (status, reason, message) = match &conflict {
+        None => ("True", "NoConflicts", "no conflicts found"),
+        Some((reason, message)) => ("False", *reason, message.as_str()),
+    };
+    let accepted = ("NamesAccepted", status, reason, message);
+    set(&mut conditions, accepted, now);
+    if !is_true(&conditions, "Established") {
+        let (status, reason, message) = match conflict {
+            None => (
+                "True",
+                "InitialNamesAccepted",
+                "the initial names have been accepted",
+            ),
+            Some(_) => ("False", "NotAccepted", "not all names are accepted"),
+        };
+        let established = ("Established", status, reason, message);
+        set(&mut conditions, established, now);
+    }
+    set_non_structural(&mut conditions, definition, now);
+    set_approval(&mut conditions, definition, now);
+    Conditions {
+        accepted_names,
+        conditions,
+    }
+}
+
+/// The names that a definition gets: those that it requests, except where others have them. Then it keeps the name it had. Also
+/// returns reason and message of the last conflict.
+fn accept(definition: &Value, taken: &Taken<'_>) -> (Value, Option<(&'static str, String)>) {
+    let requested = &definition["spec"]["names"];
+    let mut accepted = definition["status"]["acceptedNames"].clone();
+    if !accepted.is_object() {
+        accepted = json!({"plural": "", "kind": ""});
+    }
+    let mut conflict = None;
+    for (name, reason, used) in [
+        ("plural", "PluralConflict", &taken.resources),
+        ("singular", "SingularConflict", &taken.resources),
+        ("shortNames", "ShortNamesConflict", &taken.resources),
+        ("kind", "KindConflict", &taken.kinds),
+        ("listKind", "ListKindConflict", &taken.kinds),
+    ] {
+        if accepted[name] == requested[name] {
+            continue;
+        }
+        let wanted: Vec<&str> = match &requested[name] {
+            Value::String(text) => vec![text],
+            list => texts(list).collect(),
+        };
+        let own: Vec<&str> = texts(&accepted[name]).collect();
+        let in_use = wanted
+            .iter()
+            .filter(|name| used.contains(*name) && !own.contains(name));
+        let in_use: Vec<String> = in_use
+            .map(|name| format!("\"{name}\" is already in use"))
+            .collect();
+        match in_use.as_slice() {
+            [] => accept_field(&mut accepted, requested, name),
+            [one] => conflict = Some((reason, one.clone())),
+            several => conflict = Some((reason, format!("[{}]", several.join(", ")))),
+        }
+    }
+    accept_field(&mut accepted, requested, "categories");
+    (accepted, conflict)
+}
+
+fn accept_field(accepted: &mut Value, requested: &Value, field: &str) {
+    match &requested[field] {
+        Value::Null => drop(accepted.as_object_mut().map(|names| names.remove(field))),
+        wanted => accepted[field] = wanted.clone(),
+    }
+}
+
+/// Prepares a definition for its deletion: adds a finalizer and the condition `Terminating`.
+pub fn prepare_delete(definition: &mut Value, now: &str) {
+    add_finalizer(definition, CLEANUP_FINALIZER);
+    set_terminating(
+        definition,
+        (
+            "True",
+            "InstanceDeletionPending",
+            "CustomResourceDefinition marked for deletion; CustomResource deletion will be initiated soon",
+        ),
+        now,
+    );
+}
+
+/// Sets the condition `Terminating`: status, reason, message.
+pub fn set_terminating(definition: &mut Value, condition: (&str, &str, &str), now: &str) {
+    let (status, reason, message) = condition;
+    let before = definition["status"]["conditions"].as_array();
+    let mut conditions = before.cloned().unwrap_or_default();
+    set(
+        &mut conditions,
+        ("Terminating", status, reason, message),
+        now,
+    );
+    definition["status"]["conditions"] = conditions.into();
+}
+
+fn set_non_structural(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
+    let violations = crate::custom::structure::violations(definition);
+    if violations.is_empty() {
+        conditions.retain(|condition| condition["type"] != "NonStructuralSchema");
+        return;
+    }
+    let message = match &violations[..] {
+        [one] => one.clone(),
+        many => format!("[{}]", many.join(", ")),
+    };
+    set(
+        conditions,
+        ("NonStructuralSchema", "True", "Violations", &message),
+        now,
+    );
+}
+
+fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
+    const TYPE: &str = "KubernetesAPIApprovalPolicyConformant";
+    let group = definition["spec"]["group"].as_str().unwrap_or_default();
+    let condition = match approval(definition) {
+        _ if !is_protected(group) => {
+            conditions.retain(|condition| condition["type"] != TYPE);
+            return;
+        }
+        Approval::Given(by) => ("True", "ApprovedAnnotation", format!("approved in {by}")),
+        Approval::Bypassed(why) => {
+            let message = format!("not approved: {why:?}");
+            ("False", "UnapprovedAnnotation", message)
+        }
+        Approval::Invalid(text) => {
+            let message = format!(
+                "protected groups must have approval annotation {APPROVED:?} with either a URL or a reason starting with \"unapproved\", see https://github.com/kubernetes/enhancements/pull/1111: {text:?}"
+            );
+            ("False", "InvalidAnnotation", message)
+        }
+        Approval::Missing => {
+            let message = format!(
+                "protected groups must have approval annotation {APPROVED:?}, see https://github.com/kubernetes/enhancements/pull/1111"
+            );
+            ("False", "MissingAnnotation", message)
+        }
+    };
+    let (status, reason, message) = condition;
+    set(conditions, (TYPE, status, reason, &message), now);
+}
+
+/// What the annotation of a protected group says.
+pub enum Approval<'a> {
+    Missing,
+    Given(&'a str),
+    Bypassed(&'a str),
+    Invalid(&'a str),
+}
+
+/// What the definition says of its approval.
+pub fn approval(definition: &Value) -> Approval<'_> {
+    match Meta::of(definition).annotation(APPROVED) {
+        None | Some("") => Approval::Missing,
+        Some(text) if text.starts_with("unapproved") => Approval::Bypassed(text),
+        Some(text) if is_url(text) => Approval::Given(text),
+        Some(text) => Approval::Invalid(text),
+    }
+}
+
+fn is_url(text: &str) -> bool {
+    text.split_once("://").is_some_and(|(scheme, rest)| {
+        let host = rest.split('/').next().unwrap_or_default();
+        scheme.chars().all(|c| c.is_ascii_alphanumeric()) && !host.is_empty()
+    })
+}
+
+/// Whether a group is the project's own.
+pub fn is_protected(group: &str) -> bool {
+    let under = |suffix: &str| group == suffix || group.ends_with(&format!(".{suffix}"));
+    under("k8s.io") || under("kubernetes.io")
+}
+
+fn is_true(conditions: &[Value], name: &str) -> bool {
+    conditions
+        .iter()
+        .any(|condition| condition["type"] == name && condition["status"] == "True")
+}
+
+/// Sets a condition; the time is that of the last change of its status.
+fn set(conditions: &mut Vec<Value>, condition: (&str, &str, &str, &str), now: &str) {
+    let (name, status, reason, message) = condition;
+    let old = conditions.iter_mut().find(|old| old["type"] == name);
+    let since = match &old {
+        Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
+        _ => now.into(),
+    };
+    let new = json!({
+        "type": name, "status": status, "reason": reason, "message": message,
+        "lastTransitionTime": since,
+    });
+    match old {
+        Some(old) => *old = new,
+        None => conditions.push(new),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn definition(plural: &str, kind: &str, short: &[&str]) -> Value {
+        json!({"metadata": {"name": format!("{plural}.g.example.com")},
+            "spec": {"group": "g.example.com", "scope": "Namespaced", "versions": [], "names": {
+                "plural": plural, "singular": kind.to_lowercase(), "kind": kind,
+                "listKind": format!("{kind}List"), "shortNames": short}}})
+    }
+
+    fn settled(mut definition: Value, others: &[&Value]) -> Value {
+        let status = conditions_of(&definition, others, "t1");
+        definition["status"] =
+            json!({"acceptedNames": status.accepted_names, "conditions": status.conditions});
+        definition
+    }
+
+    #[test]
+    fn names_are_accepted_unless_another_has_them() {
+        let first = settled(definition("widgets", "Widget", &["w"]), &[]);
+        assert_eq!(first["status"]["acceptedNames"], first["spec"]["names"]);
+        let conditions = first["status"]["conditions"].as_array().unwrap();
+        assert!(is_true(conditions, "NamesAccepted") && is_true(conditions, "Established"));
+
+        let second = settled(definition("wheels", "Widget", &["w", "wh"]), &[&first]);
+        let status = &second["status"];
+        assert_eq!(status["acceptedNames"]["plural"], "wheels");
+        assert!(status["acceptedNames"]["kind"] == "");
+        let conditions = status["conditions"].as_array().unwrap();
+        assert_eq!(conditions[0]["reason"], "ListKindConflict");
+        assert_eq!(conditions[0]["message"], "\"WidgetList\" is already in use");
+        assert_eq!(conditions[1]["reason"], "NotAccepted");
+
+        let freed = settled(second, &[]);
+        let conditions = freed["status"]["conditions"].as_array().unwrap();
+        assert!(is_true(conditions, "Established"));
+        assert_eq!(conditions_of(&freed, &[], "t2").conditions, *conditions);
+    }
+
+    #[test]
+    fn groups_of_the_project_tell_their_approval() {
+        let mut definition = definition("widgets", "Widget", &[]);
+        definition["spec"]["group"] = json!("g.k8s.io");
+        for (annotation, reason) in [
+            (
+                "https://github.com/kubernetes/kubernetes/pull/1",
+                "ApprovedAnnotation",
+            ),
+            ("unapproved, experimental", "UnapprovedAnnotation"),
+            ("yes", "InvalidAnnotation"),
+            ("", "MissingAnnotation"),
+        ] {
+            definition["metadata"]["annotations"] = json!({APPROVED: annotation});
+            let conditions = conditions_of(&definition, &[], "t").conditions;
+            assert_eq!(conditions.last().unwrap()["reason"], reason);
+        }
+    }
+}

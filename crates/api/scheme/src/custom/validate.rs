@@ -1,0 +1,398 @@
+//! Validates an object against its schema, with the messages of upstream's validator (`kube-openapi/pkg/validation`), such as
+//! `spec.replicas in body should be less than or equal to 10`.
+//!
+//! On an update, what has not changed breaks no rule (upstream's validation ratcheting). Not here: CEL (`rules`), lists
+//! as sets and maps (`lists`).
+
+use kontiki_apimachinery::field_error::{FieldError, go_quote};
+use kontiki_apimachinery::field_path::Path;
+use kontiki_apimachinery::size::Size;
+use serde_json::Value;
+
+use super::formats;
+use super::lists::OldItems;
+use super::structural::{Additional, Structural, Values};
+
+/// The maximum number of errors reported for an object.
+pub(super) const MAX_TOLD: usize = 100;
+/// Steps of one validation: values checked against a schema. Alternatives (`anyOf` and the like) multiply them, since each one
+/// is tried on each value. The largest object without alternatives takes less than a fifth of this.
+pub const MAX_STEPS: usize = 10_000_000;
+/// Bytes of a string that count as one step.
+const BYTES_PER_STEP: usize = 16;
+
+/// The rules that an object breaks. `old` is what it was before an update. The steps taken are subtracted from `n_steps_left`.
+pub fn validate(
+    schema: &Structural,
+    new: &Value,
+    old: Option<&Value>,
+    n_steps_left: &mut usize,
+) -> Vec<FieldError> {
+    let mut validator = Validator {
+        errors: Vec::new(),
+        trial: None,
+        n_steps_left: *n_steps_left,
+    };
+    validator.value(&Path::EMPTY, schema, new, old);
+    *n_steps_left = validator.n_steps_left;
+    if *n_steps_left == 0 {
+        let detail = format!(
+            "checking the value against its schema takes more than {MAX_STEPS} steps: use fewer items, or fewer \
+             alternatives in the schema"
+        );
+        let error = FieldError::type_invalid(field(&Path::EMPTY), type_of(new), detail);
+        return vec![error];
+    }
+    validator.errors
+}
+
+struct Validator {
+    errors: Vec<FieldError>,
+    /// While an alternative is tried: whether the value has fitted so far. No errors are built then.
+    trial: Option<bool>,
+    n_steps_left: usize,
+}
+
+impl Validator {
+    fn report(&mut self, error: impl FnOnce() -> FieldError) {
+        match &mut self.trial {
+            Some(fits) => *fits = false,
+            None if self.errors.len() < MAX_TOLD => self.errors.push(error()),
+            None => {}
+        }
+    }
+
+    /// Whether further checks cannot change the result.
+    fn is_done(&self) -> bool {
+        self.n_steps_left == 0 || self.trial == Some(false) || self.errors.len() >= MAX_TOLD
+    }
+
+    fn charge(&mut self, n_steps: usize) {
+        self.n_steps_left = self.n_steps_left.saturating_sub(n_steps);
+    }
+
+    fn value(&mut self, at: &Path<'_>, schema: &Structural, new: &Value, old: Option<&Value>) {
+        self.charge(1);
+        if self.is_done() || old == Some(new) {
+            return;
+        }
+        self.check_type(at, schema, new);
+        if let Some(values) = schema.values.as_deref() {
+            self.check_values(at, values, new);
+        }
+        self.check_children(at, schema, new, old);
+    }
+
+    /// Whether a value fits an alternative. Unchanged parts count here as well: else they would fit alternatives that they
+    /// never did.
+    fn fits(&mut self, at: &Path<'_>, schema: &Structural, new: &Value) -> bool {
+        let outer = self.trial.replace(true);
+        self.value(at, schema, new, None);
+        std::mem::replace(&mut self.trial, outer) == Some(true)
+    }
+
+    fn check_type(&mut self, at: &Path<'_>, schema: &Structural, value: &Value) {
+        let wanted = match &*schema.kind {
+            "" if schema.is_int_or_string => "integer,string",
+            "" => return,
+            wanted => wanted,
+        };
+        let given = type_of(value);
+        let fits = match wanted {
+            _ if value.is_null() => schema.nullable,
+            "integer,string" => matches!(given, "integer" | "string"),
+            "number" => matches!(given, "integer" | "number"),
+            wanted => given == wanted,
+        };
+        if !fits {
+            self.report(|| {
+                let detail = format!("{at} in body must be of type {wanted}: \"{given}\"");
+                FieldError::type_invalid(field(at), given, detail)
+            });
+        }
+    }
+
+    fn check_values(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
+        self.check_junctors(at, values, new);
+        match new {
+            Value::String(text) => self.check_text(at, values, text),
+            Value::Number(number) => {
+                self.check_number(at, values, number.as_f64().unwrap_or_default(), new);
+            }
+            Value::Array(items) => {
+                let bounds = (values.min_items, values.max_items);
+                self.check_count(at, bounds, items.len(), "items");
+            }
+            Value::Object(fields) => {
+                self.charge(values.required.len());
+                for name in &values.required {
+                    if !fields.contains_key(&**name) {
+                        self.report(|| FieldError::required(at.child(name).to_string(), ""));
+                    }
+                }
+                let bounds = (values.min_properties, values.max_properties);
+                self.check_count(at, bounds, fields.len(), "properties");
+            }
+            Value::Null | Value::Bool(_) => {}
+        }
+        self.check_enum(at, values, new);
+    }
+
+    fn check_enum(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
+        if values.values.is_empty() {
+            return;
+        }
+        if new.is_array() || new.is_object() {
+            self.charge(Size::of(new).bytes / BYTES_PER_STEP);
+        }
+        if values.is_in_enum(new) {
+            return;
+        }
+        self.report(|| {
+            let known = values.values.iter().map(|value| match value {
+                Value::String(text) => text.clone(),
+                value => value.to_string(),
+            });
+            let known: Vec<String> = known.collect();
+            let known: Vec<&str> = known.iter().map(String::as_str).collect();
+            FieldError::not_supported(field(at), new, &known)
+        });
+    }
+
+    fn check_text(&mut self, at: &Path<'_>, values: &Values, text: &str) {
+        self.charge(text.len() / BYTES_PER_STEP);
+        let length = || text.chars().count() as u64;
+        if let Some(max) = values.max_length.filter(|max| length() > *max) {
+            self.report(|| FieldError::too_long(field(at), max as usize));
+        }
+        if let Some(min) = values.min_length.filter(|min| length() < *min) {
+            self.report(|| {
+                let detail = format!("{at} in body should be at least {min} chars long");
+                FieldError::invalid(field(at), text, detail)
+            });
+        }
+        if let Some(pattern) = values.pattern.as_ref().filter(|it| !it.allows(text)) {
+            self.report(|| {
+                let detail = format!("{at} in body should match '{}'", pattern.source);
+                FieldError::invalid(field(at), text, detail)
+            });
+        }
+        if let Some(format) = values.format.as_deref()
+            && !formats::fits(format, text)
+        {
+            self.report(|| {
+                let detail = format!("{at} in body must be of type {format}: {}", go_quote(text));
+                FieldError::type_invalid(field(at), text, detail)
+            });
+        }
+    }
+
+    fn check_number(&mut self, at: &Path<'_>, values: &Values, number: f64, value: &Value) {
+        let mut broken = |rule: &str, bound: f64| {
+            self.report(|| {
+                let detail = format!("{at} in body should be {rule} {}", spelled(bound));
+                FieldError::invalid(field(at), value, detail)
+            });
+        };
+        if let Some(of) = values.multiple_of
+            && of != 0.0
+            && (number / of).fract() != 0.0
+        {
+            broken("a multiple of", of);
+        }
+        match values.maximum {
+            Some(max) if values.exclusive_maximum && number >= max => broken("less than", max),
+            Some(max) if !values.exclusive_maximum && number > max => {
+                broken("less than or equal to", max);
+            }
+            _ => {}
+        }
+        match values.minimum {
+            Some(min) if values.exclusive_minimum && number <= min => broken("greater than", min),
+            Some(min) if !values.exclusive_minimum && number < min => {
+                broken("greater than or equal to", min);
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks the number of items or properties against its minimum and maximum.
+    fn check_count(
+        &mut self,
+        at: &Path<'_>,
+        (min, max): (Option<u64>, Option<u64>),
+        count: usize,
+        noun: &str,
+    ) {
+        if let Some(min) = min.filter(|min| (count as u64) < *min) {
+            self.report(|| {
+                let detail = format!("{at} in body should have at least {min} {noun}");
+                FieldError::invalid(field(at), count, detail)
+            });
+        }
+        if let Some(max) = max.filter(|max| count as u64 > *max) {
+            self.report(|| FieldError::too_many(field(at), count, max as usize));
+        }
+    }
+
+    fn check_junctors(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
+        if !values.any_of.is_empty() && !values.any_of.iter().any(|of| self.fits(at, of, new)) {
+            let rule = "must validate at least one schema (anyOf)";
+            self.report_junctor(at, &values.any_of[..1], new, rule);
+        }
+        let n_valid = self.count_fitting(at, &values.one_of, new);
+        if !values.one_of.is_empty() && n_valid != 1 {
+            let (explained, found) = match n_valid {
+                0 => (&values.one_of[..1], "Found none valid".to_owned()),
+                _ => (&[][..], format!("Found {n_valid} valid alternatives")),
+            };
+            let rule = format!("must validate one and only one schema (oneOf). {found}");
+            self.report_junctor(at, explained, new, &rule);
+        }
+        let n_valid = self.count_fitting(at, &values.all_of, new);
+        if n_valid < values.all_of.len() {
+            let none = if n_valid == 0 { ". None validated" } else { "" };
+            let rule = format!("must validate all the schemas (allOf){none}");
+            self.report_junctor(at, &values.all_of, new, &rule);
+        }
+        if values.not.as_ref().is_some_and(|of| self.fits(at, of, new)) {
+            self.report_junctor(at, &[], new, "must not validate the schema (not)");
+        }
+    }
+
+    fn count_fitting(&mut self, at: &Path<'_>, schemas: &[Structural], new: &Value) -> usize {
+        schemas.iter().filter(|of| self.fits(at, of, new)).count()
+    }
+
+    /// Reports why a value does not fit the `explained` alternatives, and then the rule that this breaks.
+    fn report_junctor(&mut self, at: &Path<'_>, explained: &[Structural], new: &Value, rule: &str) {
+        if self.trial.is_none() {
+            for schema in explained {
+                self.value(at, schema, new, None);
+            }
+        }
+        // Upstream tells these without a place.
+        let detail = || format!("{} {rule}", go_quote(&at.to_string()));
+        self.report(|| FieldError::invalid("<nil>", "", detail()));
+    }
+
+    fn check_children(
+        &mut self,
+        at: &Path<'_>,
+        schema: &Structural,
+        new: &Value,
+        old: Option<&Value>,
+    ) {
+        match new {
+            Value::Object(fields) => {
+                for (name, value) in fields {
+                    if self.is_done() {
+                        return;
+                    }
+                    let (child, old) = (at.child(name), old.and_then(|old| old.get(name)));
+                    match (schema.field(name), &schema.additional) {
+                        (Some(of), _) => self.value(&child, of, value, old),
+                        (None, Some(Additional::Any(false))) => self.report(|| {
+                            let detail = format!("{child} in body is a forbidden property");
+                            FieldError::invalid(field(at), "", detail)
+                        }),
+                        _ => self.charge(1),
+                    }
+                }
+            }
+            Value::Array(items) => {
+                let Some(of) = &schema.items else { return };
+                let old_items = OldItems::of(schema, old);
+                for (idx, item) in items.iter().enumerate() {
+                    if self.is_done() {
+                        return;
+                    }
+                    self.value(&at.index(idx), of, item, old_items.find(item));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// A path as a field error spells it.
+pub(super) fn field(at: &Path<'_>) -> String {
+    if at.is_empty() {
+        "<nil>".to_owned()
+    } else {
+        at.to_string()
+    }
+}
+
+/// The JSON type as messages name it.
+pub(crate) fn type_of(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if is_integer(number) => "integer",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    }
+}
+
+fn is_integer(number: &serde_json::Number) -> bool {
+    !number.is_f64() || number.as_f64().is_some_and(|number| number.fract() == 0.0)
+}
+
+/// A number as Go's `%v` prints a float.
+fn spelled(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() < 1e21 {
+        format!("{number:.0}")
+    } else {
+        number.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn validate(schema: &Structural, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        super::validate(schema, new, old, &mut { MAX_STEPS })
+    }
+
+    #[test]
+    fn alternatives_times_items_are_limited() {
+        let item = json!({"type": "integer", "allOf": vec![json!({"minimum": 0}); 100]});
+        let schema = Structural::of(&json!({"type": "array", "items": item}));
+        let list = json!(vec![1; 100]);
+        let mut n_steps_left = 20_000;
+        assert_eq!(super::validate(&schema, &list, None, &mut n_steps_left), []);
+        let errors = super::validate(&schema, &list, None, &mut n_steps_left);
+        assert!(errors[0].detail.contains("steps"), "{errors:?}");
+        // An unchanged value takes one step, so an expensive object can still lose its finalizers.
+        assert_eq!(super::validate(&schema, &list, Some(&list), &mut 2), []);
+    }
+
+    #[test]
+    fn enums_compare_numbers_by_value() {
+        let schema = Structural::of(&json!({"enum": [1, 2.0, "a", {"b": 1}]}));
+        for value in [json!(1.0), json!(2), json!("a"), json!({"b": 1})] {
+            assert_eq!(validate(&schema, &value, None), [], "{value}");
+        }
+        assert_eq!(validate(&schema, &json!("1"), None).len(), 1);
+    }
+
+    #[test]
+    fn an_update_fits_the_alternative_that_a_create_does() {
+        let mode = |name: &str| json!({"properties": {"mode": {"enum": [name]}}});
+        let schema = Structural::of(&json!({
+            "type": "object", "oneOf": [mode("a"), mode("b")],
+            "properties": {"mode": {"type": "string"}, "n": {"type": "integer"}},
+        }));
+        let old = json!({"mode": "a", "n": 1});
+        for new in [json!({"mode": "a", "n": 2}), json!({"mode": "b", "n": 1})] {
+            assert!(validate(&schema, &new, Some(&old)).is_empty(), "{new}");
+        }
+        assert!(!validate(&schema, &json!({"mode": "c", "n": 1}), Some(&old)).is_empty());
+    }
+}

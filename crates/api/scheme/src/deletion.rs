@@ -1,0 +1,129 @@
+//! Deletion: a deleted object remains, marked, until its grace period has passed and no finalizer is left.
+//!
+//! The API server deletes by these rules, and so do the controllers.
+
+use kontiki_apimachinery::meta::{FOREGROUND, Meta, ORPHAN, metadata_mut};
+use kontiki_apimachinery::time;
+use serde_json::{Value, json};
+
+use crate::kind::Kind;
+
+/// Grace period of a pod that names none.
+const DEFAULT_GRACE_SECONDS: i64 = 30;
+
+/// What happens to an object's dependents when it is deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Propagation {
+    /// They remain, without an owner.
+    Orphan,
+    /// They are deleted after the owner.
+    #[default]
+    Background,
+    /// They are deleted before the owner.
+    Foreground,
+}
+
+impl Propagation {
+    /// As `propagationPolicy` spells it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Orphan => "Orphan",
+            Self::Background => "Background",
+            Self::Foreground => "Foreground",
+        }
+    }
+
+    /// Parses `propagationPolicy`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let all = [Self::Orphan, Self::Background, Self::Foreground];
+        all.into_iter().find(|it| it.name() == text)
+    }
+}
+
+/// Stores the propagation as a finalizer, which the garbage collector removes.
+pub fn set_propagation(object: &mut Value, propagation: Propagation) {
+    let wanted = match propagation {
+        Propagation::Orphan => Some(ORPHAN),
+        Propagation::Foreground => Some(FOREGROUND),
+        Propagation::Background => None,
+    };
+    let mut finalizers = Meta::of(object).finalizers();
+    finalizers.retain(|name| *name != ORPHAN && *name != FOREGROUND);
+    finalizers.extend(wanted);
+    let finalizers = (!finalizers.is_empty()).then(|| json!(finalizers));
+    let metadata = metadata_mut(object);
+    match finalizers {
+        Some(finalizers) => metadata.insert("finalizers".into(), finalizers),
+        None => metadata.remove("finalizers"),
+    };
+}
+
+/// Marks an object as being deleted. Of an object that is marked already, this can only shorten the grace period, and only if one is
+/// named (upstream's `rest.BeforeDelete`).
+pub fn mark(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms: u64) {
+    let grace = if kind.graceful_delete() {
+        pod_grace(object, grace_seconds)
+    } else {
+        0
+    };
+    let meta = Meta::of(object);
+    if meta.is_deleting() {
+        let pending = pending_grace(meta);
+        if kind.graceful_delete() && grace_seconds.is_some() && grace < pending {
+            let end_ms = time::parse(meta.text("deletionTimestamp")).unwrap_or(now_ms);
+            let start_ms = end_ms.saturating_sub(pending.unsigned_abs() * 1000);
+            set_end(object, start_ms, grace);
+        }
+        return;
+    }
+    set_end(object, now_ms, grace);
+    kind.prepare_delete(object, &time::rfc3339(now_ms));
+    let generation = Meta::of(object).generation();
+    if kind.counts_generation() && generation > 0 {
+        metadata_mut(object).insert("generation".into(), json!(generation + 1));
+    }
+    if &**kind.resource() == "namespaces" {
+        object["status"]["phase"] = json!("Terminating");
+    }
+}
+
+/// Whether a marked object can be removed: it has no grace period and no finalizers left.
+pub fn is_finished(object: &Value) -> bool {
+    let meta = Meta::of(object);
+    let namespace_finalizers = || {
+        let finalizers = object["spec"]["finalizers"].as_array();
+        object["kind"] == "Namespace" && finalizers.is_some_and(|list| !list.is_empty())
+    };
+    meta.is_deleting()
+        && pending_grace(meta) == 0
+        && meta.finalizers().is_empty()
+        && !namespace_finalizers()
+}
+
+fn pending_grace(meta: Meta<'_>) -> i64 {
+    let pending = meta.get("deletionGracePeriodSeconds");
+    pending.and_then(Value::as_i64).unwrap_or_default()
+}
+
+fn set_end(object: &mut Value, start_ms: u64, grace_seconds: i64) {
+    let end_ms = start_ms + grace_seconds.unsigned_abs() * 1000;
+    let metadata = metadata_mut(object);
+    metadata.insert("deletionTimestamp".into(), time::rfc3339(end_ms).into());
+    metadata.insert("deletionGracePeriodSeconds".into(), grace_seconds.into());
+}
+
+/// The grace period of a pod (upstream's `podStrategy.CheckGracefulDelete`): zero if the pod does not run, and at least one
+/// second if it is negative.
+fn pod_grace(pod: &Value, requested: Option<i64>) -> i64 {
+    let own = pod["spec"]["terminationGracePeriodSeconds"].as_i64();
+    let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+    let phase = pod["status"]["phase"].as_str();
+    if node.is_empty() || matches!(phase, Some("Succeeded" | "Failed")) {
+        return 0;
+    }
+    match requested.or(own).unwrap_or(DEFAULT_GRACE_SECONDS) {
+        ..0 => 1,
+        // Limited, because the timestamp could not represent longer periods.
+        period => period.min(i64::from(i32::MAX)),
+    }
+}

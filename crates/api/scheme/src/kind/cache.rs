@@ -1,0 +1,50 @@
+//! Values that are computed once for each built-in kind.
+//!
+//! A `BuiltIn` is borrowed by a static, so it cannot hold a `OnceLock` itself. The caches live in a lock-free table instead,
+//! indexed by the kind's address.
+
+use std::sync::{Arc, OnceLock};
+
+use kontiki_apimachinery::schema::Schema;
+use kontiki_base::status::qualified;
+
+use super::BuiltIn;
+use crate::managed_fields::fieldset::FieldSet;
+
+/// Size of the table: well above the number of built-in kinds, so that probing stays short.
+const CAPACITY: usize = 256;
+
+static CACHES: [OnceLock<Cache>; CAPACITY] = [const { OnceLock::new() }; CAPACITY];
+
+pub(super) struct Cache {
+    kind: &'static BuiltIn,
+    pub resource: Arc<str>,
+    pub api_version: String,
+    pub has_protobuf: OnceLock<bool>,
+    pub schema: OnceLock<Schema>,
+    pub status_resets: OnceLock<FieldSet>,
+}
+
+impl Cache {
+    pub fn of(kind: &'static BuiltIn) -> &'static Self {
+        let start = std::ptr::from_ref(kind).addr() / size_of::<BuiltIn>();
+        (start..start + CAPACITY)
+            .map(|slot| CACHES[slot % CAPACITY].get_or_init(|| Self::new(kind)))
+            .find(|cache| std::ptr::eq(cache.kind, kind))
+            .expect("there are fewer built-in kinds than CAPACITY")
+    }
+
+    fn new(kind: &'static BuiltIn) -> Self {
+        Self {
+            kind,
+            resource: qualified(kind.group, kind.plural).into(),
+            api_version: match kind.group {
+                "" => kind.version.to_owned(),
+                group => format!("{group}/{}", kind.version),
+            },
+            has_protobuf: OnceLock::new(),
+            schema: OnceLock::new(),
+            status_resets: OnceLock::new(),
+        }
+    }
+}
