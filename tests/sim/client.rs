@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_consensus::{Lane, Leadership, ProposeError};
+use kontiki_replication::{Lane, Leadership, ProposeError};
 use kontiki_state::{
     Header, Key, Object, Op, OpResult, Precondition, Proposal, Revision, Snapshot,
 };

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_consensus::disk::StateStorage;
-use kontiki_consensus::{
-    Config, Consensus, Member, PeerTls, Resources, Retention, Sealing, Timing,
-};
+use kontiki_consensus::{Config, Consensus, PeerTls, Retention, Sealing, Timing};
+use kontiki_replication::Member;
+use kontiki_state::resource_set::Resources;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 

@@ -11,7 +11,7 @@ use kontiki_consensus::disk::Snapshot;
 use kontiki_consensus::transport::{
     Chunk, Inbound, Messages, Peer, Request, RequestKind, Transport, TransportError,
 };
-use kontiki_consensus::{CallError, CallStream};
+use kontiki_replication::{CallError, CallStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;

@@ -30,7 +30,7 @@ mod outcome;
 
 pub use faults::Delivery;
 use faults::Weather;
-pub use kontiki_consensus::ReplicaId as Id;
+pub use kontiki_replication::ReplicaId as Id;
 pub use outcome::Outcome;
 
 const CLIENTS: u64 = 4;

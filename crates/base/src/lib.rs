@@ -5,10 +5,10 @@
 
 pub mod backoff;
 pub mod clock;
+pub mod concurrency;
 pub mod guarded_io;
 pub mod limits;
 pub mod metrics;
-pub mod places;
 pub mod random;
 pub mod resources;
 pub mod status;

@@ -6,12 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, pending};
-use kontiki_consensus::{
-    CallError, CallHandler, CallStream, Consensus, Lane, Leadership, Member, ProposeError,
-    ReadError,
-};
+use kontiki_consensus::Consensus;
 use kontiki_dispatcher::Dispatcher;
-use kontiki_state::{OpResult, Proposal, Store};
+use kontiki_replication::{
+    CallError, CallHandler, CallStream, Lane, Leadership, Member, Peers, ProposeError, ReadError,
+    ReplicatedStore,
+};
+use kontiki_state::{OpResult, Proposal, Revision, Store};
 use tokio::sync::watch;
 
 use crate::bug::Bug;
@@ -99,37 +100,7 @@ impl Local {
     }
 }
 
-impl kontiki_controller_manager::Backend for Local {
-    fn store(&self) -> &Store {
-        self.consensus().store()
-    }
-
-    fn propose(
-        &self,
-        proposal: Proposal,
-        lane: Lane,
-    ) -> BoxFuture<'static, Result<Vec<OpResult>, ProposeError>> {
-        self.clone().commit(proposal, lane).boxed()
-    }
-}
-
-impl kontiki_dispatcher::Backend for Local {
-    fn id(&self) -> Id {
-        self.consensus().id()
-    }
-
-    fn cluster_id(&self) -> String {
-        self.consensus().cluster_id().to_owned()
-    }
-
-    fn members(&self) -> Vec<Member> {
-        self.consensus().members()
-    }
-
-    fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.consensus().leadership()
-    }
-
+impl ReplicatedStore for Local {
     fn store(&self) -> &Store {
         self.consensus().store()
     }
@@ -151,6 +122,32 @@ impl kontiki_dispatcher::Backend for Local {
         lane: Lane,
     ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         self.clone().commit(proposal, lane).boxed()
+    }
+
+    fn wait_revision(
+        &self,
+        revision: Revision,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.consensus().wait_revision(revision, timeout)
+    }
+}
+
+impl Peers for Local {
+    fn id(&self) -> Id {
+        self.consensus().id()
+    }
+
+    fn lineage(&self) -> String {
+        self.consensus().cluster_id().to_owned()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        self.consensus().members()
+    }
+
+    fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.consensus().leadership()
     }
 
     fn call(

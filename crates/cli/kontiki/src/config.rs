@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 pub use gateway::GatewayConfig;
-use kontiki_consensus::Resources;
 use kontiki_runtime::docker::DEFAULT_HOST;
+use kontiki_state::resource_set::Resources;
 pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 

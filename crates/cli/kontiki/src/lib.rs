@@ -24,5 +24,4 @@ mod renewal;
 mod secrets;
 pub mod server;
 mod serving;
-mod telemetry;
 mod versions;

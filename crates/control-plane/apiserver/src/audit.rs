@@ -16,8 +16,8 @@ mod record;
 use std::sync::Arc;
 
 use kontiki_base::clock::SharedClock;
-use kontiki_consensus::Resources;
 use kontiki_policy::audit::Policy;
+use kontiki_state::resource_set::Resources;
 pub use queue::Entries;
 pub use record::Trail;
 pub(crate) use record::resource_of;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
 use kontiki_base::status::{Cause, Details, Reason, Status};
-use kontiki_consensus::{Lane, ProposeError, ReadError};
+use kontiki_replication::{Lane, ProposeError, ReadError};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{Op, OpResult, Proposal, Revision};
 

@@ -12,7 +12,6 @@ pub mod aggregation;
 pub mod audit;
 pub mod authn;
 mod authz;
-mod backend;
 mod batch;
 mod body;
 mod components;
@@ -50,7 +49,6 @@ mod verbs;
 mod versions;
 pub mod write;
 
-pub use backend::Backend;
 pub use batch::{Operation, Outcome};
 pub use body::Body;
 pub use components::{Component, Components, NoComponents};

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kontiki_base::places::Places;
+use kontiki_base::concurrency::Places;
 use kontiki_base::status::Status;
 /// Group of gateways: a certificate of it, and nothing else, opens what is only for them.
 pub use kontiki_kinds::auth::certificate_signing_request::GATEWAYS;

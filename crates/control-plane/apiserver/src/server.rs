@@ -5,9 +5,10 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
 use kontiki_base::clock::{SharedClock, SystemClock};
+use kontiki_base::concurrency::Places;
 use kontiki_base::limits::REQUESTS_IN_FLIGHT;
-use kontiki_base::places::Places;
 use kontiki_base::random::{Random, SystemRandom};
+use kontiki_replication::ReplicatedStore;
 use kontiki_state::{Op, Store};
 
 use crate::admission::resource_quota::Turns;
@@ -15,7 +16,6 @@ use crate::aggregation::Aggregation;
 use crate::audit::Auditor;
 use crate::authn::{OidcIssuers, Tokens};
 use crate::authz::Policies;
-use crate::backend::Backend;
 use crate::components::{Components, NoComponents};
 use crate::fairness::Fairness;
 use crate::history::History;
@@ -83,7 +83,7 @@ impl Default for Options {
 }
 
 pub(crate) struct Inner {
-    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) backend: Arc<dyn ReplicatedStore>,
     pub(crate) options: Options,
     /// Roles and bindings, by subject.
     pub(crate) policies: Arc<Policies>,
@@ -111,7 +111,7 @@ pub struct ApiServer(pub(crate) Arc<Inner>);
 
 impl ApiServer {
     /// A server over a store: a `Consensus`, or a test's backend.
-    pub fn new(backend: impl Backend, options: Options) -> Self {
+    pub fn new(backend: impl ReplicatedStore, options: Options) -> Self {
         let backend = Arc::new(backend);
         let policies = Arc::new(Policies::new(backend.store()));
         let served = Arc::new(Served::new(backend.store()));
@@ -131,7 +131,7 @@ impl ApiServer {
     }
 
     /// The same server with another backend, used for the writes of a batch. The store must be the same.
-    pub(crate) fn over(&self, backend: impl Backend, charged: Vec<Op>) -> Self {
+    pub(crate) fn over(&self, backend: impl ReplicatedStore, charged: Vec<Op>) -> Self {
         Self(Arc::new(Inner {
             backend: Arc::new(backend),
             options: self.options().clone(),
@@ -157,7 +157,7 @@ impl ApiServer {
         &self.0.options
     }
 
-    pub(crate) fn backend(&self) -> &dyn Backend {
+    pub(crate) fn backend(&self) -> &dyn ReplicatedStore {
         &*self.0.backend
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kontiki_base::clock::ManualClock;
 use kontiki_base::random::SeededRandom;
-use kontiki_consensus::{Lane, ProposeError, ReadError};
 use kontiki_kinds::built_in;
+use kontiki_replication::{Lane, ProposeError, ReadError, ReplicatedStore};
 use kontiki_scheme::custom::{DEFINITIONS, conditions_of};
 use kontiki_scheme::kind::Subresource;
 use kontiki_scheme::stored;
@@ -18,7 +18,6 @@ use kontiki_state::{Command, Key, Op, OpResult, Precondition, Proposal, Revision
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::backend::Backend;
 use crate::body::Body;
 use crate::options::{Context, Target, User, WriteOptions};
 use crate::server::{ApiServer, Options};
@@ -70,7 +69,7 @@ impl Memory {
     }
 }
 
-impl Backend for Memory {
+impl ReplicatedStore for Memory {
     fn propose(
         &self,
         proposal: Proposal,
@@ -146,8 +145,11 @@ pub async fn server_audited(rules: Value) -> (ApiServer, crate::audit::Entries) 
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules});
     let policy = kontiki_policy::audit::Policy::read(policy).expect("the test's policy is valid");
     let clock = ManualClock::at(NOW_UNIX_MS);
-    let (auditor, entries) =
-        crate::audit::Auditor::new(policy, clock, kontiki_consensus::Resources::default());
+    let (auditor, entries) = crate::audit::Auditor::new(
+        policy,
+        clock,
+        kontiki_state::resource_set::Resources::default(),
+    );
     let options = Options {
         auditor: Some(auditor),
         ..Options::default()

@@ -8,7 +8,7 @@ use kontiki_apimachinery::time;
 use kontiki_base::limits;
 use kontiki_base::random::Random;
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::Lane;
+use kontiki_replication::Lane;
 use kontiki_scheme::custom::DEFINITIONS;
 use kontiki_scheme::kind::Kind;
 use kontiki_scheme::managed_fields::Writer;

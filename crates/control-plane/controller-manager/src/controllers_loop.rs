@@ -13,16 +13,15 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
-use kontiki_consensus::{Lane, ProposeError};
 use kontiki_controllers::commit::{Stamp, draft, settle};
 use kontiki_controllers::{
     CONTROLLERS, Plan, View, WorkKey, Write, concerns_alike, defined, with_metadata,
 };
 use kontiki_kinds::Kinds;
+use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Event, Object, Op, OpResult, Proposal, Snapshot};
 
-use crate::backend::Backend;
 use crate::events::Events;
 use crate::feed::{Feed, News};
 use crate::queue::Queue;
@@ -92,7 +91,11 @@ struct Loop<B> {
 }
 
 /// Runs until fenced.
-pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTerm) -> Ended {
+pub async fn run<B: ReplicatedStore + Clone>(
+    backend: B,
+    options: Options,
+    leader_term: LeaderTerm,
+) -> Ended {
     let kinds = defined(&Kinds::built_in(), &backend.store().snapshot());
     let feed = Feed::start(backend.store(), &resources(&kinds));
     let mut this = Loop {
@@ -134,7 +137,7 @@ fn resources(kinds: &Kinds) -> Vec<Arc<str>> {
     stored.chain([CONFIGURATION.into()]).collect()
 }
 
-impl<B: Backend> Loop<B> {
+impl<B: ReplicatedStore + Clone> Loop<B> {
     fn enqueue(&mut self, job: Job) {
         if self.options.runs(CONTROLLERS[job.0].name()) {
             self.overflowed |= !self.queue.add(job);
@@ -417,15 +420,14 @@ impl<B: Backend> Loop<B> {
         } else {
             Proposal::batch(bundle.ops)
         };
-        let proposing = self
-            .backend
-            .propose(proposal.fenced(self.leader_term.term), bundle.lane);
+        let proposal = proposal.fenced(self.leader_term.term);
+        let (backend, lane) = (self.backend.clone(), bundle.lane);
         let shares = bundle.shares;
         self.in_flight.push(Box::pin(async move {
             Outcome {
                 shares,
                 ops,
-                results: proposing.await,
+                results: backend.propose(proposal, lane).await,
             }
         }));
     }

@@ -1,11 +1,10 @@
 //! Writes Events to the store in the background: one proposal at a time. Events are lost if a proposal is refused.
 
 use futures::future::BoxFuture;
-use kontiki_consensus::Lane;
 use kontiki_controllers::EventNote;
+use kontiki_replication::{Lane, ReplicatedStore};
 use kontiki_state::Proposal;
 
-use crate::backend::Backend;
 use crate::recorder::Recorder;
 use crate::{LeaderTerm, Options};
 
@@ -33,7 +32,12 @@ impl Events {
     }
 
     /// Proposes what was recorded, unless a proposal is still under way.
-    pub fn flush<B: Backend>(&mut self, backend: &B, options: &Options, leader_term: LeaderTerm) {
+    pub fn flush<B: ReplicatedStore + Clone>(
+        &mut self,
+        backend: &B,
+        options: &Options,
+        leader_term: LeaderTerm,
+    ) {
         if self.under_way.is_some() || self.recorder.is_empty() {
             return;
         }
@@ -45,9 +49,9 @@ impl Events {
             return;
         }
         let proposal = Proposal::batch(ops).fenced(leader_term.term);
-        let proposing = backend.propose(proposal, Lane::Events);
+        let backend = backend.clone();
         self.under_way = Some(Box::pin(async move {
-            if let Err(error) = proposing.await {
+            if let Err(error) = backend.propose(proposal, Lane::Events).await {
                 tracing::debug!(%error, "events lost");
             }
         }));

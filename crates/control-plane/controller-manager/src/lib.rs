@@ -6,7 +6,6 @@
 //! Not here: the controllers (`kontiki-controllers`) and the scheduler (`kontiki-scheduler`) themselves. There is no polling:
 //! the loops sleep until the store changes or a deadline is reached.
 
-mod backend;
 mod controllers_loop;
 mod events;
 mod feed;
@@ -19,14 +18,12 @@ mod sweep;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use backend::Backend;
 use futures::future::BoxFuture;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_consensus::Consensus;
-pub use kontiki_consensus::{Lane, Leadership, ProposeError};
 use kontiki_controllers::{Question, Settings, Write};
+use kontiki_replication::{Leadership, Peers, ReplicatedStore};
 use kontiki_scheduler::Profile;
 use kontiki_state::{Op, Term};
 pub use placement::{Placement, place};
@@ -117,13 +114,13 @@ pub(crate) enum Ended {
 }
 
 /// Starts the manager; it ends when consensus does.
-pub fn start(consensus: Consensus, options: Options) -> JoinHandle<()> {
+pub fn start(consensus: impl ReplicatedStore + Peers + Clone, options: Options) -> JoinHandle<()> {
     let leadership = consensus.leadership();
     spawn(TaskKind::Controller, run(consensus, leadership, options))
 }
 
 /// Runs both loops whenever this replica leads, until the leadership channel closes.
-pub async fn run<B: Backend>(
+pub async fn run<B: ReplicatedStore + Clone>(
     backend: B,
     mut leadership: watch::Receiver<Leadership>,
     options: Options,
@@ -154,7 +151,7 @@ pub async fn run<B: Backend>(
 
 /// Runs both loops until one of them is fenced. They are separate tasks, so that a long scheduling step does not delay the
 /// controllers. Dropping this aborts both.
-async fn lead<B: Backend>(backend: &B, options: &Options, leader_term: LeaderTerm) {
+async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader_term: LeaderTerm) {
     let controllers = controllers_loop::run(backend.clone(), options.clone(), leader_term);
     let scheduler = scheduler_loop::run(backend.clone(), options.clone(), leader_term);
     let mut controllers = AbortOnDrop(spawn(TaskKind::Controller, controllers));

@@ -15,13 +15,12 @@ use kontiki_base::backoff::Backoff;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::Random;
-use kontiki_consensus::{Lane, ProposeError};
 use kontiki_controllers::{EventNote, PartialPod};
+use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
 use kontiki_scheduler::{Decision, Object, PodRef, RESOURCES, Scheduler};
 use kontiki_state::{EventKind, OpResult, Proposal, Snapshot};
 use serde::de::DeserializeOwned;
 
-use crate::backend::Backend;
 use crate::events::Events;
 use crate::feed::{Feed, News};
 use crate::placement::devices::{self, Binding, Group};
@@ -109,7 +108,7 @@ struct Loop<B> {
 
 /// Proposes until the outcome is known. Every operation has a revision as its precondition, so at most one attempt takes
 /// effect, and if the last one is refused, the earlier ones will not take effect either.
-async fn propose_until_known<B: Backend>(
+async fn propose_until_known<B: ReplicatedStore + Clone>(
     backend: &B,
     proposal: Proposal,
     random: &dyn Random,
@@ -126,7 +125,11 @@ async fn propose_until_known<B: Backend>(
 }
 
 /// Runs until fenced.
-pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTerm) -> Ended {
+pub async fn run<B: ReplicatedStore + Clone>(
+    backend: B,
+    options: Options,
+    leader_term: LeaderTerm,
+) -> Ended {
     let resources = RESOURCES.map(Arc::from);
     let feed = Feed::start(backend.store(), &resources);
     let scheduler = Scheduler::new(options.profiles.clone());
@@ -153,7 +156,7 @@ pub async fn run<B: Backend>(backend: B, options: Options, leader_term: LeaderTe
     }
 }
 
-impl<B: Backend> Loop<B> {
+impl<B: ReplicatedStore + Clone> Loop<B> {
     /// The time for back-offs. This is monotonic, so that a correction of the wall clock does not delay pods.
     fn counted_ms(&self) -> u64 {
         self.options.clock.monotonic().as_millis() as u64

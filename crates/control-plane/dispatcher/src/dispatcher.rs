@@ -12,6 +12,7 @@ use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::node_service_server::NodeServiceServer;
 use kontiki_proto::node::{SessionRequest, SessionResponse};
+use kontiki_replication::{Peers, ReplicatedStore};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,7 +27,7 @@ use crate::session::Incoming;
 use crate::sessions::Sessions;
 use crate::tunnel::Tunnels;
 use crate::turns::Turns;
-use crate::{Backend, policies, session, tunnel_calls};
+use crate::{policies, session, tunnel_calls};
 
 /// What an agent is sent; an error is the end.
 pub type SessionResponses = BoxStream<'static, Result<SessionResponse, Status>>;
@@ -72,7 +73,8 @@ impl Default for Options {
 pub struct Dispatcher(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
-    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) backend: Arc<dyn ReplicatedStore>,
+    pub(crate) peers: Arc<dyn Peers>,
     pub(crate) options: Options,
     pub(crate) sessions: Sessions,
     pub(crate) turns: Turns,
@@ -86,11 +88,12 @@ pub(crate) struct Inner {
 
 impl Dispatcher {
     /// Starts a dispatcher over a `Consensus`, or a test's backend. Needs a tokio runtime.
-    pub fn new(backend: impl Backend, options: Options) -> Arc<Self> {
-        let backend: Arc<dyn Backend> = Arc::new(backend);
+    pub fn new(backend: impl ReplicatedStore + Peers, options: Options) -> Arc<Self> {
+        let backend = Arc::new(backend);
         let feed = Feed::start(backend.store().clone());
         let policies = policies::start(backend.store().clone());
         let inner = Arc::new(Inner {
+            peers: backend.clone(),
             backend,
             options,
             sessions: Sessions::new(limits::SESSIONS),
@@ -147,8 +150,8 @@ impl Dispatcher {
 impl NodeLiveness for Dispatcher {
     fn last_heartbeat_unix_ms(&self, node: &str) -> Option<u64> {
         // What another replica remembers gets older and older while the node talks to a third one.
-        let leader = self.0.backend.leadership().borrow().leader;
-        if leader != Some(self.0.backend.id()) && self.0.sessions.outgoing(node).is_none() {
+        let leader = self.0.peers.leadership().borrow().leader;
+        if leader != Some(self.0.peers.id()) && self.0.sessions.outgoing(node).is_none() {
             return None;
         }
         let heard_ms = self.0.heartbeats.last(node)?;

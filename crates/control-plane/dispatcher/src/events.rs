@@ -8,7 +8,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::Event;
 use kontiki_apimachinery::time;
 use kontiki_base::metrics::METRICS;
-use kontiki_consensus::Lane;
+use kontiki_replication::Lane;
 use kontiki_state::{Op, Proposal, Snapshot};
 use serde_json::json;
 

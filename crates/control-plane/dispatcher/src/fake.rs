@@ -2,18 +2,19 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use kontiki_consensus::{
-    CallError, CallHandler, CallStream, Lane, Leadership, Member, ProposeError, ReadError,
-    ReplicaId,
-};
 use kontiki_proto::node::session_request::Message as ToServer;
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::{Assignment, Hello, SessionRequest};
-use kontiki_state::{Command, Object, Op, OpResult, Proposal, Store};
+use kontiki_replication::{
+    CallError, CallHandler, CallStream, Lane, Leadership, Member, Peers, ProposeError, ReadError,
+    ReplicaId, ReplicatedStore,
+};
+use kontiki_state::{Command, Object, Op, OpResult, Proposal, Revision, Store};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
@@ -21,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::dispatcher::SessionResponses;
 use crate::write::{create, kind, update};
-use crate::{Backend, Dispatcher, Options};
+use crate::{Dispatcher, Options};
 
 type Handlers = Mutex<HashMap<(ReplicaId, &'static str), Arc<dyn CallHandler>>>;
 
@@ -122,32 +123,7 @@ struct Replica {
     world: Arc<World>,
 }
 
-impl Backend for Replica {
-    fn id(&self) -> ReplicaId {
-        self.id
-    }
-
-    fn cluster_id(&self) -> String {
-        "test".to_owned()
-    }
-
-    fn members(&self) -> Vec<Member> {
-        let member = |id: ReplicaId| Member {
-            id,
-            name: format!("s{id}"),
-            peer_endpoint: String::new(),
-            api_endpoint: format!("s{id}:6443"),
-            voter: true,
-            leader: id == 1,
-            matched_index: None,
-        };
-        vec![member(1), member(2)]
-    }
-
-    fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.world.leadership.subscribe()
-    }
-
+impl ReplicatedStore for Replica {
     fn store(&self) -> &Store {
         &self.world.store
     }
@@ -172,6 +148,37 @@ impl Backend for Replica {
             Ok(self.world.apply(proposal))
         }
         .boxed()
+    }
+
+    fn wait_revision(&self, _: Revision, _: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.read_barrier()
+    }
+}
+
+impl Peers for Replica {
+    fn id(&self) -> ReplicaId {
+        self.id
+    }
+
+    fn lineage(&self) -> String {
+        "test".to_owned()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        let member = |id: ReplicaId| Member {
+            id,
+            name: format!("s{id}"),
+            peer_endpoint: String::new(),
+            api_endpoint: format!("s{id}:6443"),
+            voter: true,
+            leader: id == 1,
+            matched_index: None,
+        };
+        vec![member(1), member(2)]
+    }
+
+    fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.world.leadership.subscribe()
     }
 
     fn call(

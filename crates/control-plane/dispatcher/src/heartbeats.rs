@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_consensus::{CallError, CallHandler, CallStream, ReplicaId};
+use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use parking_lot::{Mutex, RwLock};
 
 use crate::dispatcher::Inner;
@@ -87,7 +87,7 @@ impl Heartbeats {
 /// Serves reports and sends them.
 pub(crate) fn start(inner: &Arc<Inner>) {
     inner
-        .backend
+        .peers
         .handle_calls(METHOD, Arc::new(Handler(Arc::downgrade(inner))));
     spawn(TaskKind::Housekeeping, report_loop(Arc::downgrade(inner)));
 }
@@ -97,14 +97,14 @@ async fn report_loop(weak: Weak<Inner>) {
     loop {
         tokio::time::sleep(REPORT_PERIOD).await;
         let Some(inner) = weak.upgrade() else { return };
-        let leader = inner.backend.leadership().borrow().leader;
+        let leader = inner.peers.leadership().borrow().leader;
         if leader != told {
             // A new leader knows nothing yet: it hears of every session at once.
             inner.heartbeats.report_again(inner.sessions.nodes());
             told = leader;
         }
         match leader {
-            Some(leader) if leader == inner.backend.id() => inner.heartbeats.nothing_to_report(),
+            Some(leader) if leader == inner.peers.id() => inner.heartbeats.nothing_to_report(),
             Some(leader) => report_to(&inner, leader).await,
             None => {}
         }
@@ -117,7 +117,7 @@ pub(crate) async fn report_to(inner: &Inner, leader: ReplicaId) {
         return;
     }
     let payload = Bytes::from(serde_json::to_vec(&report).unwrap_or_default());
-    if let Err(error) = inner.backend.call(leader, METHOD, payload).await {
+    if let Err(error) = inner.peers.call(leader, METHOD, payload).await {
         tracing::debug!(leader, %error, "heartbeats are not reported; they will be");
         inner
             .heartbeats

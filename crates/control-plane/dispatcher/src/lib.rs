@@ -8,7 +8,6 @@
 //! verifies certificates and passes them on as `PeerCert`).
 
 mod assignment;
-mod backend;
 mod dispatcher;
 mod events;
 mod feed;
@@ -35,6 +34,5 @@ mod fake;
 #[cfg(test)]
 mod tests;
 
-pub use backend::Backend;
 pub use dispatcher::{Dispatcher, Options, SessionResponses};
 pub use service::NodeServiceHandler;

@@ -326,11 +326,11 @@ impl Session {
 
     fn welcome(&mut self) -> Result<(), Status> {
         let options = &self.inner.options;
-        let members = self.inner.backend.members().into_iter();
+        let members = self.inner.peers.members().into_iter();
         let welcome = Welcome {
             heartbeat_period_ms: self.period_ms,
             server_version: options.server_version.clone(),
-            cluster_id: self.inner.backend.cluster_id(),
+            cluster_id: self.inner.peers.lineage(),
             server_endpoints: members.map(|member| member.api_endpoint).collect(),
             cluster_cidr: options.cluster_cidr.clone(),
             service_cidr: options.service_cidr.clone(),

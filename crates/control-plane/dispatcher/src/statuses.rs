@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
-use kontiki_consensus::Lane;
 use kontiki_proto::node::{PodStatusUpdate, StatusBatch};
+use kontiki_replication::Lane;
 use kontiki_state::{Op, OpResult};
 
 use crate::dispatcher::Inner;

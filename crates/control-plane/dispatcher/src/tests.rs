@@ -6,13 +6,13 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use kontiki_apiserver::{LogRequest, NodeLiveness, NodeTunnel};
 use kontiki_base::limits::OBJECT_BYTES;
-use kontiki_consensus::ProposeError;
 use kontiki_proto::node::session_request::Message as ToServer;
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::tunnel_request::Message as ToTunnel;
 use kontiki_proto::node::{
     Heartbeat, PodStatusUpdate, StatusBatch, TunnelEnd, TunnelHello, TunnelRequest,
 };
+use kontiki_replication::ProposeError;
 use kontiki_state::{Op, Precondition};
 use serde_json::{Value, json};
 use tonic::Code;

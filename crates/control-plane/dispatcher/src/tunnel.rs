@@ -16,9 +16,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kontiki_apiserver::{Frame, Tunnel};
+use kontiki_base::concurrency::{Place, Places};
 use kontiki_base::limits::{self, TUNNEL_CHUNKS};
 use kontiki_base::metrics::METRICS;
-use kontiki_base::places::{Place, Places};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::trace;
 use kontiki_proto::node::open_tunnel::Request as Open;
@@ -121,8 +121,8 @@ pub(crate) async fn open(
     };
     tunnels.expected.lock().insert(tunnel_id.clone(), expected);
     let _expecting = Expecting(tunnels, tunnel_id.clone());
-    let own = inner.backend.id();
-    let members = inner.backend.members().into_iter();
+    let own = inner.peers.id();
+    let members = inner.peers.members().into_iter();
     let server_endpoint = members
         .filter(|member| member.id == own)
         .map(|member| member.api_endpoint)

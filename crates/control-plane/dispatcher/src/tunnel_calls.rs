@@ -9,9 +9,9 @@ use futures::future::BoxFuture;
 use kontiki_apimachinery::time;
 use kontiki_apiserver::{LogOptions, LogRequest, LogStream, NodeRequest, NodeTunnel, Tunnel};
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::{CallError, CallHandler, CallStream, ReplicaId};
 use kontiki_proto::node;
 use kontiki_proto::node::open_tunnel::Request as Open;
+use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use prost::Message;
 
 use crate::dispatcher::Inner;
@@ -130,12 +130,12 @@ pub(crate) async fn ask_others(
     payload.extend_from_slice(&message.encode_to_vec());
     let payload = payload.freeze();
     let others = inner
-        .backend
+        .peers
         .members()
         .into_iter()
-        .filter(|m| m.id != inner.backend.id());
+        .filter(|m| m.id != inner.peers.id());
     for member in others {
-        match inner.backend.call(member.id, METHOD, payload.clone()).await {
+        match inner.peers.call(member.id, METHOD, payload.clone()).await {
             Ok(_) => return Ok(()),
             Err(error) => tracing::debug!(node, replica = member.id, %error, "session not there"),
         }
@@ -147,7 +147,7 @@ pub(crate) async fn ask_others(
 /// Answers other replicas.
 pub(crate) fn serve(inner: &Arc<Inner>) {
     inner
-        .backend
+        .peers
         .handle_calls(METHOD, Arc::new(Handler(Arc::downgrade(inner))));
 }
 

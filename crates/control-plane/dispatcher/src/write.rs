@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
-use kontiki_consensus::{Lane, ProposeError};
+use kontiki_replication::{Lane, ProposeError};
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_scheme::managed_fields::Writer;
 use kontiki_scheme::stored;

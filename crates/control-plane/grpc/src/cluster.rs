@@ -18,12 +18,10 @@ use futures::{Stream, StreamExt as _};
 use kontiki_apiserver::{Context, User};
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::transport::Peer;
-use kontiki_consensus::{
-    CallError, CallHandler, CallStream, Consensus, Member, MembershipError, ReplicaId,
-    check_endpoint,
-};
+use kontiki_consensus::{Consensus, MembershipError, check_endpoint};
 use kontiki_proto::cluster as proto;
 use kontiki_proto::cluster::cluster_service_server::ClusterService;
+use kontiki_replication::{CallError, CallHandler, CallStream, Member, ReplicaId};
 use kontiki_state::Object;
 use tonic::{Request, Response};
 

@@ -16,9 +16,9 @@ use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::revocation::OpenConnections;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::Member;
 use kontiki_proto::cluster as proto;
 use kontiki_proto::cluster::join_service_server::JoinService;
+use kontiki_replication::Member;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response};
 

@@ -125,9 +125,9 @@ impl Volumes {
     /// A driver appeared, changed or went.
     pub fn set_driver(&mut self, name: &str, driver: Option<&CSIDriver>) {
         if driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true)) {
-            drop(self.telling.insert(name.to_owned()))
+            self.telling.insert(name.to_owned());
         } else {
-            drop(self.telling.remove(name))
+            self.telling.remove(name);
         }
     }
 

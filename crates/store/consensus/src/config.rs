@@ -4,11 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kontiki_replication::{Member, ReplicaId};
 use kontiki_storage::Sealing;
-use serde::{Deserialize, Serialize};
-
-/// The id of a replica. Ids are never reused: a replica whose disk was wiped gets a new one.
-pub type ReplicaId = u64;
 
 /// Settings of one replica.
 #[derive(Debug, Clone)]
@@ -99,25 +96,6 @@ impl Default for Retention {
             keep_entries: 10_000,
         }
     }
-}
-
-/// One replica as the others know it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    /// Its id.
-    pub id: ReplicaId,
-    /// Its name.
-    pub name: String,
-    /// `host:port` for peers.
-    pub peer_endpoint: String,
-    /// `host:port` for clients.
-    pub api_endpoint: String,
-    /// Whether it votes; a learner only follows.
-    pub voter: bool,
-    /// Whether it leads, as far as this replica knows.
-    pub leader: bool,
-    /// Log index known to be on it; only the leader knows.
-    pub matched_index: Option<u64>,
 }
 
 /// The part of a cluster's id that survives restores and recoveries; nodes identify the cluster by it. The rest of the id,

@@ -10,7 +10,11 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::{limits, trace};
-use kontiki_state::{OpResult, Proposal, Revision, Store, Term};
+use kontiki_replication::{
+    CallError, CallHandler, CallStream, Lane, Leadership, Member, ProposeError, ReadError,
+    ReplicaId,
+};
+use kontiki_state::{OpResult, Proposal, Revision, Store};
 use kontiki_storage::{KEYRING, archive};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -25,34 +29,12 @@ use crate::replica::Replica;
 use crate::transport::{Inbound, Peer, Transport};
 use crate::types::{LogId, PeerNode};
 use crate::{
-    CallError, CallHandler, CallStream, Config, Encryption, Member, MembershipError, MoveError,
-    PeerTls, ProposeError, ReadError, ReplicaId, StartError, reads, replica_ids, sealing, start,
+    Config, Encryption, MembershipError, MoveError, PeerTls, StartError, reads, replica_ids,
+    sealing, start,
 };
 
 /// Writing the first membership needs no other replica, so it should be quick.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Which queue a proposal waits in, most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
-    /// Leases, node transitions, bindings, statuses.
-    System,
-    /// What users and controllers write.
-    User,
-    /// Events: the first to be refused.
-    Events,
-}
-
-/// Who leads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Leadership {
-    /// Raft term.
-    pub term: Term,
-    /// The leader, when known.
-    pub leader: Option<ReplicaId>,
-    /// This replica leads and has applied everything of earlier terms.
-    pub is_leader: bool,
-}
 
 /// How a replica fares.
 #[derive(Debug, Clone)]

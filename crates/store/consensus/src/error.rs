@@ -1,8 +1,6 @@
 //! The errors of this crate. The documentation of each variant says whether a retry makes sense.
 
-use std::time::Duration;
-
-use crate::ReplicaId;
+use kontiki_replication::ReplicaId;
 
 /// A replica could not start.
 #[derive(Debug, thiserror::Error)]
@@ -25,46 +23,6 @@ pub enum StartError {
     /// Raft refused to start.
     #[error("raft: {0}")]
     Raft(String),
-}
-
-/// A proposal has no result.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// There is no leader. The proposal was definitely not accepted; retry later.
-    #[error("no leader")]
-    NoLeader,
-    /// Too many proposals are waiting. This one was definitely not accepted.
-    #[error("too many proposals wait, retry after {} ms", retry_after.as_millis())]
-    LaneFull {
-        /// When to try again.
-        retry_after: Duration,
-    },
-    /// The request timed out or the leader was lost. The proposal may or may not be applied.
-    #[error("outcome unknown")]
-    Unknown,
-    /// The proposal exceeds the size limit. It was definitely not accepted, and a retry would fail too.
-    #[error("proposal too large")]
-    TooLarge,
-    /// The leader's disk is nearly full. The proposal was definitely not accepted; an operator must free space.
-    #[error("the leader's disk is nearly full")]
-    DiskFull,
-    /// This replica is shutting down. The proposal was definitely not accepted.
-    #[error("stopping")]
-    Stopping,
-}
-
-/// A linearizable read was not possible.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    /// Nobody leads, or the leader cannot reach a quorum.
-    #[error("no leader")]
-    NoLeader,
-    /// This replica did not catch up in time.
-    #[error("timed out")]
-    Timeout,
-    /// This replica is shutting down.
-    #[error("stopping")]
-    Stopping,
 }
 
 /// A change of membership or leadership failed.
@@ -95,19 +53,3 @@ pub enum MoveError {
     Failed(String),
 }
 
-/// A call to another replica failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// Not a member, or no address is known.
-    #[error("replica {0} is unknown")]
-    UnknownReplica(ReplicaId),
-    /// The other side has no handler of that name.
-    #[error("no handler for {0:?}")]
-    UnknownMethod(String),
-    /// Cannot be reached, or the connection broke.
-    #[error("unreachable: {0}")]
-    Unreachable(String),
-    /// The handler refused.
-    #[error("{0}")]
-    Refused(String),
-}

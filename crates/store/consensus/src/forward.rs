@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::{limits, trace};
+use kontiki_replication::{Lane, ReplicaId};
 use kontiki_state::{Proposal, Term};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -22,7 +23,7 @@ use tokio::time::{Instant, timeout};
 use crate::proposer::Outcome;
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind, TransportError};
-use crate::{Lane, ReplicaId, types};
+use crate::types;
 
 /// Capacity of the queue. If it is full, senders wait.
 pub(crate) const QUEUE: usize = 1024;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
+use kontiki_replication::{CallError, CallStream, ReplicaId};
 use kontiki_storage::Manifest;
 use openraft::raft::StreamAppendResult;
 use serde::Serialize;
@@ -17,7 +18,7 @@ use crate::membership::{self, Change};
 use crate::replica::Replica;
 use crate::transport::{Chunk, Inbound, Messages, Request, RequestKind, TransportError};
 use crate::types::TypeConfig;
-use crate::{CallError, CallStream, MembershipError, ReplicaId, forward, machine, reads, types};
+use crate::{MembershipError, forward, machine, reads, types};
 
 type Answer = Result<Bytes, TransportError>;
 

@@ -4,7 +4,6 @@
 //! Not here: what a command means (`kontiki-state`), how bytes reach the disk (`kontiki-storage`), users, objects and HTTP
 //! (`kontiki-apiserver`).
 
-mod call;
 mod config;
 mod consensus;
 mod contact;
@@ -13,6 +12,7 @@ mod error;
 mod forward;
 mod grpc;
 mod inbound;
+mod interfaces;
 mod lease_release;
 mod log;
 mod machine;
@@ -33,13 +33,12 @@ pub mod transport;
 mod types;
 mod watch;
 
-pub use call::{CallHandler, CallStream};
-pub use config::{Config, Member, PeerTls, ReplicaId, Retention, Timing, lineage};
-pub use consensus::{Consensus, Lane, Leadership, Status};
+pub use config::{Config, PeerTls, Retention, Timing, lineage};
+pub use consensus::{Consensus, Status};
 pub use contact::Contact;
-pub use error::{CallError, MembershipError, MoveError, ProposeError, ReadError, StartError};
+pub use error::{MembershipError, MoveError, StartError};
 pub use grpc::await_peer_call;
-pub use kontiki_storage::{KEYRING, KeyId, KeyInfo, Resources, Sealing, Tally};
+pub use kontiki_storage::{KEYRING, KeyId, KeyInfo, Sealing, Tally};
 pub use membership::endpoint::{check_endpoint, check_host, check_ip};
 pub use random::seed_this_thread;
 pub use sealing::Encryption;

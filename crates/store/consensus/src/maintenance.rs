@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_replication::Leadership;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::Leadership;
 use crate::replica::Replica;
 
 const PERIOD: Duration = Duration::from_secs(1);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::select_ok;
+use kontiki_replication::{Member, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};
@@ -19,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::MembershipError;
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind, TransportError};
 use crate::types::{self, PeerNode, TypeConfig};
-use crate::{Member, MembershipError, ReplicaId};
 
 /// Time-out for adding a learner, which includes catching up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);

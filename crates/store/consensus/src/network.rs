@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use kontiki_replication::ReplicaId;
 use kontiki_storage::Sealer;
 use openraft::OptionalSend;
 use openraft::alias::{SnapshotOf, WatchReceiverOf};
@@ -26,7 +27,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use unanswered::Unanswered;
 
-use crate::ReplicaId;
 use crate::disk::Snapshot;
 use crate::transport::{Peer, Request, RequestKind, Transport, TransportError};
 use crate::types::{self, PeerNode, TypeConfig, Vote};

@@ -5,6 +5,7 @@ mod salvage;
 use std::path::Path;
 
 use bytes::Bytes;
+use kontiki_replication::{Member, ReplicaId};
 use kontiki_state::{Command, Origin, Revision, State};
 use kontiki_storage::archive::{self, Restore};
 pub use kontiki_storage::archive::{Keys, Summary, header, status};
@@ -13,7 +14,6 @@ pub use kontiki_storage::{Error, LogId};
 pub use salvage::is_damage;
 
 use crate::types::{self, Membership, Payload, PeerNode};
-use crate::{Member, ReplicaId};
 
 /// Bytes of log that a recovery reads at a time.
 const REPLAY_BYTES: usize = 16 << 20;

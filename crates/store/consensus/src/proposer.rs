@@ -14,6 +14,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
+use kontiki_replication::Lane;
 use kontiki_state::Term;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -22,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::yield_now;
 
-use crate::Lane;
 use crate::types::{EntryData, Raft};
 
 /// Batches that are being written at the same time: one is synced to disk while the next one fills.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_replication::ReadError;
 use openraft::ReadPolicy;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -12,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::random::ThreadRandom;
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind};
-use crate::{ReadError, types};
+use crate::types;
 
 /// One waiting reader.
 pub(crate) struct Reader {

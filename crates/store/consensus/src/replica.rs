@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::{limits, trace};
+use kontiki_replication::{CallHandler, Lane, Leadership, ProposeError, ReadError, ReplicaId};
 use kontiki_state::{OpResult, Proposal, Term};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
@@ -21,9 +22,7 @@ use crate::proposer::{Lanes, Outcome};
 use crate::random::ThreadRandom;
 use crate::transport::{Peer, Transport};
 use crate::types::{PeerNode, Raft};
-use crate::{
-    CallHandler, Config, Lane, Leadership, ProposeError, ReadError, ReplicaId, forward, watch,
-};
+use crate::{Config, forward, watch};
 
 /// Delays between attempts to find a leader that takes a request.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(200));

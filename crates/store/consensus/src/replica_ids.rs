@@ -15,6 +15,9 @@ use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use kontiki_base::limits;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_replication::{
+    CallError, CallHandler, CallStream, Lane, Member, ProposeError, ReplicaId,
+};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Key, Op, OpResult, Proposal, Snapshot};
 use serde::{Deserialize, Serialize};
@@ -22,10 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::replica::Replica;
 use crate::transport::Peer;
-use crate::{
-    CallError, CallHandler, CallStream, Consensus, Lane, Member, ProposeError, ReplicaId,
-    StartError, types,
-};
+use crate::{Consensus, StartError, types};
 
 /// The register consists of the settings with this prefix, one for each id.
 const PREFIX: &str = "replica-";

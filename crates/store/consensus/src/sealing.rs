@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_base::limits;
+use kontiki_replication::{Lane, ProposeError, ReadError};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Key, Op, OpResult, Precondition, Proposal, Snapshot};
 use kontiki_storage::{Error, KeyInfo, SnapshotDir, Tally};
@@ -19,7 +20,6 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::disk::files::Files;
 use crate::replica::Replica;
-use crate::{Lane, ProposeError, ReadError};
 
 /// How often a replica checks for a new rotation or unfinished work.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_replication::{Leadership, ReplicaId};
 use openraft::SnapshotPolicy;
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
@@ -23,8 +24,8 @@ use crate::replica::Replica;
 use crate::transport::Transport;
 use crate::types::Raft;
 use crate::{
-    Config, Leadership, ReplicaId, StartError, forward, lease_release, maintenance, membership,
-    reads, sealing, succession, watch,
+    Config, StartError, forward, lease_release, maintenance, membership, reads, sealing,
+    succession, watch,
 };
 
 /// A leader that stops waits this long for a successor.

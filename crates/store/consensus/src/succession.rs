@@ -11,13 +11,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_replication::ReplicaId;
 use kontiki_state::Term;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::ReplicaId;
 use crate::replica::Replica;
 
 /// Capacity of the queue of broken connections. Each replica has two connections.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use kontiki_replication::{CallError, CallStream, ReplicaId};
 use kontiki_storage::Manifest;
 
 use crate::disk::Snapshot;
-use crate::{CallError, CallStream, ReplicaId};
 
 /// Another replica and where it is.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -6,14 +6,13 @@
 use std::{fmt, io};
 
 use bytes::Bytes;
+use kontiki_replication::{Member, ReplicaId};
 use kontiki_state::Command;
 use kontiki_storage as storage;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, StoredMembership, alias};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::{Member, ReplicaId};
 
 openraft::declare_raft_types!(
     /// Types of this Raft.

@@ -17,7 +17,8 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use kontiki_consensus::disk::Snapshot;
 use kontiki_consensus::transport::{Inbound, Messages, Peer, Request, Transport, TransportError};
-use kontiki_consensus::{CallError, CallStream, Consensus, Member, ReplicaId, Timing};
+use kontiki_consensus::{Consensus, Timing};
+use kontiki_replication::{CallError, CallStream, Member, ReplicaId};
 use parking_lot::RwLock;
 use tokio::time::timeout;
 

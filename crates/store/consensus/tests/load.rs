@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use common::{Cluster, create};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_consensus::Lane;
+use kontiki_replication::Lane;
 use tokio::time::Instant;
 
 fn percentile(samples: &mut [Duration], part: f64) -> Duration {

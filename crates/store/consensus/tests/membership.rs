@@ -11,9 +11,9 @@ use bytes::Bytes;
 use common::{Cluster, PATIENCE, Pki, key};
 use futures::StreamExt;
 use kontiki_consensus::{
-    CallError, Config, Consensus, Member, MembershipError, MoveError, PeerTls, Retention,
-    StartError, offline,
+    Config, Consensus, MembershipError, MoveError, PeerTls, Retention, StartError, offline,
 };
+use kontiki_replication::{CallError, Member};
 use kontiki_state::Key;
 use kontiki_state::command::CONFIGURATION;
 
@@ -504,12 +504,13 @@ async fn the_state_is_salvaged_from_any_damage_to_the_log() {
 
 struct Open;
 
-impl kontiki_consensus::CallHandler for Open {
+impl kontiki_replication::CallHandler for Open {
     fn call(
         &self,
         _from: u64,
         _payload: Bytes,
-    ) -> futures::future::BoxFuture<'static, Result<kontiki_consensus::CallStream, CallError>> {
+    ) -> futures::future::BoxFuture<'static, Result<kontiki_replication::CallStream, CallError>>
+    {
         Box::pin(async { Ok(futures::stream::empty().boxed()) })
     }
 }

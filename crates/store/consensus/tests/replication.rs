@@ -12,9 +12,8 @@ use common::{Cluster, PATIENCE, create, key};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_consensus::{
-    CallError, CallHandler, CallStream, Consensus, Lane, ProposeError, ReplicaId,
-};
+use kontiki_consensus::Consensus;
+use kontiki_replication::{CallError, CallHandler, CallStream, Lane, ProposeError, ReplicaId};
 use kontiki_state::OpResult;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

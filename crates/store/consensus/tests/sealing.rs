@@ -9,7 +9,9 @@ mod common;
 use std::path::Path;
 
 use common::{Cluster, PATIENCE, key};
-use kontiki_consensus::{Config, Consensus, Encryption, ReplicaId, Resources, Retention, Sealing};
+use kontiki_consensus::{Config, Consensus, Encryption, Retention, Sealing};
+use kontiki_replication::ReplicaId;
+use kontiki_state::resource_set::Resources;
 
 const SHORT: Retention = Retention {
     snapshot_entries: 20,

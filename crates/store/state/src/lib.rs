@@ -17,6 +17,7 @@ mod machine;
 mod object;
 mod outcome;
 mod relay;
+pub mod resource_set;
 mod ring;
 mod snapshot;
 mod store;

@@ -17,13 +17,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_base::limits::SNAPSHOT_CHUNK_BYTES;
+use kontiki_state::resource_set::Resources;
 use kontiki_state::{Object, Origin};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::Receiver;
 use crate::{
-    DataDir, Error, Identity, KEYRING, LogId, LogStore, Manifest, Meta, Resources, Sealer,
-    SnapshotDir, StateStore, Vote, state,
+    DataDir, Error, Identity, KEYRING, LogId, LogStore, Manifest, Meta, Sealer, SnapshotDir,
+    StateStore, Vote, state,
 };
 
 const MAGIC: &[u8; 16] = b"KONTIKI-ARCHIVE2";

@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use kontiki_state::resource_set::Resources;
 use kontiki_state::{Header, Key, Object};
 
-use crate::seal::{Resources, Sealer, Sealing};
+use crate::seal::{Sealer, Sealing};
 use crate::{Entry, LogId, log, state};
 
 fn golden(name: &str, make: impl FnOnce() -> Vec<u8>) -> Vec<u8> {

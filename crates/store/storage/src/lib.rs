@@ -26,7 +26,7 @@ pub use data_dir::{DataDir, Identity};
 pub use error::Error;
 pub use files::{free_bytes, make_dir};
 pub use log::{Done, LogStore};
-pub use seal::{Arriving, KEYRING, KeyId, KeyInfo, Resources, Sealer, Sealing};
+pub use seal::{Arriving, KEYRING, KeyId, KeyInfo, Sealer, Sealing};
 pub use snapshot::{FileSum, Manifest, Receiver, SnapshotDir};
 pub use state::seal::Tally;
 pub use state::{Meta, StateStore};

@@ -9,7 +9,6 @@
 
 mod cipher;
 mod keyring;
-mod resources;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,8 +19,8 @@ use cipher::SealingKey;
 use keyring::Keyring;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
+use kontiki_state::resource_set::Resources;
 use parking_lot::RwLock;
-pub use resources::Resources;
 
 use crate::{Error, files};
 

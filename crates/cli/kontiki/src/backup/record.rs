@@ -3,8 +3,9 @@
 use anyhow::Result;
 use bytes::Bytes;
 use kontiki_base::clock::SystemClock;
-use kontiki_consensus::{Consensus, Lane};
+use kontiki_consensus::Consensus;
 use kontiki_proto::cluster as proto;
+use kontiki_replication::Lane;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Key, Op, OpResult, Precondition, Proposal, Revision};
 use serde::{Deserialize, Serialize};

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::metrics::METRICS;
-use kontiki_consensus::{CallStream, Consensus};
+use kontiki_consensus::Consensus;
+use kontiki_replication::CallStream;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use kontiki_base::clock::SystemClock;
+use kontiki_consensus::KEYRING;
 use kontiki_consensus::offline::{self, Keys};
-use kontiki_consensus::{KEYRING, Member};
 use kontiki_proto::cluster::SaveSnapshotRequest;
+use kontiki_replication::Member;
 use serde_json::json;
 use tempfile::NamedTempFile;
 

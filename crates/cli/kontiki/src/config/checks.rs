@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use kontiki_consensus::{check_endpoint, check_host, check_ip};
+use kontiki_telemetry as telemetry;
 
 use super::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig, parse_cidrs};
+use crate::files;
 use crate::server::IDENTITY;
-use crate::{files, telemetry};
 
 /// A marker in the data directory: a config has passed the checks, so any later problem is a new mistake.
 const CHECKED: &str = "config-checked";
@@ -160,7 +161,9 @@ impl Findings {
         if !self.is_legacy {
             self.refuse()?;
         }
-        telemetry::start(service, &self.log_filter)?;
+        telemetry::start(service, &super::host_name(), &self.log_filter, || {
+            crate::output::LogWriter
+        })?;
         let mut is_clean = true;
         for problem in self.problems.iter().chain(&self.tolerated) {
             is_clean = false;

@@ -6,7 +6,8 @@
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use kontiki_consensus::{Consensus, Member, MoveError, check_endpoint};
+use kontiki_consensus::{Consensus, MoveError, check_endpoint};
+use kontiki_replication::Member;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use kontiki_apiserver::{Component, Components};
-use kontiki_consensus::{CallError, CallHandler, CallStream, Consensus, Member, ReplicaId};
+use kontiki_consensus::Consensus;
+use kontiki_replication::{CallError, CallHandler, CallStream, Member, ReplicaId};
 
 /// The name of the call that asks a replica for its health.
 const FARES: &str = "fares";

@@ -18,8 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_consensus::{Consensus, Contact, ReplicaId, lineage};
+use kontiki_consensus::{Consensus, Contact, lineage};
 use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasResponse};
+use kontiki_replication::ReplicaId;
 use kontiki_rest::OpenConnections;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Interest, Subscription};

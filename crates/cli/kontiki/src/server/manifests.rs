@@ -17,7 +17,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
-use kontiki_consensus::Leadership;
+use kontiki_replication::Leadership;
 use serde_json::json;
 use tokio::sync::watch;
 

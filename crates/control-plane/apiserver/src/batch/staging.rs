@@ -7,13 +7,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::status::Status;
-use kontiki_consensus::{Lane, ProposeError, ReadError};
+use kontiki_replication::{Lane, ProposeError, ReadError, ReplicatedStore};
 use kontiki_state::{Object, Op, OpResult, Proposal, Revision, Store};
 use parking_lot::Mutex;
 
 use super::{Operation, Outcome};
 use crate::admission::resource_quota::QUOTAS;
-use crate::backend::Backend;
 use crate::options::{Answer, Context, Written};
 use crate::server::ApiServer;
 
@@ -55,7 +54,7 @@ struct Staging {
     noted: Arc<Mutex<(Vec<Op>, Option<Lane>)>>,
 }
 
-impl Backend for Staging {
+impl ReplicatedStore for Staging {
     fn propose(
         &self,
         proposal: Proposal,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::Lane;
+use kontiki_replication::Lane;
 use kontiki_state::{Header, Key, Object, Op, Precondition, Revision};
 
 use crate::history::View;

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use kontiki_base::concurrency::{Place, Places};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
-use kontiki_base::places::{Place, Places};
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;

@@ -8,7 +8,7 @@ use kontiki_apiserver::testing::{
 };
 use kontiki_apiserver::{Body, Context, GetOptions, ListOptions, WriteOptions};
 use kontiki_base::status::Reason;
-use kontiki_consensus::{Lane, ProposeError};
+use kontiki_replication::{Lane, ProposeError};
 use serde_json::json;
 
 use super::{get, post};

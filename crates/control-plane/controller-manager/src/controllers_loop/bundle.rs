@@ -1,9 +1,9 @@
 //! Combines the writes of several plans into one proposal, and remembers which operations belong to which plan.
 
 use kontiki_base::limits;
-use kontiki_consensus::Lane;
 use kontiki_controllers::EventNote;
 use kontiki_controllers::commit::Committed;
+use kontiki_replication::Lane;
 use kontiki_state::Op;
 
 use super::Job;

@@ -7,8 +7,9 @@ use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SeededRandom;
 use kontiki_controllers::commit::{Stamp, commit};
 use kontiki_controllers::{Question, Settings, Write};
+use kontiki_replication::ReadError;
 use kontiki_scheme::custom::DEFINITIONS;
-use kontiki_state::{Command, Header, Key, Store};
+use kontiki_state::{Command, Header, Key, Revision, Store};
 use serde_json::{Value, json};
 
 use super::*;
@@ -22,16 +23,24 @@ struct Bare {
     n_proposals: Arc<AtomicUsize>,
 }
 
-impl Backend for Bare {
+impl ReplicatedStore for Bare {
     fn store(&self) -> &Store {
         &self.store
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn wait_revision(&self, _: Revision, _: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.read_barrier()
     }
 
     fn propose(
         &self,
         proposal: Proposal,
         _: Lane,
-    ) -> BoxFuture<'static, Result<Vec<OpResult>, ProposeError>> {
+    ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         let this = self.clone();
         Box::pin(async move {
             tokio::task::yield_now().await;

@@ -9,8 +9,9 @@ use kontiki_base::random::SeededRandom;
 use kontiki_controllers::Settings;
 use kontiki_controllers::commit::header_of;
 use kontiki_kinds::by_resource;
+use kontiki_replication::ReadError;
 use kontiki_scheme::stored;
-use kontiki_state::{Command, Key, Op, Origin, Precondition, State, Store};
+use kontiki_state::{Command, Key, Op, Origin, Precondition, Revision, State, Store};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -108,16 +109,24 @@ impl Slow {
     }
 }
 
-impl Backend for Slow {
+impl ReplicatedStore for Slow {
     fn store(&self) -> &Store {
         &self.store
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn wait_revision(&self, _: Revision, _: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.read_barrier()
     }
 
     fn propose(
         &self,
         proposal: Proposal,
         _: Lane,
-    ) -> BoxFuture<'static, Result<Vec<OpResult>, ProposeError>> {
+    ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         let this = self.clone();
         Box::pin(async move {
             let binds = proposal.ops.iter().any(|op| match op {
@@ -162,16 +171,24 @@ impl Quick {
     }
 }
 
-impl Backend for Quick {
+impl ReplicatedStore for Quick {
     fn store(&self) -> &Store {
         &self.store
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn wait_revision(&self, _: Revision, _: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.read_barrier()
     }
 
     fn propose(
         &self,
         proposal: Proposal,
         _: Lane,
-    ) -> BoxFuture<'static, Result<Vec<OpResult>, ProposeError>> {
+    ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         let this = self.clone();
         Box::pin(async move {
             if proposal.admissible().is_err() {
@@ -205,7 +222,7 @@ impl Clock for Paused {
     }
 }
 
-async fn schedule_for_long<B: Backend>(backend: B) {
+async fn schedule_for_long<B: ReplicatedStore + Clone>(backend: B) {
     let options = Options {
         clock: Arc::new(Paused(Instant::now())),
         random: Arc::new(SeededRandom::new(5)),

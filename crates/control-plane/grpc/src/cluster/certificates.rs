@@ -10,8 +10,9 @@ use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use kontiki_apimachinery::meta::AUTHORITIES;
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::{CallError, CallHandler, CallStream, Consensus, ReplicaId};
+use kontiki_consensus::Consensus;
 use kontiki_proto::cluster as proto;
+use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use kontiki_state::Object;
 use prost::Message as _;
 

@@ -7,11 +7,9 @@ use axum::body::Bytes;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::{
-    CallError, CallHandler, CallStream, Consensus, Encryption, KeyId, KeyInfo, ProposeError,
-    ReplicaId, Tally,
-};
+use kontiki_consensus::{Consensus, Encryption, KeyId, KeyInfo, Tally};
 use kontiki_proto::cluster as proto;
+use kontiki_replication::{CallError, CallHandler, CallStream, ProposeError, ReplicaId};
 use prost::Message as _;
 
 /// The call that asks a replica how its disk stands.

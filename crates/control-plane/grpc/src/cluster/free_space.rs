@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use kontiki_consensus::{Consensus, ReplicaId};
+use kontiki_consensus::Consensus;
+use kontiki_replication::ReplicaId;
 use tonic::metadata::MetadataMap;
 
 const KEY: &str = "kontiki-free-bytes";

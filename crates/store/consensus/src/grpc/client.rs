@@ -15,6 +15,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use kontiki_base::{limits, trace};
 use kontiki_proto::raft as proto;
+use kontiki_replication::{CallError, CallStream, ReplicaId};
 use parking_lot::Mutex;
 use proto::install_snapshot_request::Part;
 use proto::peer_service_client::PeerServiceClient;
@@ -30,7 +31,6 @@ use super::exchange::Exchange;
 use super::tls::{self, Keys};
 use crate::disk::Snapshot;
 use crate::transport::{Messages, Peer, Request, RequestKind, Transport, TransportError};
-use crate::{CallError, CallStream, ReplicaId};
 
 pub(super) type PeerClient = PeerServiceClient<Channel>;
 

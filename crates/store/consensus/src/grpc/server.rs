@@ -13,6 +13,7 @@ use futures::{FutureExt, StreamExt};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::{limits, trace};
 use kontiki_proto::raft as proto;
+use kontiki_replication::{CallError, ReplicaId};
 use kontiki_storage::Manifest;
 use proto::install_snapshot_request::Part;
 use proto::peer_service_server::{PeerService, PeerServiceServer};
@@ -29,8 +30,8 @@ use super::CLUSTER;
 use super::exchange::UNANSWERED;
 use super::strangers::StrangerLog;
 use super::tls::{self, Keys};
+use crate::StartError;
 use crate::transport::{self, Chunk, Inbound, RequestKind, TransportError};
-use crate::{CallError, ReplicaId, StartError};
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use kontiki_replication::ReplicaId;
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -13,7 +14,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::{PeerTls, ReplicaId, StartError};
+use crate::{PeerTls, StartError};
 
 const ORGANIZATION: &str = "kontiki:peer";
 pub(super) const SERVER_NAME: &str = "kontiki-peer";

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use kontiki_replication::ReplicaId;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -18,7 +19,7 @@ use super::{checks, leads, members, not_a_member, record_addresses};
 use crate::replica::Replica;
 use crate::transport::Peer;
 use crate::types::PeerNode;
-use crate::{MembershipError, MoveError, ReplicaId};
+use crate::{MembershipError, MoveError};
 
 const ANNOUNCE: &str = "announce-addresses";
 /// Time-out of an announcement: probes, and the commit of the new membership.

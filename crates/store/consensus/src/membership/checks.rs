@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use kontiki_replication::ReplicaId;
 use tokio::time::timeout;
 
 use super::{Change, caught_up, is_voter, leads, probe, voter_sets};
+use crate::MembershipError;
 use crate::replica::Replica;
 use crate::transport::Peer;
-use crate::{MembershipError, ReplicaId};
 
 /// A replica that does not get the leader's current entries in this time is not counted on.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
+use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use crate::maintenance::DISK_RESERVE_BYTES;
 use crate::replica::Replica;
 use crate::transport::{Peer, Transport};
-use crate::{CallError, CallHandler, CallStream, ReplicaId, types};
+use crate::types;
 
 const PROBE: &str = "probe";
 /// Asks the callee to probe another replica.

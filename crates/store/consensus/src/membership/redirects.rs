@@ -11,11 +11,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, TryFutureExt as _};
+use kontiki_replication::{CallError, CallStream, ReplicaId};
 use parking_lot::RwLock;
 
 use crate::disk::Snapshot;
 use crate::transport::{Messages, Peer, Request, Transport, TransportError};
-use crate::{CallError, CallStream, ReplicaId};
 
 pub(crate) struct Redirects {
     /// The transport underneath.

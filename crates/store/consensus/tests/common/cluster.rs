@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kontiki_consensus::{
-    Config, Consensus, Lane, Member, PeerTls, ProposeError, ReplicaId, Resources, Retention,
-    Sealing, Timing,
-};
+use kontiki_consensus::{Config, Consensus, PeerTls, Retention, Sealing, Timing};
+use kontiki_replication::{Lane, Member, ProposeError, ReplicaId};
+use kontiki_state::resource_set::Resources;
 use kontiki_state::{Header, Key, Op, OpResult, Proposal};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;

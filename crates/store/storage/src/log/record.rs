@@ -122,8 +122,9 @@ pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Res
 
 #[cfg(test)]
 mod tests {
+    use kontiki_state::resource_set::Resources;
+
     use super::*;
-    use crate::Resources;
 
     #[test]
     fn every_flipped_bit_is_noticed() {

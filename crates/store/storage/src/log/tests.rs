@@ -3,9 +3,10 @@
 use std::sync::mpsc;
 
 use bytes::Bytes;
+use kontiki_state::resource_set::Resources;
 
 use super::*;
-use crate::{Identity, Resources, Sealing};
+use crate::{Identity, Sealing};
 
 fn dir(root: &Path) -> DataDir {
     DataDir::open(

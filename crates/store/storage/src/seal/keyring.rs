@@ -11,8 +11,10 @@
 
 use std::path::Path;
 
+use kontiki_state::resource_set::Resources;
+
 use super::cipher::{SealingKey, secret_from_hex};
-use super::{KeyId, Refusal, Resources};
+use super::{KeyId, Refusal};
 use crate::Error;
 
 const TITLE: &str = "kontiki-keyring 1";

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_consensus::Sealing;
 use kontiki_consensus::offline::{self, Account, OnDamage};
-use kontiki_consensus::{Member, Sealing};
+use kontiki_replication::Member;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -21,13 +21,14 @@ use kontiki_apiserver::{
     Answer, ApiServer, Context, DeleteOptions, GetOptions, ListOptions, Target, User, WriteOptions,
 };
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::{Consensus, Member};
+use kontiki_consensus::Consensus;
 use kontiki_grpc::{
     ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
     ServerIdentity, TokenInfo,
 };
 use kontiki_kinds::built_in::by_resource;
 use kontiki_proto::cluster as proto;
+use kontiki_replication::Member;
 use serde_json::{Value, json};
 use sha2::Digest as _;
 

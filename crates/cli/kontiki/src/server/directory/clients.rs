@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _};
-use kontiki_consensus::{CallError, CallHandler, CallStream, Consensus, ReplicaId};
+use kontiki_consensus::Consensus;
+use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use kontiki_rest::OpenConnections;
 use tokio::time::{Instant, sleep_until, timeout};
 

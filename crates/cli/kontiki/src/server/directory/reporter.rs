@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
-use kontiki_consensus::{CallError, CallHandler, CallStream, Consensus, Contact, ReplicaId};
+use kontiki_consensus::{Consensus, Contact};
+use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

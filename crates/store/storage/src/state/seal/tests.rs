@@ -3,11 +3,12 @@
 
 use std::path::Path;
 
+use kontiki_state::resource_set::Resources;
 use kontiki_state::{Command, Object, State};
 
 use super::*;
 use crate::state::tests::{apply, create, dir};
-use crate::{DataDir, Resources, Sealer, Sealing, SnapshotDir};
+use crate::{DataDir, Sealer, Sealing, SnapshotDir};
 
 fn sealed(root: &Path, resources: Resources) -> DataDir {
     let keyring = root.join("keys").join("ring");

@@ -3,8 +3,8 @@
 use kontiki_apiserver::revocation::{Joined, RESOURCE, Record};
 use kontiki_base::limits::UPDATE_RETRIES;
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::Lane;
 use kontiki_grpc::{ClientIdentity, JoinNode};
+use kontiki_replication::Lane;
 use kontiki_state::{OpResult, Proposal, Revision};
 
 use super::{Joins, bad_request, is_alive};

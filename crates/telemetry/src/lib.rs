@@ -6,6 +6,7 @@ mod otlp;
 use anyhow::{Context, Result};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{Directive, LevelFilter};
+use tracing_subscriber::fmt::MakeWriter;
 
 /// The environment variable that takes precedence over the key `log`.
 const VARIABLE: &str = "KONTIKI_LOG";
@@ -51,20 +52,25 @@ fn directives(filter: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Starts logging with `filter`, and tracing if the environment asks for that.
-pub fn start(service: &'static str, filter: &str) -> Result<()> {
+pub fn start(
+    service: &'static str,
+    host: &str,
+    filter: &str,
+    writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
+) -> Result<()> {
     let filter = directives(filter).collect::<Vec<_>>().join(",");
     // openraft warns of each attempt to reach a peer that is down; `kontiki_consensus` tells what changed.
     let filter = format!("{filter},openraft=error,h2=warn,hyper=warn,tower=warn,rustls=error");
     let filter = EnvFilter::try_new(&filter).with_context(|| format!("bad log filter {filter}"))?;
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| crate::output::LogWriter)
+        .with_writer(writer)
         .with_ansi(false)
         // A failed write would be reported by `eprintln!`, which panics if stderr is a file on a full disk.
         .log_internal_errors(false)
         .try_init()
         .map_err(|error| anyhow::anyhow!("{error}"))?;
-    otlp::start(service)
+    otlp::start(service, host)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const ANSWER: Duration = Duration::from_secs(5);
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
 /// Sends the spans of this process to the collector that the environment names, if it names one.
-pub fn start(service: &'static str) -> Result<()> {
+pub fn start(service: &'static str, host: &str) -> Result<()> {
     let Ok(endpoint) = std::env::var(ENDPOINT) else {
         return Ok(());
     };
@@ -32,6 +32,7 @@ pub fn start(service: &'static str) -> Result<()> {
         );
     };
     let address = address.trim_end_matches('/').to_owned();
+    let host = host.to_owned();
     let Some(mut spans) = trace::collect() else {
         return Ok(());
     };
@@ -44,7 +45,7 @@ pub fn start(service: &'static str) -> Result<()> {
             {
                 batch.push(span);
             }
-            let body = body(service, &batch).to_string();
+            let body = body(service, &host, &batch).to_string();
             batch.clear();
             match timeout(ANSWER, send(&address, body.into())).await {
                 Ok(Ok(())) => {}
@@ -59,7 +60,7 @@ pub fn start(service: &'static str) -> Result<()> {
     Ok(())
 }
 
-fn body(service: &str, spans: &[Span]) -> Value {
+fn body(service: &str, host: &str, spans: &[Span]) -> Value {
     let text = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
     let span = |span: &Span| {
         let lasted = u64::try_from(span.lasted.as_nanos()).unwrap_or(u64::MAX);
@@ -77,7 +78,7 @@ fn body(service: &str, spans: &[Span]) -> Value {
     let resource = json!({"attributes": [
         text("service.name", service),
         text("service.version", env!("CARGO_PKG_VERSION")),
-        text("host.name", &crate::config::host_name()),
+        text("host.name", host),
         {"key": "process.pid", "value": {"intValue": std::process::id().to_string()}},
     ]});
     let scope =
@@ -125,7 +126,7 @@ mod tests {
             begun_unix_ns: 5,
             lasted: Duration::from_nanos(7),
         };
-        let body = body("kontiki-server", &[span]);
+        let body = body("kontiki-server", "a", &[span]);
         let sent = &body["resourceSpans"][0]["scopeSpans"][0]["spans"][0];
         assert_eq!(sent["traceId"], "00000000000000000000000000000abc");
         assert_eq!(

@@ -56,7 +56,7 @@ impl Resources {
     /// Whether a log entry may contain an object that must be encrypted. The name of an object's resource appears literally in
     /// the entry, so no such object is ever missed. An entry may be encrypted unnecessarily if it happens to contain these
     /// bytes.
-    pub(crate) fn may_be_in(&self, payload: &[u8]) -> bool {
+    pub fn may_be_in(&self, payload: &[u8]) -> bool {
         self.0.iter().any(|pattern| match pattern {
             Pattern::Exactly(_, needle) => memmem::find(payload, needle).is_some(),
             Pattern::Group(suffix) => memmem::find(payload, suffix.as_bytes()).is_some(),
@@ -65,7 +65,7 @@ impl Resources {
     }
 
     /// The names, when there are no wildcards.
-    pub(crate) fn names(&self) -> Option<Vec<&str>> {
+    pub fn names(&self) -> Option<Vec<&str>> {
         let names = self.0.iter().map(|pattern| match pattern {
             Pattern::Exactly(name, _) => Some(name.as_str()),
             _ => None,
@@ -122,9 +122,9 @@ fn pattern(text: &str) -> Result<Pattern, String> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kontiki_state::{Command, Header, Key, Op, Proposal};
 
     use super::*;
+    use crate::{Command, Header, Key, Op, Proposal};
 
     fn parse(names: &[&str]) -> Resources {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();

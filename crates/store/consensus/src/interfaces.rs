@@ -1,0 +1,72 @@
+//! `Consensus` as the implementation of the interfaces in `kontiki-replication`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kontiki_replication::{
+    CallError, CallHandler, CallStream, Lane, Leadership, Member, Peers, ProposeError, ReadError,
+    ReplicaId, ReplicatedStore,
+};
+use kontiki_state::{OpResult, Proposal, Revision, Store};
+use tokio::sync::watch;
+
+use crate::Consensus;
+
+impl ReplicatedStore for Consensus {
+    fn propose(
+        &self,
+        proposal: Proposal,
+        lane: Lane,
+    ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
+        Box::pin(Consensus::propose(self, proposal, lane))
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(Consensus::read_barrier(self))
+    }
+
+    fn wait_revision(
+        &self,
+        revision: Revision,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(self.wait_applied_revision(revision, timeout))
+    }
+
+    fn store(&self) -> &Store {
+        Consensus::store(self)
+    }
+}
+
+impl Peers for Consensus {
+    fn id(&self) -> ReplicaId {
+        Consensus::id(self)
+    }
+
+    fn lineage(&self) -> String {
+        crate::lineage(Consensus::cluster_id(self)).to_owned()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        Consensus::members(self)
+    }
+
+    fn leadership(&self) -> watch::Receiver<Leadership> {
+        Consensus::leadership(self)
+    }
+
+    fn call(
+        &self,
+        to: ReplicaId,
+        method: &'static str,
+        payload: Bytes,
+    ) -> BoxFuture<'_, Result<CallStream, CallError>> {
+        Box::pin(Consensus::call(self, to, method, payload))
+    }
+
+    fn handle_calls(&self, method: &'static str, handler: Arc<dyn CallHandler>) {
+        Consensus::handle_calls(self, method, handler);
+    }
+}
