@@ -17,8 +17,10 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_base::clock::Clock;
 use kontiki_controllers::Write;
-use kontiki_controllers::commit::{Stamp, commit};
+use kontiki_controllers::commit::commit;
 use kontiki_kinds::Kinds;
+use kontiki_registry::Actor;
+use kontiki_registry::testing::{component, ready};
 use kontiki_state::{OpResult, Proposal, Snapshot};
 pub use local::Front;
 use serde_json::{Value, json};
@@ -96,15 +98,20 @@ pub fn ops(
     world: &World,
     snapshot: &Snapshot,
     writes: Vec<Write>,
-    manager: &str,
+    manager: &'static str,
     now_ms: u64,
 ) -> Vec<kontiki_state::Op> {
-    let mut draw = || world.below(u64::MAX);
-    let mut stamp = Stamp {
-        now_ms,
-        bits: &mut draw,
+    let actor = Actor::Controller {
+        name: manager,
+        field_manager: manager,
     };
-    commit(&Kinds::built_in(), snapshot, writes, manager, &mut stamp).ops
+    ready(commit(
+        &Kinds::built_in(),
+        component(snapshot, now_ms, world.below(u64::MAX), actor),
+        writes,
+        false,
+    ))
+    .ops
 }
 
 fn template(app: &str) -> Value {
@@ -131,8 +138,8 @@ fn create(resource: &str, object: Value) -> Write {
     Write::Create {
         resource: resource.into(),
         object,
-        announce: None,
-        unowned: false,
+        report: None,
+        ownership: kontiki_registry::Ownership::AllFields,
     }
 }
 
@@ -218,7 +225,7 @@ fn scale(snapshot: &Snapshot, replicas: u64) -> Vec<Write> {
             key: set.key.clone(),
             revision: set.revision,
             object,
-            status_only: false,
+            subresource: None,
         }
     });
     scaled.into_iter().collect()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use kontiki_apiserver::NodeLiveness as _;
 use kontiki_base::random::SeededRandom;
-use kontiki_controller_manager::{Options, Unadmitted};
+use kontiki_controller_manager::Options;
 use kontiki_controllers::Settings;
 use kontiki_dispatcher::Dispatcher;
 
@@ -43,7 +43,8 @@ pub async fn run(world: Arc<World>, id: Id) {
             random,
             settings: Arc::new(Settings::default),
             heartbeats: Arc::new(move |node: &str| dispatcher.last_heartbeat_unix_ms(node)),
-            admission: Arc::new(Unadmitted),
+            admission: Arc::new(kontiki_registry::AdmitAll),
+            service_ranges: Default::default(),
             profiles: Vec::new(),
             ask: Arc::new(|_| std::future::ready(Err("nobody answers".to_owned())).boxed()),
             only: Some(RUNNING),

@@ -4,6 +4,7 @@
 
 pub mod audit;
 pub mod limit_ranger;
+pub mod node_restriction;
 pub mod pod_security;
 pub mod quota;
 pub mod rbac;

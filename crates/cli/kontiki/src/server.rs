@@ -2,7 +2,6 @@
 //! in order.
 
 mod address;
-mod admission;
 mod announce;
 mod audit;
 mod authentication;
@@ -344,9 +343,13 @@ fn api_options(
             allow_loopback: config.allow_loopback_extensions,
             ..OutboundOptions::default()
         },
-        service_cidr,
-        second_service_cidr,
-        node_ports: config.node_port_first..=config.node_port_last,
+        service_ranges: kontiki_registry::ServiceRanges {
+            ipv4: ipnet::Ipv4Net::new(service_cidr.0, service_cidr.1)?,
+            ipv6: second_service_cidr
+                .map(|(address, prefix)| ipnet::Ipv6Net::new(address, prefix))
+                .transpose()?,
+            node_ports: config.node_port_first..=config.node_port_last,
+        },
         allow_service_external_ips: config.allow_service_external_ips,
         ..kontiki_apiserver::Options::default()
     })
@@ -410,7 +413,8 @@ fn manager_options(
             }
         }),
         heartbeats: Arc::new(move |node| dispatcher.last_heartbeat_unix_ms(node)),
-        admission: Arc::new(admission::ByApiServer(api.clone())),
+        admission: Arc::new(api.clone()),
+        service_ranges: api.options().service_ranges.clone(),
         profiles: profiles.map(|it| it.profile()).collect::<Result<_>>()?,
         ask: questions::asking(rest.clone()),
         only: None,

@@ -1,4 +1,4 @@
-//! Admission: the chain of plugins that checks every write, including those of controllers.
+//! Admission: the chain of plugins that checks every write, including those of controllers, the scheduler and agents.
 //!
 //! ```text
 //! decode ▸ default ▸ track ▸ MUTATE, plugin by plugin ▸ strategy (`prepare_*`) ▸ validate ▸ VALIDATE, plugin by plugin ▸ propose
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_scheme::admission::Requester;
 use kontiki_state::Op;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -23,10 +24,9 @@ use crate::server::ApiServer;
 
 mod certificates;
 mod claim_resize;
-mod controllers;
+mod components;
 mod expressions;
 mod external_ips;
-mod kind_hooks;
 mod limit_ranger;
 mod matching;
 mod on;
@@ -40,11 +40,11 @@ mod storage_in_use;
 mod trace_context;
 mod webhooks;
 
-pub use controllers::ControllerWrite;
+pub use kontiki_registry::Operation;
 use on::On;
 
 /// All plugins: first our own, then upstream's in the order of its `AllOrderedPlugins`. Plugins that only concern one kind are
-/// hooks of that kind, called by `kind_hooks`.
+/// hooks of that kind, which `kontiki-registry` calls.
 static PLUGINS: &[&dyn Plugin] = &[
     &trace_context::TraceContext,
     &limit_ranger::LimitRanger,
@@ -61,31 +61,6 @@ static PLUGINS: &[&dyn Plugin] = &[
     &webhooks::Validating,
     &resource_quota::ResourceQuotas,
 ];
-
-/// What a request does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
-    /// A new object, or a POST to a subresource that acts.
-    Create,
-    /// A change of an object or of a part of it, whatever the verb.
-    Update,
-    /// A deletion. There is no new object.
-    Delete,
-    /// A stream into a pod, a node or a service.
-    Connect,
-}
-
-impl Operation {
-    /// As rules and reviews spell it.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Create => "CREATE",
-            Self::Update => "UPDATE",
-            Self::Delete => "DELETE",
-            Self::Connect => "CONNECT",
-        }
-    }
-}
 
 /// A request that is being admitted.
 #[derive(Clone, Copy)]
@@ -189,7 +164,20 @@ impl Request<'_> {
         new: &mut Value,
         effects: &mut Effects,
     ) -> Result<(), Status> {
-        kind_hooks::admit(self, new)?;
+        let user = &self.context.user;
+        let requester = Requester {
+            name: &user.name,
+            uid: &user.uid,
+            groups: &user.groups,
+            extra: Some(&user.extra),
+        };
+        self.server.registry().admit(
+            &self.target.kind,
+            self.target.subresource,
+            requester,
+            new,
+            self.old,
+        )?;
         self.mutate_by_plugins(new, effects).await
     }
 
@@ -219,7 +207,9 @@ impl Request<'_> {
         if self.operation == Operation::Delete
             && let Some(old) = self.old
         {
-            kind_hooks::admit_delete(self, old)?;
+            self.server
+                .registry()
+                .admit_delete(&self.target.kind, old)?;
         }
         self.validate_by_plugins(new, effects).await
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use index::Grant;
 pub(crate) use index::Policies;
 use kontiki_apimachinery::selector::FieldSelector;
-use kontiki_base::status::{Details, Reason, Status, qualified};
+use kontiki_base::status::Status;
 use kontiki_policy::rbac::Ask;
 use tokio::time::timeout;
 
@@ -305,24 +305,11 @@ fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
     if !reason.is_empty() {
         why = format!("{why}: {reason}");
     }
-    forbidden_resource(group, resource, name, &why)
+    kontiki_registry::forbidden(group, resource, name, &why)
 }
 
 /// 403 with a reason of its own.
 pub(crate) fn forbidden_because(target: &Target, why: &str) -> Status {
-    forbidden_resource(target.kind.group(), target.kind.plural(), &target.name, why)
+    kontiki_registry::forbidden(target.kind.group(), target.kind.plural(), &target.name, why)
 }
 
-fn forbidden_resource(group: &str, plural: &str, name: &str, why: &str) -> Status {
-    let message = match (plural, name) {
-        ("", _) => format!("forbidden: {why}"),
-        (_, "") => format!("{} is forbidden: {why}", qualified(group, plural)),
-        _ => format!("{} {name:?} is forbidden: {why}", qualified(group, plural)),
-    };
-    Status::new(Reason::Forbidden, message).with_details(Details {
-        name: name.to_owned(),
-        group: group.into(),
-        kind: plural.into(),
-        ..Details::default()
-    })
-}

@@ -12,7 +12,7 @@ use crate::options::{ListOptions, Page, Target};
 use crate::selection::Selection;
 use crate::server::ApiServer;
 use crate::usage;
-use crate::write::Draft;
+use crate::write::computed;
 
 /// A part of the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,14 +76,7 @@ impl ApiServer {
         let mut components = self.options().components.look().await;
         components.sort_by(|a, b| a.name.cmp(&b.name));
         let made = components.iter().map(|Component { name, health }| {
-            let draft = Draft::new(&target.kind, component_status::of(name, health))?;
-            Ok(Arc::new(Object::new(
-                draft.key,
-                0,
-                0,
-                draft.header,
-                draft.bytes,
-            )))
+            Ok(computed(&target.kind, component_status::of(name, health)))
         });
         made.collect()
     }

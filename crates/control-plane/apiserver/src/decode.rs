@@ -179,7 +179,3 @@ pub(crate) fn match_name(target: &Target, object: &mut Value) -> Result<(), Stat
     Ok(())
 }
 
-/// A text field of metadata, empty when absent.
-pub(crate) fn meta_text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
-}

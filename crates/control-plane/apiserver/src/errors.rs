@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
 use kontiki_base::status::{Cause, Details, Reason, Status};
+pub(crate) use kontiki_registry::{MODIFIED, conflict};
 use kontiki_replication::{Lane, ProposeError, ReadError};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{Op, OpResult, Proposal, Revision};
@@ -16,10 +17,6 @@ use crate::server::ApiServer;
 const PATIENCE: Duration = Duration::from_secs(5);
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LAST_RETRY: Duration = Duration::from_millis(250);
-
-/// Upstream's words for a lost race.
-pub(crate) const MODIFIED: &str = "the object has been modified; please apply your changes to the latest version and \
-                                   try again";
 
 impl ApiServer {
     /// Proposes a transaction. Retries while there is no leader.
@@ -166,10 +163,6 @@ pub(crate) fn too_old_revision(wanted: Revision, oldest: Revision) -> Status {
 
 pub(crate) fn not_found(target: &Target) -> Status {
     Status::not_found(target.kind.group(), target.kind.plural(), &target.name)
-}
-
-pub(crate) fn conflict(kind: &Kind, name: &str, why: &str) -> Status {
-    Status::conflict(kind.group(), kind.plural(), name, why)
 }
 
 /// The error for creating an object whose CustomResourceDefinition is being deleted or missing.

@@ -39,7 +39,6 @@ mod scale;
 mod selection;
 mod server;
 mod service_accounts;
-mod services;
 mod size_limits;
 mod subresources;
 pub mod testing;
@@ -47,7 +46,7 @@ mod tunnel;
 mod usage;
 mod verbs;
 mod versions;
-pub mod write;
+mod write;
 
 pub use batch::{Operation, Outcome};
 pub use body::Body;

@@ -1,4 +1,4 @@
-//! The read-modify-write loop that update, patch, scale, binding and deletion share.
+//! The read-modify-write loop that update, patch and scale share.
 //!
 //! The change is computed from this replica's copy of the object, and proposed with its revision as a precondition. If the
 //! object was changed in between, the loop repeats, unless the client has named a revision itself.
@@ -11,14 +11,14 @@ use kontiki_base::limits;
 use kontiki_base::status::Status;
 use kontiki_scheme::deletion::is_finished;
 use kontiki_scheme::managed_fields::{Writer, equal_but_times};
-use kontiki_state::{Object, Op, OpResult, Precondition};
+use kontiki_state::{Object, OpResult};
 use serde_json::Value;
 
 use crate::errors::{MODIFIED, conflict, not_found};
 use crate::options::{Answer, Context, Target, WriteOptions};
 use crate::server::ApiServer;
 use crate::verbs::update::Admitted;
-use crate::write::{Draft, refusal};
+use crate::write::refusal;
 use crate::{revision, versions};
 
 /// How long to wait for a revision that a client has seen on another replica.
@@ -32,7 +32,7 @@ pub(crate) struct Change<'w> {
     pub(crate) writer: Option<Writer<'w>>,
     /// The client has named a revision, so a conflict is returned to it instead of retrying.
     pub(crate) is_pinned: bool,
-    /// The value has passed admission and validation already.
+    /// The server's own write, which is validated but bypasses admission.
     pub(crate) is_admitted: bool,
     /// For the client's eyes.
     pub(crate) warnings: Vec<String>,
@@ -124,40 +124,38 @@ impl ApiServer {
         admitted: Admitted,
     ) -> Result<Result<Modified, OpResult>, Status> {
         let Admitted {
-            mut value,
+            mut validated,
             ops: extra,
             warnings,
             _turn,
         } = admitted;
         let modified = |answer| Modified { answer, warnings };
         let revision = object.revision;
-        metadata_mut(&mut value).insert("resourceVersion".into(), revision.to_string().into());
+        metadata_mut(&mut validated.object)
+            .insert("resourceVersion".into(), revision.to_string().into());
         let is_current = versions::is_current(&target.kind, object);
-        if is_current && equal_but_times(&value, old) && extra.is_empty() {
+        if is_current && equal_but_times(&validated.object, old) && extra.is_empty() {
             return Ok(Ok(modified(Answer::Object(Arc::clone(object)))));
         }
-        let is_gone = is_finished(&value);
-        let value = self.storage_form(&target.kind, value).await?;
-        let draft = Draft::new(&target.kind, value)?;
+        let is_gone = is_finished(&validated.object);
+        let encoded = self.encode(&target.kind, validated).await?;
         if options.dry_run {
-            return Ok(Ok(modified(draft.rendered(Some(revision)))));
+            return Ok(Ok(modified(Answer::Rendered(
+                encoded.into_value(Some(revision))?,
+            ))));
         }
-        let mut ops = vec![if is_gone {
-            let (key, pre) = (object.key.clone(), Precondition::revision(revision));
-            Op::Delete { key, pre }
+        let mut ops = if is_gone {
+            self.registry().remove(&target.kind, object, old)
         } else {
-            draft.update(revision)
-        }];
+            encoded.update(revision)
+        };
         ops.extend(extra);
-        if is_gone {
-            ops.extend(crate::services::release_all(self, &target.kind, old));
-        }
         Ok(match self.commit(context, target, ops).await? {
-            OpResult::Done { revision, .. } if is_gone => {
-                Ok(modified(draft.rendered(Some(revision))))
-            }
+            OpResult::Done { revision, .. } if is_gone => Ok(modified(Answer::Rendered(
+                encoded.into_value(Some(revision))?,
+            ))),
             done @ OpResult::Done { .. } => {
-                let stored = draft.stored(&done, Some(object.created));
+                let stored = encoded.into_object(&done, Some(object.created));
                 Ok(modified(Answer::Object(stored)))
             }
             refused => Err(refused),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::time;
 use kontiki_base::status::Status;
-use kontiki_scheme::stored;
+use kontiki_registry::render;
 use kontiki_state::{Header, Key, Object};
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ impl ApiServer {
             uid: Arc::clone(&node.header.uid),
             ..Header::default()
         };
-        Some(rendered(&node, key, header, value))
+        Some(render(key, header, value, node.revision, node.created))
     }
 
     /// The last page of a list of Leases, with those of nodes that renew none themselves.
@@ -110,15 +110,16 @@ impl ApiServer {
                 condition["lastHeartbeatTime"] = time::rfc3339(heard_ms).into();
             }
         }
-        rendered(&object, object.key.clone(), object.header.clone(), value)
+        render(
+            object.key.clone(),
+            object.header.clone(),
+            value,
+            object.revision,
+            object.created,
+        )
     }
 
     fn heard_ms(&self, node: &str) -> Option<u64> {
         self.options().liveness.last_heartbeat_unix_ms(node)
     }
-}
-
-fn rendered(of: &Object, key: Key, header: Header, value: Value) -> Arc<Object> {
-    let bytes = stored::canonical(value);
-    Arc::new(Object::new(key, of.revision, of.created, header, bytes))
 }

@@ -120,19 +120,15 @@ impl ApiServer {
         }
         kind.to_stored(&mut new);
         recheck(kind, &mut new)?;
-        kind.prepare_update(&mut new, old);
-        let errors = kind.validate(&new, Some(old));
-        if !errors.is_empty() {
-            return Err(kind.invalid(&new, &errors));
-        }
-        let mut warnings = kind.warnings(&new, Some(old));
-        let scale = scale_of(kind, &new)?;
+        let validated = self.registry().validate_update(kind, None, new, old)?;
+        let mut warnings = kind.warnings(&validated.object, Some(old));
+        let scale = scale_of(kind, &validated.object)?;
         request
             .validate_by_plugins(Some(&scale), &mut effects)
             .await?;
         warnings.append(&mut effects.warnings);
         Ok(Admitted {
-            value: new,
+            validated,
             ops: effects.ops,
             warnings,
             _turn: effects.turn,

@@ -1,13 +1,12 @@
 //! [`ApiServer`], the handle that REST and gRPC share, and its options. The verbs are in `verbs/`.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
-use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::concurrency::Places;
 use kontiki_base::limits::REQUESTS_IN_FLIGHT;
 use kontiki_base::random::{Random, SystemRandom};
+use kontiki_registry::{Registry, ServiceRanges};
 use kontiki_replication::ReplicatedStore;
 use kontiki_state::{Op, Store};
 
@@ -46,12 +45,7 @@ pub struct Options {
     pub clock: SharedClock,
     /// Randomness, for generated names and addresses.
     pub random: Arc<dyn Random>,
-    /// Network of ClusterIPs: address and prefix length.
-    pub service_cidr: (Ipv4Addr, u8),
-    /// The same in IPv6, where the cluster has both families.
-    pub second_service_cidr: Option<(Ipv6Addr, u8)>,
-    /// Ports of NodePort services.
-    pub node_ports: RangeInclusive<u16>,
+    pub service_ranges: ServiceRanges,
     /// Requests that are served simultaneously through REST and gRPC, not counting those that are exempt from flow control.
     pub requests_in_flight: u32,
     /// Services may name addresses of their own (upstream: unless `DenyServiceExternalIPs` is on).
@@ -72,9 +66,7 @@ impl Default for Options {
             outbound: OutboundOptions::default(),
             clock: SystemClock::shared(),
             random: Arc::new(SystemRandom),
-            service_cidr: (Ipv4Addr::new(10, 96, 0, 0), 16),
-            second_service_cidr: None,
-            node_ports: 30000..=32767,
+            service_ranges: ServiceRanges::default(),
             requests_in_flight: REQUESTS_IN_FLIGHT,
             allow_service_external_ips: false,
             auditor: None,
@@ -155,6 +147,17 @@ impl ApiServer {
     /// The options it was made with.
     pub fn options(&self) -> &Options {
         &self.0.options
+    }
+
+    /// The write path, on the current state of the local store.
+    pub(crate) fn registry(&self) -> Registry {
+        let options = self.options();
+        Registry::new(
+            self.store().snapshot(),
+            self.now_unix_ms(),
+            Arc::clone(&options.random),
+        )
+        .with_service_ranges(options.service_ranges.clone())
     }
 
     pub(crate) fn backend(&self) -> &dyn ReplicatedStore {

@@ -2,16 +2,16 @@
 
 mod eviction;
 
-use kontiki_apimachinery::field_error::invalid_status;
-use kontiki_apimachinery::meta::{Meta, metadata_mut};
-use kontiki_base::status::{Details, Reason, Status};
+use kontiki_apimachinery::meta::Meta;
+use kontiki_base::limits;
+use kontiki_base::status::Status;
 use kontiki_kinds::core::{binding, pod};
+use kontiki_registry::{copy_topology_labels, validate_binding};
 use serde_json::{Value, json};
 
 use crate::body::Body;
 use crate::decode::decode;
-use crate::errors::conflict;
-use crate::modify::Change;
+use crate::errors::{MODIFIED, conflict};
 use crate::options::{Answer, Context, Target, WriteOptions, Written};
 use crate::server::ApiServer;
 use crate::verbs::delete::success;
@@ -62,25 +62,24 @@ impl ApiServer {
         let validation = options.field_validation;
         let mut binding = decode(&binding::KIND, body, validation, &mut warnings)?;
         check_name(pod, &binding, "Binding")?;
+        copy_topology_labels(&self.store().snapshot(), &mut binding);
         warnings.extend(
             self.admit_action(context, target, &mut binding, options)
                 .await?,
         );
-        let errors = pod::validate_binding(&binding);
-        if !errors.is_empty() {
-            return Err(invalid_status("", "Binding", &pod.name, &errors));
+        validate_binding(&pod.name, &binding)?;
+        for _ in 0..limits::UPDATE_RETRIES {
+            let stored = self.current(context, pod).await?;
+            let ops = self
+                .registry()
+                .bind(&stored, &binding)?
+                .update(stored.revision);
+            if options.dry_run || self.commit(context, pod, ops).await?.is_done() {
+                return Ok(created_success(warnings));
+            }
+            self.read_barrier(context).await?;
         }
-        let node = binding["target"]["name"].as_str().unwrap_or_default();
-        let now = self.now_text();
-        self.modify(context, pod, options, |old, _| {
-            check_bindable(pod, &binding, old)?;
-            Ok(Change {
-                is_admitted: true,
-                ..Change::to(bound(old, node, &binding, &now))
-            })
-        })
-        .await?;
-        Ok(created_success(warnings))
+        Err(conflict(&pod.kind, &pod.name, MODIFIED))
     }
 }
 
@@ -120,85 +119,4 @@ fn check_name(target: &Target, body: &Value, kind: &str) -> Result<(), Status> {
         return Err(Status::bad_request(message));
     }
     Ok(())
-}
-
-fn check_bindable(target: &Target, binding: &Value, pod: &Value) -> Result<(), Status> {
-    let (name, meta, sent) = (&target.name, Meta::of(pod), Meta::of(binding));
-    let refuse = |why: String| {
-        let message = format!("Operation cannot be fulfilled on pods/binding \"{name}\": {why}");
-        Err(
-            Status::new(Reason::Conflict, message).with_details(Details {
-                name: name.clone(),
-                kind: "pods/binding".into(),
-                ..Details::default()
-            }),
-        )
-    };
-    if !sent.uid().is_empty() && sent.uid() != meta.uid() {
-        return refuse(format!(
-            "Precondition failed: UID in precondition: {}, UID in object meta: {}",
-            sent.uid(),
-            meta.uid()
-        ));
-    }
-    if !sent.resource_version().is_empty() && sent.resource_version() != meta.resource_version() {
-        return Err(conflict(&target.kind, name, crate::errors::MODIFIED));
-    }
-    if meta.is_deleting() {
-        return refuse(format!(
-            "pod {name} is being deleted, cannot be assigned to a host"
-        ));
-    }
-    let node = pod
-        .pointer("/spec/nodeName")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    if !node.is_empty() {
-        return refuse(format!("pod {name} is already assigned to node \"{node}\""));
-    }
-    let gates = pod
-        .pointer("/spec/schedulingGates")
-        .and_then(Value::as_array);
-    if gates.is_some_and(|gates| !gates.is_empty()) {
-        return refuse(format!("pod {name} has non-empty .spec.schedulingGates"));
-    }
-    Ok(())
-}
-
-/// The pod with its node and the condition `PodScheduled`.
-fn bound(pod: &Value, node: &str, binding: &Value, now: &str) -> Value {
-    let mut pod = pod.clone();
-    pod["spec"]["nodeName"] = json!(node);
-    for field in ["annotations", "labels"] {
-        let Some(sent) = binding["metadata"][field].as_object() else {
-            continue;
-        };
-        let metadata = metadata_mut(&mut pod);
-        let own = metadata.entry(field).or_insert_with(|| json!({}));
-        for (name, value) in sent {
-            own[name.as_str()] = value.clone();
-        }
-    }
-    let condition = json!({
-        "type": "PodScheduled",
-        "status": "True",
-        "lastProbeTime": null,
-        "lastTransitionTime": now,
-    });
-    match pod["status"].as_object_mut() {
-        // Where it was to run one day matters no more.
-        Some(status) => drop(status.remove("nominatedNodeName")),
-        None => pod["status"] = json!({}),
-    }
-    let conditions = pod["status"]["conditions"].take();
-    let mut conditions = conditions.as_array().cloned().unwrap_or_default();
-    match conditions
-        .iter_mut()
-        .find(|other| other["type"] == "PodScheduled")
-    {
-        Some(other) => *other = condition,
-        None => conditions.push(condition),
-    }
-    pod["status"]["conditions"] = json!(conditions);
-    pod
 }

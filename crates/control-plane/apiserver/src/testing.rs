@@ -10,18 +10,18 @@ use futures::future::BoxFuture;
 use kontiki_base::clock::ManualClock;
 use kontiki_base::random::SeededRandom;
 use kontiki_kinds::built_in;
+use kontiki_registry::key_of;
+use kontiki_registry::testing::{create_op, update_op};
 use kontiki_replication::{Lane, ProposeError, ReadError, ReplicatedStore};
 use kontiki_scheme::custom::{DEFINITIONS, conditions_of};
 use kontiki_scheme::kind::Subresource;
-use kontiki_scheme::stored;
-use kontiki_state::{Command, Key, Op, OpResult, Precondition, Proposal, Revision, Store};
+use kontiki_state::{Command, Op, OpResult, Proposal, Revision, Store};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::body::Body;
 use crate::options::{Context, Target, User, WriteOptions};
 use crate::server::{ApiServer, Options};
-use crate::write::header_of;
 
 /// Bearer token of a user in `system:masters`.
 pub const ADMIN_TOKEN: &str = "admin-token";
@@ -293,26 +293,22 @@ pub fn creation(resource: &str, namespace: &str, mut value: Value) -> Op {
     if !namespace.is_empty() {
         value["metadata"]["namespace"] = namespace.into();
     }
-    let name = value["metadata"]["name"].as_str().unwrap_or_default();
-    Op::Create {
-        key: Key::new(target.kind.resource().clone(), namespace, name),
-        header: header_of(&target.kind, &value),
-        bytes: stored::canonical(value),
-    }
+    create_op(&target.kind, value)
 }
 
 /// Changes a label of a stored object immediately before the next proposal, which therefore conflicts.
 pub fn overtake(memory: &Memory, target: &Target, object: &Value, label: &str) {
     let mut value = object.clone();
     value["metadata"]["labels"] = json!({"by": label});
-    memory.overtake_next(Proposal::batch(vec![Op::Update {
-        key: Key::new(
-            target.kind.resource().clone(),
-            target.namespace.as_str(),
-            target.name.as_str(),
-        ),
-        pre: Precondition::NONE,
-        header: header_of(&target.kind, &value),
-        bytes: stored::canonical(value),
-    }]));
+    let key = key_of(&target.kind, &value);
+    let stored = memory
+        .store()
+        .snapshot()
+        .get(&key)
+        .expect("the object to overtake exists");
+    memory.overtake_next(Proposal::batch(vec![update_op(
+        &target.kind,
+        stored.revision,
+        value,
+    )]));
 }

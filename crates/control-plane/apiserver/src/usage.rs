@@ -25,7 +25,7 @@ use crate::outbound::whole;
 use crate::selection::Selection;
 use crate::server::ApiServer;
 use crate::tunnel::{NodeRequest, TunnelIo};
-use crate::write::Draft;
+use crate::write::computed;
 
 /// The group of what is read here.
 pub(crate) const GROUP: &str = "metrics.k8s.io";
@@ -161,14 +161,7 @@ impl Bare {
         fields["kind"] = target.kind.kind().into();
         fields["metadata"] = self.metadata.clone();
         fields["metadata"]["creationTimestamp"] = fields["timestamp"].clone();
-        let draft = Draft::new(&target.kind, fields)?;
-        Ok(Arc::new(Object::new(
-            draft.key,
-            0,
-            0,
-            draft.header,
-            draft.bytes,
-        )))
+        Ok(computed(&target.kind, fields))
     }
 }
 

@@ -9,8 +9,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use kontiki_base::status::Status;
+use kontiki_registry::{Encoded, Validated, header_of, render};
 use kontiki_scheme::kind::Kind;
-use kontiki_scheme::stored;
 use kontiki_state::Object;
 use serde::Deserialize;
 use serde_json::Value;
@@ -18,7 +18,6 @@ use serde_json::Value;
 use crate::feed::pieces_of;
 use crate::options::{Answer, Page, WatchEvent};
 use crate::server::ApiServer;
-use crate::write::header_of;
 
 impl ApiServer {
     /// A stored object in the version of `kind`.
@@ -112,16 +111,23 @@ impl ApiServer {
         Ok(value)
     }
 
-    /// What was worked on, as it is stored.
-    pub(crate) async fn storage_form(&self, kind: &Kind, value: Value) -> Result<Value, Status> {
-        if kind.definition().is_none() {
-            return Ok(value);
+    /// Converts an object to its storage version, and encodes it.
+    pub(crate) async fn encode(
+        &self,
+        kind: &Kind,
+        mut validated: Validated,
+    ) -> Result<Encoded, Status> {
+        if kind.definition().is_some() {
+            let object = std::mem::take(&mut validated.object);
+            let mut converted = self
+                .converted(kind, vec![object], kind.stored().api_version())
+                .await?;
+            validated.object = converted
+                .pop()
+                .ok_or_else(|| Status::internal("the conversion returned no object"))?;
+            kind.to_storage(&mut validated.object);
         }
-        let wanted = kind.stored().api_version();
-        let mut values = self.converted(kind, vec![value], wanted).await?;
-        let mut value = values.pop().unwrap_or_default();
-        kind.to_storage(&mut value);
-        Ok(value)
+        validated.encode()
     }
 }
 
@@ -153,15 +159,13 @@ fn with_content(kind: &Kind, object: &Object, value: Value) -> Arc<Object> {
         Some(_) => header_of(kind, &value),
         None => object.header.clone(),
     };
-    let key = object.key.clone();
-    let bytes = stored::canonical(value);
-    Arc::new(Object::new(
-        key,
+    render(
+        object.key.clone(),
+        header,
+        value,
         object.revision,
         object.created,
-        header,
-        bytes,
-    ))
+    )
 }
 
 /// What selectors and policies read of an object, in the version of `kind`. No webhook is asked: fields that only a

@@ -13,11 +13,12 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
-use kontiki_controllers::commit::{Stamp, draft, settle};
+use kontiki_controllers::commit::{Committed, commit};
 use kontiki_controllers::{
     CONTROLLERS, Plan, View, WorkKey, Write, concerns_alike, defined, with_metadata,
 };
 use kontiki_kinds::Kinds;
+use kontiki_registry::Actor;
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Event, Object, Op, OpResult, Proposal, Snapshot};
@@ -29,12 +30,10 @@ use crate::sweep::{SLICE, Sweep};
 use crate::{Ended, LeaderTerm, Options};
 
 mod bundle;
-mod prepared;
 mod questions;
 mod unreadable;
 
 use bundle::{Bundle, Share};
-use prepared::Prepared;
 use questions::Questions;
 use unreadable::Unreadable;
 
@@ -111,7 +110,10 @@ pub async fn run<B: ReplicatedStore + Clone>(
         in_flight: FuturesUnordered::new(),
         questions: Questions::default(),
         unreadable: Unreadable::default(),
-        events: Events::new("kube-controller-manager"),
+        events: Events::new(Actor::Controller {
+            name: "kube-controller-manager",
+            field_manager: "kube-controller-manager",
+        }),
         overflowed: false,
     };
     for (idx, controller) in CONTROLLERS.iter().enumerate() {
@@ -135,6 +137,15 @@ pub async fn run<B: ReplicatedStore + Clone>(
 fn resources(kinds: &Kinds) -> Vec<Arc<str>> {
     let stored = kinds.stored().map(|kind| kind.resource().clone());
     stored.chain([CONFIGURATION.into()]).collect()
+}
+
+/// A plan that has passed the write path.
+struct Prepared {
+    job: Job,
+    committed: Committed,
+    /// Whether it only updates statuses.
+    status_only: bool,
+    atomic: bool,
 }
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
@@ -325,24 +336,24 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         plan.events
             .into_iter()
             .for_each(|note| self.events.record(component, note));
-        let random = self.options.random.clone();
-        let mut stamp = Stamp {
-            now_ms: self.options.clock.unix_ms(),
-            bits: &mut || random.bits(),
+        let actor = Actor::Controller {
+            name: component,
+            field_manager: CONTROLLERS[job.0].field_manager(),
         };
-        let manager = CONTROLLERS[job.0].field_manager();
-        let prepared = Prepared {
-            drafts: draft(&self.kinds, snapshot, plan.writes, manager, &mut stamp),
-            job,
-            status_only,
-            atomic: plan.atomic,
-            extra: Vec::new(),
-        };
-        if prepared.needs(&*self.options.admission) {
-            let admission = self.options.admission.clone();
-            self.admitting.push(Box::pin(prepared.admit(admission)));
-        } else {
-            self.carry_on(snapshot, prepared, bundles, now);
+        let (kinds, writer) = (self.kinds.clone(), self.options.component(snapshot, actor));
+        let mut preparing = Box::pin(async move {
+            let committed = commit(&kinds, writer, plan.writes, plan.atomic).await;
+            Prepared {
+                job,
+                committed,
+                status_only,
+                atomic: plan.atomic,
+            }
+        });
+        // Only plans that wait for a webhook are set aside.
+        match preparing.as_mut().now_or_never() {
+            Some(prepared) => self.carry_on(prepared, bundles, now),
+            None => self.admitting.push(preparing),
         }
     }
 
@@ -353,35 +364,28 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         while self.in_flight.len() < IN_FLIGHT
             && let Some(Some(prepared)) = self.admitting.next().now_or_never()
         {
-            let snapshot = self.backend.store().snapshot();
-            self.carry_on(&snapshot, prepared, &mut bundles, now);
+            self.carry_on(prepared, &mut bundles, now);
         }
         bundles
             .into_iter()
             .for_each(|bundle| self.propose(bundle, false));
     }
 
-    fn carry_on(
-        &mut self,
-        snapshot: &Snapshot,
-        prepared: Prepared,
-        bundles: &mut [Bundle; 2],
-        now: Duration,
-    ) {
-        let (job, extra) = (prepared.job, prepared.extra);
+    fn carry_on(&mut self, prepared: Prepared, bundles: &mut [Bundle; 2], now: Duration) {
+        let (job, mut committed) = (prepared.job, prepared.committed);
         let component = CONTROLLERS[job.0].name();
-        let manager = CONTROLLERS[job.0].field_manager();
-        let now_ms = self.options.clock.unix_ms();
-        let mut committed = settle(&self.kinds, snapshot, prepared.drafts, manager, now_ms);
-        for why in &committed.refused {
-            tracing::debug!(controller = component, key = ?job.1, %why, "write refused");
+        // Rejected creates are reported by events. Other rejections would go unnoticed.
+        if let Some(status) = committed.rejections.first()
+            && committed.failure_events.is_empty()
+        {
+            tracing::warn!(controller = component, key = ?job.1, error = status.message, "write rejected; it will be retried");
         }
-        std::mem::take(&mut committed.complaints)
+        std::mem::take(&mut committed.failure_events)
             .into_iter()
             .for_each(|note| self.events.record(component, note));
         if committed.ops.is_empty() {
             self.queue.done(&job);
-            if committed.refused.is_empty() {
+            if committed.rejections.is_empty() {
                 self.queue.succeeded(&job);
             } else {
                 METRICS.reconcile_errors_total.inc();
@@ -389,9 +393,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             }
             return;
         }
-        // The operations that admission has added must be committed atomically with these writes.
-        let atomic = prepared.atomic || !extra.is_empty();
-        committed.ops.extend(extra);
+        let atomic = prepared.atomic || committed.charges_quotas;
         let bundle = &mut bundles[usize::from(!prepared.status_only)];
         if atomic {
             let mut alone = Bundle::new(bundle.lane);
@@ -514,7 +516,7 @@ fn counts_only(plan: &Plan) -> bool {
         matches!(
             write,
             Write::Update {
-                status_only: true,
+                subresource: Some(_),
                 ..
             }
         )

@@ -2,6 +2,7 @@
 
 use futures::future::BoxFuture;
 use kontiki_controllers::EventNote;
+use kontiki_registry::Actor;
 use kontiki_replication::{Lane, ReplicatedStore};
 use kontiki_state::Proposal;
 
@@ -13,15 +14,16 @@ const BATCH: usize = 256;
 
 /// What a loop has to tell.
 pub struct Events {
+    actor: Actor,
     recorder: Recorder,
     under_way: Option<BoxFuture<'static, ()>>,
 }
 
 impl Events {
-    /// Events of the field manager `manager`.
-    pub fn new(manager: &'static str) -> Self {
+    pub fn new(actor: Actor) -> Self {
         Self {
-            recorder: Recorder::new(manager),
+            actor,
+            recorder: Recorder::default(),
             under_way: None,
         }
     }
@@ -41,16 +43,21 @@ impl Events {
         if self.under_way.is_some() || self.recorder.is_empty() {
             return;
         }
-        let snapshot = backend.store().snapshot();
-        let now_ms = options.clock.unix_ms();
-        let mut uid = || options.random.uuid();
-        let ops = self.recorder.take(&snapshot, now_ms, BATCH, &mut uid);
-        if ops.is_empty() {
-            return;
-        }
-        let proposal = Proposal::batch(ops).fenced(leader_term.term);
+        let mut writer = options.component(&backend.store().snapshot(), self.actor.clone());
+        let events = self.recorder.take(writer.registry.now_ms, BATCH);
         let backend = backend.clone();
         self.under_way = Some(Box::pin(async move {
+            let mut ops = Vec::new();
+            for event in events {
+                match event.write(&mut writer).await {
+                    Ok(more) => ops.extend(more),
+                    Err(status) => tracing::debug!(error = status.message, "event rejected"),
+                }
+            }
+            if ops.is_empty() {
+                return;
+            }
+            let proposal = Proposal::batch(ops).fenced(leader_term.term);
             if let Err(error) = backend.propose(proposal, Lane::Events).await {
                 tracing::debug!(%error, "events lost");
             }

@@ -22,10 +22,11 @@ use futures::future::BoxFuture;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_controllers::{Question, Settings, Write};
+use kontiki_controllers::{Question, Settings};
+use kontiki_registry::{Actor, Admission, Component, Registry, ServiceRanges};
 use kontiki_replication::{Leadership, Peers, ReplicatedStore};
 use kontiki_scheduler::Profile;
-use kontiki_state::{Op, Term};
+use kontiki_state::{Snapshot, Term};
 pub use placement::{Placement, place};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -38,39 +39,6 @@ pub type Heartbeats = Arc<dyn Fn(&str) -> Option<u64> + Send + Sync>;
 pub type Ask =
     Arc<dyn Fn(Question) -> BoxFuture<'static, Result<Arc<Value>, String>> + Send + Sync>;
 
-/// Admission of what controllers write, by the API server's plugins.
-pub trait Admission: Send + Sync {
-    /// Whether any plugin handles such a write. This must be cheap.
-    fn handles(&self, controller: &str, write: &Write) -> bool;
-
-    /// Admits a write and may change it, or returns the reason for refusing it. Plugins can add operations to `ops`, which all
-    /// writes of a plan share and which are committed together with them.
-    fn admit<'a>(
-        &'a self,
-        controller: &'a str,
-        write: &'a mut Write,
-        ops: &'a mut Vec<Op>,
-    ) -> BoxFuture<'a, Result<(), String>>;
-}
-
-/// Admits everything, for tests.
-pub struct Unadmitted;
-
-impl Admission for Unadmitted {
-    fn handles(&self, _: &str, _: &Write) -> bool {
-        false
-    }
-
-    fn admit<'a>(
-        &'a self,
-        _: &'a str,
-        _: &'a mut Write,
-        _: &'a mut Vec<Op>,
-    ) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(std::future::ready(Ok(())))
-    }
-}
-
 /// What the loops need besides consensus.
 #[derive(Clone)]
 pub struct Options {
@@ -82,7 +50,7 @@ pub struct Options {
     pub settings: Arc<dyn Fn() -> Settings + Send + Sync>,
     /// Heartbeats, from the dispatcher.
     pub heartbeats: Heartbeats,
-    /// What stands between controllers and the store.
+    pub service_ranges: ServiceRanges,
     pub admission: Arc<dyn Admission>,
     /// Profiles of the scheduler besides the default.
     pub profiles: Vec<Profile>,
@@ -93,6 +61,17 @@ pub struct Options {
 }
 
 impl Options {
+    /// The write path for one plan or batch of `actor`.
+    fn component(&self, snapshot: &Snapshot, actor: Actor) -> Component {
+        let registry = Registry::new(
+            snapshot.clone(),
+            self.clock.unix_ms(),
+            Arc::clone(&self.random),
+        )
+        .with_service_ranges(self.service_ranges.clone());
+        Component::new(registry, actor, Arc::clone(&self.admission))
+    }
+
     fn runs(&self, controller: &str) -> bool {
         self.only.is_none_or(|names| names.contains(&controller))
     }

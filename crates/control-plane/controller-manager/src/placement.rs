@@ -1,282 +1,174 @@
-//! Translates the scheduler's decisions into operations: bindings, conditions, preemptions.
-//!
-//! Conditions are the scheduler's own in the managed fields; a binding belongs to nobody, for upstream's goes through
-//! a subresource of its own that tracks nothing.
+//! Turns the scheduler's decisions into writes: bindings, conditions and preemptions.
 
-use kontiki_apimachinery::time;
-use kontiki_controllers::commit::{Stamp, commit, header_of};
-use kontiki_controllers::{EventNote, Propagation, Write};
-use kontiki_kinds::{Kinds, by_resource};
+use std::sync::Arc;
+
+use kontiki_base::resources;
+use kontiki_base::status::{Reason, Status};
+use kontiki_controllers::EventNote;
+use kontiki_kinds::core::pod;
+use kontiki_registry::{Component, set_pod_condition};
 use kontiki_scheduler::{Decision, PodRef};
 use kontiki_scheme::kind::Subresource;
 use kontiki_scheme::managed_fields::Writer;
-use kontiki_scheme::stored;
-use kontiki_state::{Object, Op, Precondition, Snapshot};
+use kontiki_state::{Object, Op};
 use serde_json::{Value, json};
 
-mod binding;
 pub mod devices;
 mod volumes;
 
-/// Field manager of what the scheduler writes.
-pub const FIELD_MANAGER: &str = "kube-scheduler";
-
-/// The operations of a decision, and the event that reports it.
+/// The operations of a decision, and the events that report it.
 #[derive(Debug, Default)]
 pub struct Placement {
-    /// Operations; of a binding exactly one.
     pub ops: Vec<Op>,
-    /// Events, to be recorded when the operations are through.
+    /// Events to record once the operations have succeeded, or at once if there are none.
     pub notes: Vec<EventNote>,
     /// The pod is not bound yet, because its claims first have to be bound on the selected node.
     pub waits: bool,
+    /// Admission or validation has rejected one of the writes.
+    pub is_rejected: bool,
 }
 
 impl Placement {
-    /// About as many bytes as it takes in a proposal.
+    /// The approximate size in a proposal.
     pub fn size_bytes(&self) -> usize {
         self.ops.iter().map(Op::size_bytes).sum()
     }
 }
 
-/// The operations of a decision. Empty for a binding that is no longer wanted.
-pub fn place(snapshot: &Snapshot, decision: &Decision, now_ms: u64) -> Placement {
-    match decision {
-        Decision::Bind { pod, node } => bind(snapshot, pod, node, now_ms),
+/// The operations of a decision. There are none if the pod has changed, or if admission rejects the write.
+pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement {
+    let (Decision::Bind { pod, .. } | Decision::Unschedulable { pod, .. }) = decision;
+    let Some(stored) = find(scheduler, pod) else {
+        return Placement::default();
+    };
+    let placement = match decision {
+        Decision::Bind { node, .. } => bind(scheduler, &stored, node).await,
         Decision::Unschedulable {
-            pod,
             message,
             nominated,
             victims,
-        } => {
-            let mut placement = unschedulable(snapshot, pod, message, nominated.as_deref(), now_ms);
-            for victim in victims {
-                preempt(
-                    snapshot,
-                    victim,
-                    pod,
-                    nominated.as_deref(),
-                    now_ms,
-                    &mut placement,
-                );
-            }
-            placement
-        }
-    }
+            ..
+        } => unschedulable(scheduler, &stored, message, nominated.as_deref(), victims).await,
+    };
+    placement.unwrap_or_else(|status| match status.reason {
+        // Someone else has bound or deleted the pod.
+        Reason::Conflict => Placement::default(),
+        _ => Placement {
+            notes: vec![event(&stored, true, "FailedScheduling", status.message)],
+            is_rejected: true,
+            ..Placement::default()
+        },
+    })
 }
 
-fn find(snapshot: &Snapshot, pod: &PodRef) -> Option<std::sync::Arc<Object>> {
-    let object = snapshot.find("pods", &pod.namespace, &pod.name)?;
-    (object.header.uid == pod.uid).then_some(object)
+fn find(scheduler: &Component, pod: &PodRef) -> Option<Arc<Object>> {
+    scheduler
+        .snapshot()
+        .find(resources::PODS, &pod.namespace, &pod.name)
+        .filter(|stored| stored.header.uid == pod.uid)
 }
 
-fn note(object: &Object, warning: bool, reason: &str, message: String) -> EventNote {
-    let (about, uid) = (object.key.clone(), object.header.uid.clone());
+fn event(pod: &Object, warning: bool, reason: &str, message: String) -> EventNote {
     EventNote {
-        about,
-        uid,
+        about: pod.key.clone(),
+        uid: pod.header.uid.clone(),
         warning,
         reason: reason.into(),
         message,
     }
 }
 
-fn update(object: &Object, new: Value) -> Option<Op> {
-    let kind = by_resource("pods")?;
-    let (key, pre) = (object.key.clone(), Precondition::revision(object.revision));
-    Some(Op::Update {
-        key,
-        pre,
-        header: header_of(kind, &new),
-        bytes: stored::canonical(new),
-    })
-}
-
-/// Binds this very pod in this very state: a second binding, or one of a replaced pod, is refused by apply.
-fn bind(snapshot: &Snapshot, pod: &PodRef, node: &str, now_ms: u64) -> Placement {
-    let Some(object) = find(snapshot, pod) else {
-        return Placement::default();
-    };
-    let bound = object
-        .header
-        .field("spec.nodeName")
-        .is_some_and(|name| !name.is_empty());
-    if bound || object.header.deleting {
-        return Placement::default();
+async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<Placement, Status> {
+    if stored.header.deleting
+        || stored
+            .header
+            .field("spec.nodeName")
+            .is_some_and(|name| !name.is_empty())
+    {
+        return Ok(Placement::default());
     }
-    if let Some(ops) = volumes::tell_claims(snapshot, &object, node, now_ms) {
-        return Placement {
+    if let Some(ops) = volumes::select_node(scheduler, stored, node).await? {
+        return Ok(Placement {
             ops,
             waits: true,
             ..Placement::default()
-        };
+        });
     }
-    let Ok(op) = binding::bound(snapshot, &object, node, now_ms) else {
-        return Placement::default();
-    };
     let message = format!(
         "Successfully assigned {}/{} to {node}",
-        pod.namespace, pod.name
+        stored.key.namespace, stored.key.name
     );
-    let notes = vec![note(&object, false, "Scheduled", message)];
-    Placement {
-        ops: vec![op],
-        notes,
-        waits: false,
-    }
+    Ok(Placement {
+        ops: scheduler.bind(stored, node).await?,
+        notes: vec![event(stored, false, "Scheduled", message)],
+        ..Placement::default()
+    })
 }
 
-fn unschedulable(
-    snapshot: &Snapshot,
-    pod: &PodRef,
+/// Reports in the pod's status why it cannot be scheduled, and preempts the victims that make room for it.
+async fn unschedulable(
+    scheduler: &mut Component,
+    stored: &Object,
     message: &str,
     nominated: Option<&str>,
-    now_ms: u64,
-) -> Placement {
-    let Some(object) = find(snapshot, pod) else {
-        return Placement::default();
-    };
-    let old = object.value();
-    let mut value = old.clone();
-    let told = conditions(&value)
-        .any(|condition| condition["type"] == "PodScheduled" && condition["message"] == message);
-    let condition = json!({
-        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message,
-    });
-    if !told {
-        set_condition(&mut value, condition, now_ms);
-    }
-    if let Some(node) = nominated {
-        value["status"]["nominatedNodeName"] = json!(node);
-    } else if let Some(status) = value["status"].as_object_mut() {
-        status.remove("nominatedNodeName");
-    }
+    victims: &[PodRef],
+) -> Result<Placement, Status> {
     let mut placement = Placement::default();
-    if value != old {
-        note_status(&old, &mut value, now_ms);
-        placement.ops.extend(update(&object, value));
-    }
-    if !told {
+    let mut new = stored.value();
+    let is_reported = new["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|condition| condition["type"] == "PodScheduled" && condition["message"] == message);
+    if !is_reported {
+        let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
+        set_pod_condition(&mut new, condition, &scheduler.registry.timestamp());
         placement
             .notes
-            .push(note(&object, true, "FailedScheduling", message.to_owned()));
+            .push(event(stored, true, "FailedScheduling", message.to_owned()));
     }
-    placement
+    if let Some(node) = nominated {
+        new["status"]["nominatedNodeName"] = node.into();
+    } else if let Some(status) = new["status"].as_object_mut() {
+        status.remove("nominatedNodeName");
+    }
+    placement.ops = scheduler
+        .update(&pod::KIND, stored, new, Some(Subresource::Status))
+        .await?;
+    for victim in victims {
+        if let Some(victim) = find(scheduler, victim).filter(|victim| !victim.header.deleting) {
+            placement.ops.extend(preempt(scheduler, &victim).await?);
+            let message = format!(
+                "Preempted by pod {} on node {}",
+                stored.header.uid,
+                nominated.unwrap_or_default()
+            );
+            placement
+                .notes
+                .push(event(&victim, false, "Preempted", message));
+        }
+    }
+    Ok(placement)
 }
 
-/// Deletes a victim, with its grace.
-fn preempt(
-    snapshot: &Snapshot,
-    victim: &PodRef,
-    pod: &PodRef,
-    node: Option<&str>,
-    now_ms: u64,
-    placement: &mut Placement,
-) {
-    let Some(object) = find(snapshot, victim).filter(|object| !object.header.deleting) else {
-        return;
+/// Deletes a victim with its grace period, and records the reason in its status.
+async fn preempt(scheduler: &mut Component, victim: &Object) -> Result<Vec<Op>, Status> {
+    let now = scheduler.registry.timestamp();
+    let add_condition = |victim: &mut Value| {
+        let condition = json!({
+            "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
+            "message": "default-scheduler: preempting to accommodate a higher priority pod",
+        });
+        let old = victim.clone();
+        set_pod_condition(victim, condition, &now);
+        let manager = kontiki_registry::Actor::Scheduler.field_manager();
+        Writer::new(&pod::KIND, manager, &now)
+            .to(Some(Subresource::Status))
+            .update(Some(&old), victim);
     };
-    let write = Write::Delete {
-        key: object.key.clone(),
-        uid: object.header.uid.clone(),
-        revision: None,
-        grace_seconds: None,
-        propagation: Propagation::Background,
-        releases: None,
-    };
-    let mut stamp = Stamp {
-        now_ms,
-        bits: &mut || 0,
-    };
-    for op in commit(
-        &Kinds::built_in(),
-        snapshot,
-        vec![write],
-        FIELD_MANAGER,
-        &mut stamp,
-    )
-    .ops
-    {
-        placement.ops.push(with_reason(op, now_ms));
-    }
-    let message = format!(
-        "Preempted by pod {} on node {}",
-        pod.uid,
-        node.unwrap_or_default()
-    );
-    placement
-        .notes
-        .push(note(&object, false, "Preempted", message));
-}
-
-/// Notes on the marked pod why it goes.
-fn with_reason(op: Op, now_ms: u64) -> Op {
-    let Op::Update {
-        key,
-        pre,
-        header,
-        bytes,
-    } = op
-    else {
-        return op;
-    };
-    let Ok(mut value) = serde_json::from_slice::<Value>(&bytes) else {
-        return Op::Update {
-            key,
-            pre,
-            header,
-            bytes,
-        };
-    };
-    let condition = json!({
-        "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
-        "message": "default-scheduler: preempting to accommodate a higher priority pod",
-    });
-    let old = value.clone();
-    set_condition(&mut value, condition, now_ms);
-    note_status(&old, &mut value, now_ms);
-    Op::Update {
-        key,
-        pre,
-        header,
-        bytes: stored::canonical(value),
-    }
-}
-
-/// Notes what of the status is the scheduler's now.
-fn note_status(old: &Value, new: &mut Value, now_ms: u64) {
-    let now = time::rfc3339(now_ms);
-    if let Some(kind) = by_resource("pods") {
-        let writer = Writer::new(kind, FIELD_MANAGER, &now).to(Some(Subresource::Status));
-        writer.update(Some(old), new);
-    }
-}
-
-fn conditions(pod: &Value) -> impl Iterator<Item = &Value> {
-    pod["status"]["conditions"].as_array().into_iter().flatten()
-}
-
-fn set_condition(pod: &mut Value, mut condition: Value, now_ms: u64) {
-    let old = conditions(pod).find(|old| old["type"] == condition["type"]);
-    let since = old
-        .filter(|old| old["status"] == condition["status"])
-        .map(|old| old["lastTransitionTime"].clone());
-    condition["lastTransitionTime"] = since.unwrap_or_else(|| json!(time::rfc3339(now_ms)));
-    condition["lastProbeTime"] = Value::Null;
-    if let Some(generation) = pod["metadata"].get("generation") {
-        condition["observedGeneration"] = generation.clone();
-    }
-    let list = &mut pod["status"]["conditions"];
-    if !list.is_array() {
-        *list = json!([]);
-    }
-    let Some(list) = list.as_array_mut() else {
-        return;
-    };
-    match list.iter_mut().find(|old| old["type"] == condition["type"]) {
-        Some(old) => *old = condition,
-        None => list.push(condition),
-    }
+    scheduler
+        .delete(&pod::KIND, victim, None, None, add_condition)
+        .await
 }
 
 #[cfg(test)]

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_apimachinery::time;
+use kontiki_base::resources;
+use kontiki_base::status::Status;
 use kontiki_controllers::EventNote;
-use kontiki_controllers::commit::header_of;
 use kontiki_kinds::by_resource;
-use kontiki_scheme::managed_fields::Writer;
-use kontiki_scheme::stored;
-use kontiki_state::{Key, Op, Precondition, Snapshot};
+use kontiki_kinds::core::event;
+use kontiki_registry::{Component, Ownership};
+use kontiki_state::Op;
 use serde_json::json;
 
 /// Distinct events that wait; more are dropped, as events may be.
@@ -25,10 +25,8 @@ const SIMILAR: usize = 10;
 const SIMILAR_MS: u64 = 600_000;
 
 /// Events that wait for their proposal.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Recorder {
-    /// Field manager of the Events.
-    manager: &'static str,
     pending: BTreeMap<(String, String), Pending>,
     /// By what makes events similar.
     similar: BTreeMap<u64, Similar>,
@@ -50,16 +48,6 @@ struct Pending {
 }
 
 impl Recorder {
-    /// A recorder of the field manager `manager`.
-    pub fn new(manager: &'static str) -> Self {
-        Self {
-            manager,
-            pending: BTreeMap::new(),
-            similar: BTreeMap::new(),
-            now_ms: 0,
-        }
-    }
-
     /// Records.
     pub fn record(&mut self, component: &'static str, mut note: EventNote) {
         let mut end = note.message.len().min(MESSAGE_BYTES);
@@ -111,104 +99,74 @@ impl Recorder {
         self.pending.is_empty()
     }
 
-    /// Operations for up to `max` of what waits.
-    pub fn take(
-        &mut self,
-        snapshot: &Snapshot,
-        now_ms: u64,
-        max: usize,
-        uid: &mut dyn FnMut() -> String,
-    ) -> Vec<Op> {
-        let mut ops = Vec::new();
-        let Some(kind) = by_resource("events") else {
-            return ops;
-        };
+    /// Takes up to `max` of the pending events.
+    pub fn take(&mut self, now_ms: u64, max: usize) -> Vec<NamedEvent> {
         self.now_ms = now_ms;
-        let is_recent = |similar: &Similar| now_ms.saturating_sub(similar.last_ms) < SIMILAR_MS;
-        self.similar.retain(|_, similar| is_recent(similar));
-        while ops.len() < max
-            && let Some(((namespace, name), pending)) = self.pending.pop_first()
-        {
-            let home = snapshot.find("namespaces", "", &namespace);
-            if home.is_some_and(|home| !home.header.deleting) {
-                let now = time::rfc3339(now_ms);
-                let writer = Writer::new(kind, self.manager, &now);
-                ops.extend(operation(
-                    snapshot, &namespace, &name, &pending, writer, uid,
-                ));
-            }
-        }
-        ops
+        self.similar
+            .retain(|_, similar| now_ms.saturating_sub(similar.last_ms) < SIMILAR_MS);
+        std::iter::from_fn(|| self.pending.pop_first())
+            .take(max)
+            .map(|((namespace, name), pending)| NamedEvent {
+                namespace,
+                name,
+                pending,
+            })
+            .collect()
     }
 }
 
-fn operation(
-    snapshot: &Snapshot,
-    namespace: &str,
-    name: &str,
-    pending: &Pending,
-    writer: Writer<'_>,
-    uid: &mut dyn FnMut() -> String,
-) -> Option<Op> {
-    let (kind, now) = (writer.kind(), writer.time());
-    let key = Key::new(kind.resource().clone(), namespace, name);
-    if let Some(existing) = snapshot.get(&key) {
-        let old = existing.value();
-        let count = old["count"].as_i64().map(i32::try_from);
-        let count = count.and_then(Result::ok).unwrap_or(1);
-        let mut value = old.clone();
-        value["count"] = json!(count.saturating_add(pending.count));
-        value["lastTimestamp"] = json!(now);
-        value["message"] = json!(pending.note.message);
-        writer.update(Some(&old), &mut value);
-        let (pre, header) = (
-            Precondition::revision(existing.revision),
-            header_of(kind, &value),
-        );
-        return Some(Op::Update {
-            key,
-            pre,
-            header,
-            bytes: stored::canonical(value),
+/// A pending event, and the Event object that counts it.
+pub struct NamedEvent {
+    namespace: String,
+    name: String,
+    pending: Pending,
+}
+
+impl NamedEvent {
+    /// Creates the Event, or adds to the count of the existing one.
+    pub async fn write(self, writer: &mut Component) -> Result<Vec<Op>, Status> {
+        let Pending {
+            component,
+            note,
+            count,
+        } = self.pending;
+        let now = writer.registry.timestamp();
+        if let Some(stored) = writer
+            .snapshot()
+            .find(resources::EVENTS, &self.namespace, &self.name)
+        {
+            let mut new = stored.value();
+            let before = new["count"]
+                .as_i64()
+                .and_then(|count| i32::try_from(count).ok());
+            new["count"] = before.unwrap_or(1).saturating_add(count).into();
+            new["lastTimestamp"] = now.into();
+            new["message"] = note.message.into();
+            return writer.update(&event::KIND, &stored, new, None).await;
+        }
+        let Some(kind) = by_resource(&note.about.resource) else {
+            return Ok(Vec::new());
+        };
+        let mut involved = json!({"apiVersion": kind.api_version(), "kind": kind.kind(), "name": &*note.about.name, "uid": &*note.uid});
+        if !note.about.namespace.is_empty() {
+            involved["namespace"] = json!(&*note.about.namespace);
+        }
+        let new = json!({
+            "metadata": {"name": self.name, "namespace": self.namespace},
+            "involvedObject": involved,
+            "type": if note.warning { "Warning" } else { "Normal" },
+            "reason": note.reason,
+            "message": note.message,
+            "count": count,
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "eventTime": null,
+            "source": {"component": component},
+            "reportingComponent": component,
+            "reportingInstance": "",
         });
+        writer.create(&event::KIND, new, Ownership::AllFields).await
     }
-    let note = &pending.note;
-    let about = by_resource(&note.about.resource)?;
-    let mut involved = json!({
-        "apiVersion": about.api_version(),
-        "kind": about.kind(),
-        "name": &*note.about.name,
-        "uid": &*note.uid,
-    });
-    if !note.about.namespace.is_empty() {
-        involved["namespace"] = json!(&*note.about.namespace);
-    }
-    let mut value = json!({
-        "apiVersion": kind.api_version(),
-        "kind": kind.kind(),
-        "metadata": {
-            "name": name, "namespace": namespace, "uid": uid(), "creationTimestamp": now,
-        },
-        "involvedObject": involved,
-        "type": if note.warning { "Warning" } else { "Normal" },
-        "reason": note.reason,
-        "message": note.message,
-        "count": pending.count,
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-        "eventTime": null,
-        "source": {"component": pending.component},
-        "reportingComponent": pending.component,
-        "reportingInstance": "",
-    });
-    kind.default(&mut value);
-    writer.update(None, &mut value);
-    let header = header_of(kind, &value);
-    Some(Op::Create {
-        key,
-        header,
-        bytes: stored::canonical(value),
-    })
 }
 
 /// FNV-1a (64 bits) of all that makes two events the same.
@@ -229,14 +187,13 @@ fn fingerprint(component: &str, note: &EventNote, message: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_state::State;
+    use kontiki_state::Key;
 
     use super::*;
 
     #[test]
     fn much_that_differs_in_its_message_alone_is_one_event() {
-        let mut recorder = Recorder::new("test");
-        let snapshot = State::new().snapshot();
+        let mut recorder = Recorder::default();
         let note = |message: String| EventNote {
             about: Key::new("replicasets.apps", "default", "web"),
             uid: "u".into(),
@@ -254,7 +211,7 @@ mod tests {
             combined.note.message,
             "(combined from similar events): pods \"web-24\" is forbidden"
         );
-        let mut take = |now_ms| recorder.take(&snapshot, now_ms, 100, &mut String::new);
+        let mut take = |now_ms| recorder.take(now_ms, 100);
         take(1);
         take(1 + SIMILAR_MS);
         recorder.record("test", note("again".into()));

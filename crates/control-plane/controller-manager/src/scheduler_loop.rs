@@ -16,15 +16,16 @@ use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::Random;
 use kontiki_controllers::{EventNote, PartialPod};
+use kontiki_registry::{Actor, Component};
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
 use kontiki_scheduler::{Decision, Object, PodRef, RESOURCES, Scheduler};
-use kontiki_state::{EventKind, OpResult, Proposal, Snapshot};
+use kontiki_state::{EventKind, OpResult, Proposal};
 use serde::de::DeserializeOwned;
 
 use crate::events::Events;
 use crate::feed::{Feed, News};
 use crate::placement::devices::{self, Binding, Group};
-use crate::placement::{FIELD_MANAGER, place};
+use crate::placement::place;
 use crate::sweep::Sweep;
 use crate::{Ended, LeaderTerm, Options};
 
@@ -142,12 +143,12 @@ pub async fn run<B: ReplicatedStore + Clone>(
         scheduler,
         blind: false,
         in_flight: FuturesUnordered::new(),
-        events: Events::new(FIELD_MANAGER),
+        events: Events::new(Actor::Scheduler),
     };
     this.sweep.add(resources);
     loop {
         this.catch_up().await;
-        this.decide();
+        this.decide().await;
         this.events
             .flush(&this.backend, &this.options, this.leader_term);
         if let Some(ended) = this.wait().await {
@@ -198,14 +199,14 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
 
     /// Makes one batch of decisions. New events are processed before the next batch, because decisions that evict pods can take
     /// long.
-    fn decide(&mut self) {
+    async fn decide(&mut self) {
         self.blind &= !self.in_flight.is_empty();
         if self.blind {
             return;
         }
         let ready = self.scheduler.with_volumes(self.counted_ms());
         for ready in ready.chunks(limits::BINDINGS_PER_PROPOSAL) {
-            self.send(ready);
+            self.send(ready).await;
         }
         if self.can_decide() {
             let now_ms = self.counted_ms();
@@ -216,7 +217,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                 .pods_unschedulable
                 .set(self.scheduler.n_unschedulable() as u64);
             if !decisions.is_empty() {
-                self.send(&decisions);
+                self.send(&decisions).await;
             }
         }
     }
@@ -225,14 +226,20 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         !self.blind && self.in_flight.len() < IN_FLIGHT
     }
 
-    fn send(&mut self, decisions: &[Decision]) {
-        let now_ms = self.options.clock.unix_ms();
-        let snapshot = self.backend.store().snapshot();
+    async fn send(&mut self, decisions: &[Decision]) {
+        let mut writer = self
+            .options
+            .component(&self.backend.store().snapshot(), Actor::Scheduler);
         let (mut ops, mut size_bytes) = (Vec::new(), 0);
         let mut sent = Vec::new();
         let mut with_devices = Vec::new();
         for decision in decisions {
-            let placement = place(&snapshot, decision, now_ms);
+            let mut placement = place(&mut writer, decision).await;
+            if placement.ops.is_empty() {
+                for note in placement.notes.drain(..) {
+                    self.events.record(COMPONENT, note);
+                }
+            }
             let purpose = match decision {
                 Decision::Bind { pod, .. } if placement.ops.is_empty() => {
                     self.leave(pod, placement.waits);
@@ -251,7 +258,12 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                     }
                     Purpose::Binding(pod.uid.clone())
                 }
-                Decision::Unschedulable { .. } if placement.ops.is_empty() => continue,
+                Decision::Unschedulable { victims, .. } if placement.ops.is_empty() => {
+                    if !victims.is_empty() && placement.is_rejected {
+                        self.scheduler.preemption_failed(self.counted_ms());
+                    }
+                    continue;
+                }
                 Decision::Unschedulable { victims, .. } if victims.is_empty() => Purpose::Report,
                 Decision::Unschedulable { .. } => Purpose::Preemption,
             };
@@ -273,7 +285,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             self.propose(sent, Proposal::batch(ops));
         }
         for group in devices::group(with_devices) {
-            self.send_with_devices(&snapshot, group);
+            self.send_with_devices(&mut writer, group).await;
         }
     }
 
@@ -287,13 +299,13 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     /// Binds pods together with their devices in one transaction, so that no pod runs without them.
-    fn send_with_devices(&mut self, snapshot: &Snapshot, mut group: Group) {
-        let (now_ms, counted_ms) = (self.options.clock.unix_ms(), self.counted_ms());
+    async fn send_with_devices(&mut self, writer: &mut Component, mut group: Group) {
+        let counted_ms = self.counted_ms();
         for binding in group.split_off(BINDINGS_BYTES) {
             // Retried with the next batch, because this proposal is going to change its claims.
             self.scheduler.bind_failed(&binding.pod.uid, counted_ms);
         }
-        let (mut ops, refused) = devices::give(snapshot, &mut group, now_ms);
+        let (mut ops, refused) = devices::give(writer, &mut group).await;
         for binding in refused {
             self.scheduler.bind_failed(&binding.pod.uid, counted_ms);
         }

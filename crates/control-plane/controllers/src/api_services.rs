@@ -114,10 +114,11 @@ fn mark(view: &View<'_>, plan: &mut Plan, object: &Object) {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_registry::testing::{fixture_writer, ready};
     use kontiki_state::{Command, Proposal, Snapshot, Store};
 
     use super::*;
-    use crate::commit::{Stamp, commit};
+    use crate::commit::commit;
     use crate::view::Settings;
 
     fn reconcile(snapshot: &Snapshot) -> Plan {
@@ -137,21 +138,12 @@ mod tests {
 
     fn carry_out(store: &Store, plan: Plan) {
         let snapshot = store.snapshot();
-        let mut next = snapshot.revision();
-        let mut stamp = Stamp {
-            now_ms: 0,
-            bits: &mut || {
-                next += 1;
-                next
-            },
-        };
-        let ops = commit(
+        let ops = ready(commit(
             &Kinds::built_in(),
-            &snapshot,
+            fixture_writer(&snapshot, 0, snapshot.revision()),
             plan.writes,
-            "test",
-            &mut stamp,
-        )
+            false,
+        ))
         .ops;
         let proposals = vec![Proposal::batch(ops)];
         store.apply(snapshot.index() + 1, 1, &Command::Batch { proposals });

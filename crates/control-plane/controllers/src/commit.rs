@@ -1,356 +1,235 @@
-//! Turns the writes of a plan into operations on the store, with the same effects as a request to the API: uid, defaults,
-//! generation, grace period, finalizers, managed fields, and the addresses of Services.
-//!
-//! There are two steps, with the API server's admission between them: `draft` completes the objects that are created, `settle`
-//! makes operations of the admitted writes. Both are pure: time, uids and name suffixes come from a `Stamp`. The manager and
-//! the tests use the same code.
+//! Passes the writes of a plan through the write path, and collects their operations and the events that report them.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use bytes::Bytes;
-use kontiki_apimachinery::meta::{Meta, remove_finalizer};
-use kontiki_apimachinery::time;
-use kontiki_base::limits;
-use kontiki_base::random::uuid;
-use kontiki_kinds::Kinds;
-use kontiki_scheme::kind::{Kind, Subresource};
-use kontiki_scheme::managed_fields::Writer;
-use kontiki_scheme::{deletion, stored};
-use kontiki_state::{Header, Key, Object, Op, Precondition, Snapshot};
-use serde_json::{Value, json};
-
-mod draft;
 mod failure;
 
-pub use draft::{Drafts, draft};
+use std::collections::BTreeSet;
+
 pub use failure::REPLICA_FAILURE;
+use kontiki_apimachinery::meta::remove_finalizer;
+use kontiki_base::limits;
+use kontiki_base::status::Status;
+use kontiki_kinds::Kinds;
+use kontiki_registry::Component;
+use kontiki_state::{Key, Op};
 
-use crate::hash::ALPHABET;
-use crate::plan::{Announcement, EventNote, Propagation, Write};
+use crate::plan::{CreateReport, EventNote, Propagation, Write};
 
-/// Length of generated suffixes.
-const SUFFIX: usize = 5;
-/// Bytes and number of one plan's operations. The rest of a proposal is for what admission adds to them.
-const PLAN_BYTES: usize = limits::PROPOSAL_BYTES / 8 * 7;
-const PLAN_OPS: usize = limits::PROPOSAL_OPS / 8 * 7;
-// Two objects that change together always fit.
-const _: () = assert!(2 * limits::OBJECT_BYTES < PLAN_BYTES);
-/// Claims on addresses, as the API server keeps them: by address, each with its Service's name.
-const CLAIMED_IPS: &str = "clusterips.internal";
-const CLAIMED_PORTS: &str = "nodeports.internal";
+/// Limits of one plan's operations. The rest of a proposal is reserved for the updates of quotas.
+const MAX_PLAN_BYTES: usize = limits::PROPOSAL_BYTES / 8 * 7;
+const MAX_PLAN_OPS: usize = limits::PROPOSAL_OPS / 8 * 7;
+// Two objects that must change together always fit.
+const _: () = assert!(2 * limits::OBJECT_BYTES < MAX_PLAN_BYTES);
 
-/// What pure code cannot know.
-pub struct Stamp<'a> {
-    /// Now.
-    pub now_ms: u64,
-    /// 64 random bits.
-    pub bits: &'a mut dyn FnMut() -> u64,
-}
-
-impl Stamp<'_> {
-    fn uid(&mut self) -> String {
-        uuid((self.bits)(), (self.bits)())
-    }
-
-    fn suffix(&mut self) -> String {
-        let letter = |_| ALPHABET[((self.bits)() % ALPHABET.len() as u64) as usize] as char;
-        (0..SUFFIX).map(letter).collect()
-    }
-}
-
-/// A plan's writes as operations.
+/// The writes of a plan as operations.
 #[derive(Debug, Default)]
 pub struct Committed {
-    /// In order.
     pub ops: Vec<Op>,
-    /// Events that go with creations, and the index of their operation.
-    pub announced: Vec<(usize, EventNote)>,
-    /// Creations that admission refused, in words.
-    pub refused: Vec<String>,
-    /// Events about those.
-    pub complaints: Vec<EventNote>,
-    /// One proposal does not take all that was planned: the next reconcile finds the rest again.
-    pub is_cut: bool,
-    size_bytes: usize,
+    /// Whether `ops` ends with updates of quotas, and so must be proposed as one transaction.
+    pub charges_quotas: bool,
+    /// Events to record if the operation at the index succeeds.
+    pub success_events: Vec<(usize, EventNote)>,
+    /// Why admission or validation rejected writes.
+    pub rejections: Vec<Status>,
+    /// `FailedCreate` events for rejected creates.
+    pub failure_events: Vec<EventNote>,
+    /// Whether writes were left to the next reconcile because they did not fit into one proposal.
+    pub is_truncated: bool,
 }
 
-impl Committed {
-    /// Adds the operations of one write if all of them fit. The first write is always added.
-    fn take(&mut self, ops: Vec<Op>, announce: Option<Announcement>) -> bool {
-        let size_bytes = self.size_bytes + ops.iter().map(Op::size_bytes).sum::<usize>();
-        let is_too_much = size_bytes > PLAN_BYTES || self.ops.len() + ops.len() > PLAN_OPS;
-        if is_too_much && !self.ops.is_empty() {
-            return false;
-        }
-        let note = announce.map(|announce| announce.note);
-        let note = note.filter(|note| !note.message.is_empty());
-        if let (Some(mut note), Some(op)) = (note, ops.first()) {
-            note.message = note.message.replacen("{}", &op.key().name, 1);
-            self.announced.push((self.ops.len(), note));
-        }
-        self.size_bytes = size_bytes;
-        self.ops.extend(ops);
-        true
-    }
-}
-
-/// Operations for `writes` of the field manager `manager`. Of two writes to one object the later is left for the next
-/// reconcile, and so are the last of more than one proposal takes.
-pub fn commit(
+/// Turns writes into operations. A second write to the same object is left to the next reconcile.
+///
+/// An `atomic` plan yields no operations if an update or delete is rejected. It goes on after a rejected create, so that the
+/// owner can report the failure.
+pub async fn commit(
     kinds: &Kinds,
-    snapshot: &Snapshot,
+    component: Component,
     writes: Vec<Write>,
-    manager: &str,
-    stamp: &mut Stamp<'_>,
+    atomic: bool,
 ) -> Committed {
-    let drafts = draft(kinds, snapshot, writes, manager, stamp);
-    settle(kinds, snapshot, drafts, manager, stamp.now_ms)
-}
-
-/// The second step: operations of what was drafted.
-pub fn settle(
-    kinds: &Kinds,
-    snapshot: &Snapshot,
-    mut drafts: Drafts,
-    manager: &str,
-    now_ms: u64,
-) -> Committed {
-    let unnoted = std::mem::take(&mut drafts.unnoted);
-    let is_note =
-        |write: &Write| matches!(write, Write::Update { key, .. } if unnoted.contains(key));
-    drafts.writes.retain(|write| !is_note(write));
-    if let Some((about, why)) = drafts.failing.take() {
-        let now = time::rfc3339(now_ms);
-        failure::note(snapshot, &mut drafts.writes, &about, &why, &now);
-    }
-    let mut committed = Committed {
-        refused: drafts.refused,
-        complaints: drafts.complaints,
-        is_cut: drafts.is_cut,
-        ..Committed::default()
-    };
-    let mut written = BTreeSet::new();
-    for write in drafts.writes {
-        if let Write::Update { key, .. } | Write::Delete { key, .. } = &write
-            && !written.insert(key.clone())
-        {
-            continue;
-        }
-        let (ops, announce) = operations(kinds, snapshot, write, manager, now_ms);
-        if !committed.take(ops, announce) {
-            committed.is_cut = true;
-            break;
-        }
-    }
-    committed
-}
-
-/// The operations of one write, which are none if its kind or its object is gone; and what to announce about it.
-fn operations(
-    kinds: &Kinds,
-    snapshot: &Snapshot,
-    write: Write,
-    manager: &str,
-    now_ms: u64,
-) -> (Vec<Op>, Option<Announcement>) {
-    match write {
-        Write::Create {
-            resource,
-            object,
-            announce,
-            ..
-        } => {
-            let kind = kinds.by_resource(&resource);
-            let ops = kind.map(|kind| create(kind, object));
-            (ops.unwrap_or_default(), announce)
-        }
-        Write::Update {
-            key,
-            revision,
-            object,
-            status_only,
-        } => {
-            let now = time::rfc3339(now_ms);
-            let pre = Precondition::revision(revision);
-            let ops = kinds.by_resource(&key.resource).map(|kind| {
-                let writer = Writer::new(kind, manager, &now);
-                update(snapshot, &key, writer, pre, object, status_only)
-            });
-            (ops.unwrap_or_default(), None)
-        }
-        Write::Delete {
-            key,
-            uid,
-            revision,
-            grace_seconds,
-            propagation,
-            releases,
-        } => {
-            let wanted = snapshot.get(&key).filter(|object| {
-                object.header.uid == uid && revision.is_none_or(|it| it == object.revision)
-            });
-            let how = (grace_seconds, propagation, releases);
-            let ops = wanted.map(|object| delete(kinds, &object, how, now_ms));
-            (ops.unwrap_or_default(), None)
-        }
-    }
-}
-
-/// The state's header of an object.
-pub fn header_of(kind: &Kind, object: &Value) -> Header {
-    let parts = stored::header_of(kind, object);
-    let shared = |pairs: Vec<(String, String)>| {
-        pairs
-            .into_iter()
-            .map(|(key, value)| (key.into(), value.into()))
-            .collect()
-    };
-    Header {
-        uid: parts.uid.into(),
-        labels: shared(parts.labels),
-        fields: shared(parts.fields),
-        owners: parts.owners.into_iter().map(Arc::from).collect(),
-        deleting: parts.deleting,
-    }
-}
-
-/// Operations that make a drafted object.
-fn create(kind: &Kind, mut object: Value) -> Vec<Op> {
-    // Not earlier: a Job's labels carry its uid and its name.
-    kind.prepare_create(&mut object);
-    let meta = Meta::of(&object);
-    let key = Key::new(kind.resource().clone(), meta.namespace(), meta.name());
-    let header = header_of(kind, &object);
-    let owner = json!({"service": format!("{}/{}", key.namespace, key.name)}).to_string();
-    let claimed = claims(&key, &object)
+    // An owner's updates come last, because they depend on whether its creates are accepted.
+    let owners: BTreeSet<Key> = writes
+        .iter()
+        .filter_map(Write::report)
+        .filter(|report| report.sets_condition || report.cancels_owner_update)
+        .map(|report| report.event.about.clone())
+        .collect();
+    let (mut owner_updates, others): (Vec<_>, Vec<_>) = writes
         .into_iter()
-        .map(|(resource, claim)| Op::Create {
-            key: Key::new(resource, "", claim),
-            header: Header {
-                uid: header.uid.clone(),
-                ..Header::default()
+        .partition(|write| matches!(write, Write::Update { key, .. } if owners.contains(key)));
+    let mut commit = Commit {
+        kinds,
+        component,
+        result: Committed::default(),
+        size_bytes: 0,
+        written: BTreeSet::new(),
+        first_failure: None,
+        change_rejected: false,
+    };
+    commit.add_all(others).await;
+    if let Some((report, reason)) = commit.first_failure.take() {
+        let owner = &report.event.about;
+        if report.cancels_owner_update {
+            owner_updates
+                .retain(|write| !matches!(write, Write::Update { key, .. } if key == owner));
+        }
+        if report.sets_condition {
+            let registry = &commit.component.registry;
+            failure::note(
+                &registry.snapshot,
+                &mut owner_updates,
+                owner,
+                &reason,
+                &registry.timestamp(),
+            );
+        }
+    }
+    commit.add_all(owner_updates).await;
+    if atomic && commit.change_rejected {
+        return Committed {
+            ops: Vec::new(),
+            success_events: Vec::new(),
+            ..commit.result
+        };
+    }
+    commit.result.charges_quotas = !commit.component.charges.is_empty();
+    commit.result.ops.append(&mut commit.component.charges);
+    commit.result
+}
+
+struct Commit<'a> {
+    kinds: &'a Kinds,
+    component: Component,
+    result: Committed,
+    size_bytes: usize,
+    written: BTreeSet<Key>,
+    /// The first rejected create that has a report, and the reason.
+    first_failure: Option<(CreateReport, String)>,
+    /// Whether an update or delete was rejected.
+    change_rejected: bool,
+}
+
+impl Commit<'_> {
+    async fn add_all(&mut self, writes: Vec<Write>) {
+        for mut write in writes {
+            if self.result.is_truncated {
+                return;
+            }
+            let report = match &mut write {
+                Write::Create { report, .. } => report.take(),
+                Write::Update { key, .. } | Write::Delete { key, .. }
+                    if !self.written.insert(key.clone()) =>
+                {
+                    continue;
+                }
+                _ => None,
+            };
+            let is_create = matches!(write, Write::Create { .. });
+            let charges = self.component.charges.clone();
+            match self.operations(write).await {
+                Ok(ops) if self.fits(&ops) => self.accept(ops, report),
+                Ok(_) => {
+                    self.component.charges = charges;
+                    self.result.is_truncated = true;
+                }
+                Err(status) => {
+                    self.change_rejected |= !is_create;
+                    self.reject(status, report);
+                }
+            }
+        }
+    }
+
+    /// The operations of one write, or none if its kind or its object no longer exists.
+    async fn operations(&mut self, write: Write) -> Result<Vec<Op>, Status> {
+        let component = &mut self.component;
+        let Some(kind) = self.kinds.by_resource(write.resource()) else {
+            return Ok(Vec::new());
+        };
+        match write {
+            Write::Create {
+                object, ownership, ..
+            } => component.create(kind, object, ownership).await,
+            Write::Update {
+                key,
+                revision,
+                object,
+                subresource,
+            } => match component.snapshot().get(&key) {
+                Some(stored) if stored.revision == revision => {
+                    component.update(kind, &stored, object, subresource).await
+                }
+                Some(_) => Err(kontiki_registry::conflict(
+                    kind,
+                    &key.name,
+                    kontiki_registry::MODIFIED,
+                )),
+                None => Ok(Vec::new()),
             },
-            bytes: Bytes::from(owner.clone()),
-        });
-    let mut ops: Vec<Op> = claimed.collect();
-    let bytes = stored::canonical(object);
-    ops.insert(0, Op::Create { key, header, bytes });
-    ops
-}
-
-fn update(
-    snapshot: &Snapshot,
-    key: &Key,
-    writer: Writer<'_>,
-    pre: Precondition,
-    mut object: Value,
-    status_only: bool,
-) -> Vec<Op> {
-    let (kind, Some(current)) = (writer.kind(), snapshot.get(key)) else {
-        return Vec::new();
-    };
-    if deletion::is_finished(&object) {
-        return remove(&current, pre);
-    }
-    let counts = !status_only && kind.counts_generation();
-    if counts || Meta::of(&object).is_tracked() {
-        let old = current.value();
-        if status_only {
-            let writer = writer.to(Some(Subresource::Status));
-            writer.update(Some(&old), &mut object);
-        } else {
-            writer.update_parts(&old, &mut object);
-        }
-        if counts {
-            kind.count_generation(&mut object, &old);
+            Write::Delete {
+                key,
+                uid,
+                revision,
+                grace_seconds,
+                propagation,
+                releases,
+            } => {
+                let Some(stored) = component.snapshot().get(&key).filter(|stored| {
+                    stored.header.uid == uid
+                        && revision.is_none_or(|revision| revision == stored.revision)
+                }) else {
+                    return Ok(Vec::new());
+                };
+                // Most controllers name no propagation, which is `Background`. As upstream, the object's finalizers then decide.
+                let propagation = (!stored.header.deleting
+                    && propagation != Propagation::Background)
+                    .then_some(propagation);
+                let release = |object: &mut _| {
+                    if let Some(finalizer) = releases {
+                        remove_finalizer(object, finalizer);
+                    }
+                };
+                component
+                    .delete(kind, &stored, propagation, grace_seconds, release)
+                    .await
+            }
         }
     }
-    let header = header_of(kind, &object);
-    vec![Op::Update {
-        key: key.clone(),
-        pre,
-        header,
-        bytes: stored::canonical(object),
-    }]
+
+    /// The first write always fits.
+    fn fits(&self, ops: &[Op]) -> bool {
+        self.result.ops.is_empty()
+            || (self.size_bytes + size_bytes(ops) <= MAX_PLAN_BYTES
+                && self.result.ops.len() + ops.len() <= MAX_PLAN_OPS)
+    }
+
+    fn accept(&mut self, ops: Vec<Op>, report: Option<CreateReport>) {
+        if let (Some(CreateReport { mut event, .. }), Some(op)) = (report, ops.first())
+            && !event.message.is_empty()
+        {
+            event.message = event.message.replacen("{}", &op.key().name, 1);
+            self.result
+                .success_events
+                .push((self.result.ops.len(), event));
+        }
+        self.size_bytes += size_bytes(&ops);
+        self.result.ops.extend(ops);
+    }
+
+    fn reject(&mut self, status: Status, report: Option<CreateReport>) {
+        if let Some(report) = report {
+            self.result.failure_events.push(EventNote {
+                warning: true,
+                reason: "FailedCreate".to_owned(),
+                message: format!("{}{}", report.failure_prefix, status.message),
+                ..report.event.clone()
+            });
+            self.first_failure
+                .get_or_insert_with(|| (report, status.message.clone()));
+        }
+        self.result.rejections.push(status);
+    }
 }
 
-/// What the API's delete would do, with this grace and propagation, and without a finalizer.
-fn delete(
-    kinds: &Kinds,
-    object: &Object,
-    (grace, propagation, releases): (Option<i64>, Propagation, Option<&str>),
-    now_ms: u64,
-) -> Vec<Op> {
-    let Some(kind) = kinds.by_resource(&object.key.resource) else {
-        return Vec::new();
-    };
-    let old = object.value();
-    let mut new = old.clone();
-    if let Some(finalizer) = releases {
-        remove_finalizer(&mut new, finalizer);
-    }
-    // Most controllers name no propagation, which is `Background`. As upstream, the finalizers of the object then decide.
-    if !object.header.deleting && propagation != Propagation::Background {
-        deletion::set_propagation(&mut new, propagation);
-    }
-    deletion::mark(kind, &mut new, grace, now_ms);
-    let pre = Precondition::revision(object.revision);
-    if deletion::is_finished(&new) {
-        return remove(object, pre);
-    }
-    if new == old {
-        return Vec::new();
-    }
-    let header = header_of(kind, &new);
-    vec![Op::Update {
-        key: object.key.clone(),
-        pre,
-        header,
-        bytes: stored::canonical(new),
-    }]
-}
-
-fn remove(object: &Object, pre: Precondition) -> Vec<Op> {
-    let mut ops = vec![Op::Delete {
-        key: object.key.clone(),
-        pre,
-    }];
-    for (resource, claim) in claims(&object.key, &object.value()) {
-        let pre = Precondition::uid(object.header.uid.clone());
-        ops.push(Op::Delete {
-            key: Key::new(resource, "", claim),
-            pre,
-        });
-    }
-    ops
-}
-
-/// The addresses that a Service holds.
-fn claims(key: &Key, service: &Value) -> Vec<(&'static str, String)> {
-    if &*key.resource != "services" {
-        return Vec::new();
-    }
-    let spec = &service["spec"];
-    let ips = spec["clusterIPs"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str);
-    let ips = ips.filter(|ip| !ip.is_empty() && *ip != "None");
-    let ports = spec["ports"].as_array().into_iter().flatten();
-    let node_ports = ports
-        .filter_map(|port| port["nodePort"].as_u64())
-        .filter(|port| *port > 0);
-    let health = spec["healthCheckNodePort"]
-        .as_u64()
-        .filter(|port| *port > 0);
-    let node_ports: BTreeSet<u64> = node_ports.chain(health).collect();
-    let ips = ips.map(|ip| (CLAIMED_IPS, ip.to_owned()));
-    ips.chain(
-        node_ports
-            .into_iter()
-            .map(|port| (CLAIMED_PORTS, port.to_string())),
-    )
-    .collect()
+fn size_bytes(ops: &[Op]) -> usize {
+    ops.iter().map(Op::size_bytes).sum()
 }

@@ -14,7 +14,7 @@ use kontiki_kinds::batch::cron_job::RESCHEDULED;
 use latest::latest;
 
 use crate::owned::job_to_cron_jobs;
-use crate::plan::Plan;
+use crate::plan::{CreateReport, Plan};
 use crate::pods::controller_ref;
 use crate::view::{Found, View, ms_of, time_of};
 use crate::{Controller, Error, Watch, WorkKey, itself};
@@ -321,6 +321,7 @@ fn start(
     // The status is updated in the same transaction. Otherwise, the same time could be scheduled again after its job has been
     // deleted.
     plan.atomic = true;
-    plan.create_noted(&job, cron, "Created job {}", "Error creating job: ");
+    let report = CreateReport::new(cron, "Created job {}", "Error creating job: ");
+    plan.create_for_owner(&job, report.cancel_owner_update_on_failure());
     status.last_schedule_time = Some(time_of(moment.at_ms));
 }

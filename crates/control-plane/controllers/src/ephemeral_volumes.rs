@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_state::Object;
 
 use crate::owned::controller_keys;
-use crate::plan::Plan;
+use crate::plan::{CreateReport, Plan};
 use crate::pods::controller_ref;
 use crate::view::{Found, View, controller_of};
 use crate::{Controller, Error, PartialPod, Watch, WorkKey};
@@ -44,11 +44,13 @@ impl Controller for EphemeralVolumes {
             let claim = claim(&pod, volume);
             let name = claim.metadata.name.as_deref().unwrap_or_default();
             match view.get::<PersistentVolumeClaim>(pod.namespace(), name)? {
-                None => plan.create_told(
+                None => plan.create_for_owner(
                     &claim,
-                    &pod,
-                    "Created PersistentVolumeClaim {}",
-                    "Error creating PersistentVolumeClaim: ",
+                    CreateReport::new(
+                        &pod,
+                        "Created PersistentVolumeClaim {}",
+                        "Error creating PersistentVolumeClaim: ",
+                    ),
                 ),
                 Some(found) => {
                     let owner = controller_of(&found.metadata);

@@ -1,9 +1,7 @@
 //! A stable hash of a pod template, written with the characters that generated names use.
 
+use kontiki_registry::NAME_ALPHABET;
 use serde_json::Value;
-
-/// Upstream's `rand.SafeEncodeString` alphabet: no vowels, nothing that looks like another.
-pub const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// FNV-1a (32 bits) of the template's canonical JSON and the collision count. Fields are sorted and absent fields
 /// are absent, so that a new optional field of the API does not change the hash of old templates.
@@ -21,7 +19,7 @@ pub fn template_hash(template: &Value, collision_count: Option<i32>) -> String {
     let digits = hash.to_string();
     digits
         .bytes()
-        .map(|digit| ALPHABET[digit as usize % ALPHABET.len()] as char)
+        .map(|digit| NAME_ALPHABET[digit as usize % NAME_ALPHABET.len()] as char)
         .collect()
 }
 
@@ -41,6 +39,6 @@ mod tests {
             a,
             template_hash(&json!({"spec": {"a": 1, "b": 2}}), Some(1))
         );
-        assert!(a.bytes().all(|byte| ALPHABET.contains(&byte)));
+        assert!(a.bytes().all(|byte| NAME_ALPHABET.contains(&byte)));
     }
 }

@@ -74,7 +74,7 @@ pub use daemon_set::tolerate;
 pub use gateway_api::Around;
 use kontiki_state::Object;
 pub use partial_pod::PartialPod;
-pub use plan::{Announcement, EventNote, Plan, Propagation, Write};
+pub use plan::{CreateReport, EventNote, Plan, Propagation, Write};
 pub use question::{Answer, Answers, Question};
 pub use view::{Found, Settings, View, defined, typed, with_metadata};
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::Resource;
+use kontiki_registry::Ownership;
 pub use kontiki_scheme::deletion::Propagation;
+use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Object, Revision};
 use serde::Serialize;
 use serde_json::Value;
@@ -24,11 +26,8 @@ pub enum Write {
         resource: Arc<str>,
         /// The object.
         object: Value,
-        /// How success or failure is reported.
-        announce: Option<Announcement>,
-        /// Others publish releases of it: none of its fields gets an owner but the label `ENSURE_EXISTS`, so that whoever
-        /// applies a release meets no conflict.
-        unowned: bool,
+        report: Option<CreateReport>,
+        ownership: Ownership,
     },
     /// Replaces an object, unless it has changed since it was read.
     Update {
@@ -38,8 +37,8 @@ pub enum Write {
         revision: Revision,
         /// The whole new object.
         object: Value,
-        /// It goes by way of the status subresource: the specification is the same.
-        status_only: bool,
+        /// `None` for a write that may change any part of the object.
+        subresource: Option<Subresource>,
     },
     /// Deletes an object as the API would, with grace and finalizers.
     Delete {
@@ -73,17 +72,69 @@ pub struct EventNote {
     pub message: String,
 }
 
-/// How the result of a creation is reported.
+impl Write {
+    pub(crate) fn resource(&self) -> &str {
+        match self {
+            Self::Create { resource, .. } => resource,
+            Self::Update { key, .. } | Self::Delete { key, .. } => &key.resource,
+        }
+    }
+
+    pub(crate) fn report(&self) -> Option<&CreateReport> {
+        match self {
+            Self::Create { report, .. } => report.as_ref(),
+            _ => None,
+        }
+    }
+}
+
+/// How the outcome of a create is reported on the object that it is made for, its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Announcement {
-    /// The event after success, or none if the message is empty. `{}` in the message is replaced by the generated name.
-    pub note: EventNote,
-    /// What stands before the reason in the event of its refusal.
-    pub failure: String,
-    /// Whether a refusal is also reported in the owner's status, by the condition `ReplicaFailure`.
-    pub in_status: bool,
-    /// The same plan notes the creation on the object that it is about: not when it is refused.
-    pub is_noted: bool,
+pub struct CreateReport {
+    pub(crate) event: EventNote,
+    pub(crate) failure_prefix: String,
+    pub(crate) sets_condition: bool,
+    pub(crate) cancels_owner_update: bool,
+}
+
+impl CreateReport {
+    /// Events about `owner`. On success the message is `success`, with `{}` replaced by the new name; an empty one records
+    /// nothing. On failure it is `failure_prefix` followed by the reason.
+    pub fn new<O>(owner: &Found<O>, success: &str, failure_prefix: &str) -> Self {
+        Self {
+            event: new_note(&owner.object, false, "SuccessfulCreate", success.into()),
+            failure_prefix: failure_prefix.into(),
+            sets_condition: false,
+            cancels_owner_update: false,
+        }
+    }
+
+    /// Upstream's events for the pods of ReplicaSets, DaemonSets and Jobs.
+    pub fn pod<O>(owner: &Found<O>) -> Self {
+        Self::new(owner, "Created pod: {}", "Error creating: ")
+    }
+
+    /// Replaces `SuccessfulCreate` as the reason of the event.
+    pub fn success_reason(mut self, reason: &str) -> Self {
+        self.event.reason = reason.into();
+        self
+    }
+
+    /// Also reports a failure in a condition of the owner.
+    pub fn set_condition_on_failure(self) -> Self {
+        Self {
+            sets_condition: true,
+            ..self
+        }
+    }
+
+    /// Drops the plan's update of the owner on failure, because that update records the create as done.
+    pub fn cancel_owner_update_on_failure(self) -> Self {
+        Self {
+            cancels_owner_update: true,
+            ..self
+        }
+    }
 }
 
 /// What one reconcile came to.
@@ -118,8 +169,8 @@ impl Plan {
         self.writes.push(Write::Create {
             resource: resource.into(),
             object,
-            announce: None,
-            unowned: false,
+            report: None,
+            ownership: Ownership::AllFields,
         });
     }
 
@@ -131,94 +182,43 @@ impl Plan {
         self.writes.push(Write::Create {
             resource: resource.into(),
             object,
-            announce: None,
-            unowned: true,
+            report: None,
+            ownership: Ownership::Label(label),
         });
     }
 
-    /// Adds a creation of one of `about`'s pods, announced as the controllers of interchangeable pods do.
-    pub fn create_announced<T: Resource + Serialize, O>(&mut self, object: &T, about: &Found<O>) {
-        self.create_told(object, about, "Created pod: {}", "Error creating: ");
-    }
-
-    /// Adds a creation and what `about`'s events say of it: `success` with `{}` for the name, or `failure` and the
-    /// reason.
-    pub fn create_told<T: Resource + Serialize, O>(
-        &mut self,
-        object: &T,
-        about: &Found<O>,
-        success: &str,
-        failure: &str,
-    ) {
-        self.create_announcing(object, announcement(&about.object, success, failure));
-    }
-
-    /// The same of a creation that `about` notes in this plan. After a refusal it notes nothing, so that it is tried again.
-    pub fn create_noted<T: Resource + Serialize, O>(
-        &mut self,
-        object: &T,
-        about: &Found<O>,
-        success: &str,
-        failure: &str,
-    ) {
-        let announce = Announcement {
-            is_noted: true,
-            ..announcement(&about.object, success, failure)
-        };
-        self.create_announcing(object, announce);
-    }
-
-    /// Creates one of `about`'s replicas. If it is refused, that is also reported in the status of `about`.
-    pub fn create_replica<T: Resource + Serialize, O>(&mut self, object: &T, about: &Found<O>) {
-        let announce = Announcement {
-            in_status: true,
-            ..announcement(&about.object, "Created pod: {}", "Error creating: ")
-        };
-        self.create_announcing(object, announce);
-    }
-
-    /// Creates the ReplicaSet for `about`'s new pods. If it is refused, that is only reported in the status of `about`.
-    pub fn create_set<T: Resource + Serialize, O>(
-        &mut self,
-        object: &T,
-        about: &Found<O>,
-        success: &str,
-        failure: &str,
-    ) {
-        let mut announce = Announcement {
-            in_status: true,
-            is_noted: true,
-            ..announcement(&about.object, success, failure)
-        };
-        announce.note.reason = "ScalingReplicaSet".into();
-        self.create_announcing(object, announce);
-    }
-
-    fn create_announcing<T: Resource + Serialize>(&mut self, object: &T, announce: Announcement) {
+    /// Creates an object, and reports the outcome on its owner.
+    pub fn create_for_owner<T: Resource + Serialize>(&mut self, object: &T, report: CreateReport) {
         self.writes.push(Write::Create {
             resource: resource_of::<T>().into(),
             object: to_value(object),
-            announce: Some(announce),
-            unowned: false,
+            report: Some(report),
+            ownership: Ownership::AllFields,
         });
     }
 
     /// Replaces an object with what `edit` makes of it; nothing if that is the same.
     pub fn edit(&mut self, object: &Object, edit: impl FnOnce(&mut Value)) {
-        self.write(object, false, edit);
+        self.edit_subresource(object, None, edit);
     }
 
     /// The same by way of the status subresource, which takes more of some kinds than their status.
     pub fn edit_status(&mut self, object: &Object, edit: impl FnOnce(&mut Value)) {
-        self.write(object, true, edit);
+        self.edit_subresource(object, Some(Subresource::Status), edit);
     }
 
     /// Sets `status`; nothing if it is the same.
     pub fn set_status<T: Serialize>(&mut self, object: &Object, status: &T) {
-        self.write(object, true, |value| value["status"] = to_value(status));
+        self.edit_status(object, |value| value["status"] = to_value(status));
     }
 
-    fn write(&mut self, object: &Object, status_only: bool, edit: impl FnOnce(&mut Value)) {
+    /// Edits an object through any subresource, or directly.
+    pub fn edit_subresource(
+        &mut self,
+        object: &Object,
+        subresource: Option<Subresource>,
+        edit: impl FnOnce(&mut Value),
+    ) {
         let old = object.value();
         let mut new = old.clone();
         edit(&mut new);
@@ -227,7 +227,7 @@ impl Plan {
                 key: object.key.clone(),
                 revision: object.revision,
                 object: new,
-                status_only,
+                subresource,
             });
         }
     }
@@ -279,15 +279,6 @@ impl Plan {
     pub fn requeue_after_ms(&mut self, ms: u64) {
         let after = Duration::from_millis(ms.max(1));
         self.requeue_after = Some(self.requeue_after.map_or(after, |other| other.min(after)));
-    }
-}
-
-fn announcement(about: &Object, success: &str, failure: &str) -> Announcement {
-    Announcement {
-        note: new_note(about, false, "SuccessfulCreate", success.into()),
-        failure: failure.into(),
-        in_status: false,
-        is_noted: false,
     }
 }
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::commit::REPLICA_FAILURE;
 use crate::owned::claim;
-use crate::plan::Plan;
+use crate::plan::{CreateReport, Plan};
 use crate::pods::{
     available_in_ms, burst, controller_ref, deletion_rank, from_template, is_active, is_finished,
     is_ready, name_prefix,
@@ -86,7 +86,7 @@ fn create_pods<T: Replicated>(set: &Found<T>, wanted: &Wanted, count: usize, pla
     let prefix = name_prefix(set.name());
     let pod = from_template(template, set.namespace(), &prefix, controller_ref(set));
     for _ in 0..count {
-        plan.create_replica(&pod, set);
+        plan.create_for_owner(&pod, CreateReport::pod(set).set_condition_on_failure());
     }
 }
 

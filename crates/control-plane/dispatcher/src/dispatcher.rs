@@ -12,6 +12,7 @@ use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::node_service_server::NodeServiceServer;
 use kontiki_proto::node::{SessionRequest, SessionResponse};
+use kontiki_registry::{Admission, AdmitAll};
 use kontiki_replication::{Peers, ReplicatedStore};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -119,18 +120,27 @@ impl Dispatcher {
     }
 
     /// Serves the session of a node that has proved already that it is this one. The gRPC service checks certificates itself;
-    /// this is for other transports, such as a simulated one.
+    /// this is for simulations and tests, which have no admission plugins.
     pub fn session(
         &self,
         node: &str,
         incoming: impl Stream<Item = Result<SessionRequest, Status>> + Send + 'static,
     ) -> SessionResponses {
-        self.open_session(Caller::Node(node.to_owned()), incoming.boxed())
+        self.open_session(
+            Caller::Node(node.to_owned()),
+            incoming.boxed(),
+            Arc::new(AdmitAll),
+        )
     }
 
-    pub(crate) fn open_session(&self, caller: Caller, incoming: Incoming) -> SessionResponses {
+    pub(crate) fn open_session(
+        &self,
+        caller: Caller,
+        incoming: Incoming,
+        admission: Arc<dyn Admission>,
+    ) -> SessionResponses {
         let (outgoing, responses) = mpsc::channel(limits::SESSION_QUEUE);
-        let session = session::serve(Arc::clone(&self.0), caller, incoming, outgoing);
+        let session = session::serve(Arc::clone(&self.0), caller, admission, incoming, outgoing);
         spawn(TaskKind::Session, session);
         let responses = ReceiverStream::new(responses);
         responses.map_ok(|response| *response).boxed()

@@ -6,19 +6,22 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Event;
-use kontiki_apimachinery::time;
 use kontiki_base::metrics::METRICS;
+use kontiki_base::resources;
+use kontiki_base::status::Status;
+use kontiki_kinds::core::event;
+use kontiki_registry::{Component, Ownership};
 use kontiki_replication::Lane;
-use kontiki_state::{Op, Proposal, Snapshot};
+use kontiki_state::{Op, Proposal};
 use serde_json::json;
 
 pub(crate) use self::shedding::Shedding;
-use crate::dispatcher::Inner;
-use crate::write::{create, kind, update, writer};
+use crate::write::NodeWriter;
 
 /// Proposes events without retries: they are lost under high load.
-pub(crate) async fn record(inner: &Inner, node: &str, events: &[Bytes]) {
-    let ops = ops(inner, node, events);
+pub(crate) async fn record(writer: &NodeWriter, events: &[Bytes]) {
+    let (inner, node) = (&writer.inner, &*writer.node);
+    let ops = ops(writer, events).await;
     if ops.is_empty() {
         return;
     }
@@ -31,70 +34,66 @@ pub(crate) async fn record(inner: &Inner, node: &str, events: &[Bytes]) {
     }
 }
 
-fn ops(inner: &Inner, node: &str, events: &[Bytes]) -> Vec<Op> {
-    if events.is_empty() {
-        return Vec::new();
+async fn ops(writer: &NodeWriter, events: &[Bytes]) -> Vec<Op> {
+    let (inner, node) = (&writer.inner, &*writer.node);
+    let mut ops = Vec::new();
+    for json in events {
+        let event: Event = match serde_json::from_slice(json) {
+            Ok(event) => event,
+            Err(error) => {
+                tracing::warn!(node, %error, "dropping a malformed event");
+                continue;
+            }
+        };
+        let is_warning = event.type_.as_deref() == Some("Warning");
+        if !is_warning
+            && !inner
+                .shedding
+                .lock()
+                .admits(inner.options.clock.monotonic())
+        {
+            METRICS.events_shed_total.inc();
+            continue;
+        }
+        match write(&mut writer.component(), node, &event).await {
+            Ok(more) => ops.extend(more),
+            Err(status) => tracing::debug!(node, error = status.message, "event rejected"),
+        }
     }
-    let snapshot = inner.backend.store().snapshot();
-    let now = time::rfc3339(inner.now_unix_ms());
-    let op = |event: &Bytes| op(inner, &snapshot, node, &now, event);
-    events.iter().filter_map(op).collect()
+    ops
 }
 
-fn op(inner: &Inner, snapshot: &Snapshot, node: &str, now: &str, sent: &[u8]) -> Option<Op> {
-    let event: Event = serde_json::from_slice(sent)
-        .inspect_err(|error| tracing::warn!(node, %error, "event is malformed"))
-        .ok()?;
-    let is_warning = event.type_.as_deref() == Some("Warning");
-    if !is_warning
-        && !inner
-            .shedding
-            .lock()
-            .admits(inner.options.clock.monotonic())
-    {
-        METRICS.events_shed_total.inc();
-        return None;
-    }
-    let about = &event.involved_object;
-    let namespace = about
+/// Creates the Event, or updates the count of the existing one.
+async fn write(agent: &mut Component, node: &str, event: &Event) -> Result<Vec<Op>, Status> {
+    let involved = &event.involved_object;
+    let namespace = involved
         .namespace
-        .clone()
-        .filter(|namespace| !namespace.is_empty());
-    let namespace = namespace.unwrap_or_else(|| "default".to_owned());
-    let home = snapshot.find("namespaces", "", &namespace)?;
-    if home.header.deleting {
-        return None;
-    }
+        .as_deref()
+        .filter(|namespace| !namespace.is_empty())
+        .unwrap_or("default");
     let name = format!(
         "{}.{:016x}",
-        about.name.as_deref().unwrap_or(node),
-        fingerprint(&event)
+        involved.name.as_deref().unwrap_or(node),
+        fingerprint(event)
     );
-    let kind = kind("events");
-    if let Some(known) = snapshot.find(kind.resource(), &namespace, &name) {
-        let old = known.value();
-        let mut value = old.clone();
+    let mut reported = json!(event);
+    if let Some(stored) = agent.snapshot().find(resources::EVENTS, namespace, &name) {
+        let mut new = stored.value();
         for field in ["count", "lastTimestamp"] {
-            value[field] = serde_json::to_value(&event).ok()?[field].take();
+            new[field] = reported[field].take();
         }
-        writer(kind, now).update(Some(&old), &mut value);
-        return Some(update(kind, &known, value));
+        return agent.update(&event::KIND, &stored, new, None).await;
     }
-    let mut value = serde_json::to_value(&event).ok()?;
-    value["metadata"] = json!({
-        "name": name,
-        "namespace": namespace,
-        "uid": inner.options.random.uuid(),
-        "creationTimestamp": now,
-    });
-    value["source"]["host"] = node.into();
+    reported["metadata"] = json!({"name": name, "namespace": namespace});
+    reported["source"]["host"] = node.into();
     for field in ["firstTimestamp", "lastTimestamp"] {
-        if value[field].is_null() {
-            value[field] = now.into();
+        if reported[field].is_null() {
+            reported[field] = agent.registry.timestamp().into();
         }
     }
-    writer(kind, now).update(None, &mut value);
-    Some(create(kind, &namespace, &name, value))
+    agent
+        .create(&event::KIND, reported, Ownership::AllFields)
+        .await
 }
 
 /// The same for each repetition that an agent counts, so that these update one object.
@@ -122,6 +121,11 @@ mod tests {
     async fn warnings_are_recorded_while_other_events_are_shed() {
         let dispatcher = World::new().replica(1);
         let inner = &dispatcher.0;
+        let writer = NodeWriter {
+            inner: inner.clone(),
+            node: "n1".into(),
+            admission: std::sync::Arc::new(kontiki_registry::AdmitAll),
+        };
         // Congested, and in debt for longer than this test takes.
         let later = inner.options.clock.monotonic() + Duration::from_secs(3600);
         inner.shedding.lock().note_commit(Duration::ZERO, later);
@@ -129,7 +133,7 @@ mod tests {
         for (kind, n_ops) in [("Normal", 0), ("Warning", 1)] {
             let event = json!({"metadata": {}, "involvedObject": {"name": "web"}, "type": kind});
             let events = [Bytes::from(event.to_string())];
-            assert_eq!(ops(inner, "n1", &events).len(), n_ops, "{kind}");
+            assert_eq!(ops(&writer, &events).await.len(), n_ops, "{kind}");
         }
     }
 

@@ -10,6 +10,7 @@ use futures::{FutureExt, StreamExt};
 use kontiki_proto::node::session_request::Message as ToServer;
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::{Assignment, Hello, SessionRequest};
+use kontiki_registry::testing::{create_op, update_op};
 use kontiki_replication::{
     CallError, CallHandler, CallStream, Lane, Leadership, Member, Peers, ProposeError, ReadError,
     ReplicaId, ReplicatedStore,
@@ -21,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::dispatcher::SessionResponses;
-use crate::write::{create, kind, update};
+use crate::write::kind;
 use crate::{Dispatcher, Options};
 
 type Handlers = Mutex<HashMap<(ReplicaId, &'static str), Arc<dyn CallHandler>>>;
@@ -112,8 +113,8 @@ impl World {
             }
         }
         self.op(match old {
-            Some(old) => update(kind, &old, value),
-            None => create(kind, namespace, name, value),
+            Some(old) => update_op(kind, old.revision, value),
+            None => create_op(kind, value),
         });
     }
 }

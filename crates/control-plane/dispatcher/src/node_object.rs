@@ -8,61 +8,55 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kontiki_apimachinery::meta::metadata_mut;
-use kontiki_apimachinery::time;
-use kontiki_base::limits;
+use kontiki_base::status::Status as ApiStatus;
+use kontiki_base::{limits, resources};
+use kontiki_kinds::core::node;
+use kontiki_policy::node_restriction::may_set_label;
 use kontiki_proto::node::Hello;
+use kontiki_registry::{Component, Ownership};
 use kontiki_replication::Lane;
-use kontiki_state::{Object, Op, OpResult, Snapshot};
+use kontiki_scheme::kind::Subresource;
+use kontiki_state::{Object, Op, OpResult};
 use serde_json::{Map, Value, json};
 use tonic::Status;
 
-use crate::dispatcher::Inner;
 use crate::machine;
 use crate::pod_status::merged_conditions;
-use crate::write::{create, kind, status_writer, update, writer};
-
-/// Labels in Kubernetes' own domains that a node may give itself (upstream `kubeletapis`).
-const OWN_LABELS: &[&str] = &[
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "kubernetes.io/arch",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "node.kubernetes.io/instance-type",
-    "failure-domain.beta.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
-];
-const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
+use crate::write::NodeWriter;
 
 /// Creates the node's object or brings it up to date.
 pub(crate) async fn register(
-    inner: &Inner,
-    node: &str,
+    writer: &NodeWriter,
     hello: &Hello,
     machine: Option<&str>,
 ) -> Result<(), Status> {
+    let (inner, node) = (&writer.inner, &*writer.node);
     let sent: Node = serde_json::from_slice(&hello.node_json)
         .map_err(|error| Status::invalid_argument(format!("node_json is no v1.Node: {error}")))?;
     let labels = sent.metadata.labels.unwrap_or_default().into_iter();
     let labels: Map<String, Value> = labels
-        .filter(|(name, _)| may_set(name))
+        .filter(|(name, _)| may_set_label(name))
         .map(|(k, v)| (k, v.into()))
         .collect();
     let status = serde_json::to_value(sent.status.unwrap_or_default())
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     for _ in 0..limits::UPDATE_RETRIES {
-        let snapshot = inner.backend.store().snapshot();
-        let op = match snapshot.find("nodes", "", node) {
-            None => new_node(inner, node, &labels, machine, &status),
-            Some(old) => match changed_node(&old, &labels, machine, &status, inner.now_unix_ms()) {
-                Some(op) => op,
-                None => return Ok(()),
-            },
+        let mut agent = writer.component();
+        let ops = match agent.snapshot().find(resources::NODES, "", node) {
+            None => create_node(&mut agent, node, &labels, machine, &status).await,
+            Some(stored) => update_node(&mut agent, &stored, &labels, machine, &status).await,
         };
-        let results = inner.propose(vec![op], Lane::System).await;
+        // Agents retry this code, so that a node joins once a webhook is back or a policy has been corrected.
+        let ops = ops.map_err(|rejection| {
+            Status::unavailable(format!(
+                "failed to register the node: {}",
+                rejection.message
+            ))
+        })?;
+        if ops.is_empty() {
+            return Ok(());
+        }
+        let results = inner.propose(ops, Lane::System).await;
         match results.as_deref() {
             Some([OpResult::Done { .. }]) => return Ok(()),
             Some(_) => {}
@@ -74,58 +68,40 @@ pub(crate) async fn register(
     )))
 }
 
-/// The update that a reported status asks for; none when it is no news.
-pub(crate) fn status_op(
-    snapshot: &Snapshot,
+/// The operations that store a reported status, if it has changed.
+pub(crate) async fn status_ops(
+    agent: &mut Component,
     node: &str,
     status_json: &Bytes,
-    now_unix_ms: u64,
-) -> Option<Op> {
-    let old = snapshot.find("nodes", "", node)?;
-    let sent: NodeStatus = serde_json::from_slice(status_json)
-        .inspect_err(|error| tracing::warn!(node, %error, "the status of a node is malformed"))
-        .ok()?;
-    changed_node(
-        &old,
-        &Map::new(),
-        None,
-        &serde_json::to_value(sent).ok()?,
-        now_unix_ms,
-    )
+) -> Result<Vec<Op>, ApiStatus> {
+    let Some(stored) = agent.snapshot().find(resources::NODES, "", node) else {
+        return Ok(Vec::new());
+    };
+    let status: NodeStatus = serde_json::from_slice(status_json)
+        .map_err(|error| ApiStatus::bad_request(format!("malformed node status: {error}")))?;
+    update_node(agent, &stored, &Map::new(), None, &json!(status)).await
 }
 
-fn new_node(
-    inner: &Inner,
-    node: &str,
+async fn create_node(
+    agent: &mut Component,
+    name: &str,
     labels: &Map<String, Value>,
     machine: Option<&str>,
     status: &Value,
-) -> Op {
-    let now = time::rfc3339(inner.now_unix_ms());
-    let mut value = json!({
-        "apiVersion": "v1",
-        "kind": "Node",
-        "metadata": {
-            "name": node,
-            "uid": inner.options.random.uuid(),
-            "creationTimestamp": now,
-            "labels": labels,
-        },
-        "spec": {},
-    });
-    note_machine(&mut value, machine);
-    value["status"] = merged_status(&Value::Null, status, &now);
-    writer(kind("nodes"), &now).update(None, &mut value);
-    create(kind("nodes"), "", node, value)
+) -> Result<Vec<Op>, ApiStatus> {
+    let mut new = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
+    note_machine(&mut new, machine);
+    new["status"] = merged_status(&Value::Null, status, &agent.registry.timestamp());
+    agent.create(&node::KIND, new, Ownership::AllFields).await
 }
 
-fn changed_node(
+async fn update_node(
+    agent: &mut Component,
     old: &Object,
     labels: &Map<String, Value>,
     machine: Option<&str>,
     status: &Value,
-    now_unix_ms: u64,
-) -> Option<Op> {
+) -> Result<Vec<Op>, ApiStatus> {
     let before = old.value();
     let mut new = before.clone();
     if !labels.is_empty() {
@@ -137,14 +113,15 @@ fn changed_node(
         }
     }
     note_machine(&mut new, machine);
-    let now = time::rfc3339(now_unix_ms);
+    let now = agent.registry.timestamp();
     new["status"] = merged_status(&before["status"], status, &now);
     if same_but_heartbeat(&new, &before) {
-        return None;
+        return Ok(Vec::new());
     }
     // Labels too come by way of the status, which lets a node set both, as a kubelet's do.
-    status_writer(kind("nodes"), &now).update(Some(&before), &mut new);
-    Some(update(kind("nodes"), old, new))
+    agent
+        .update(&node::KIND, old, new, Some(Subresource::Status))
+        .await
 }
 
 fn note_machine(node: &mut Value, machine: Option<&str>) {
@@ -216,17 +193,6 @@ fn same_but_heartbeat(new: &Value, old: &Value) -> bool {
         node
     };
     bare(new) == bare(old)
-}
-
-fn may_set(label: &str) -> bool {
-    let domain = label.split_once('/').map_or("", |(domain, _)| domain);
-    let within = |parent: &str| {
-        domain
-            .strip_suffix(parent)
-            .is_some_and(|sub| sub.is_empty() || sub.ends_with('.'))
-    };
-    let reserved = within("kubernetes.io") || within("k8s.io");
-    !reserved || OWN_LABELS.contains(&label) || OWN_LABEL_DOMAINS.iter().any(|own| within(own))
 }
 
 /// Whether others may be sent to this address: never to themselves, nor to a link's own services.
@@ -306,7 +272,7 @@ mod tests {
             "kubernetes.io/os",
             "node.kubernetes.io/x",
         ] {
-            assert!(may_set(label), "{label}");
+            assert!(may_set_label(label), "{label}");
         }
         let reserved = [
             "node-role.kubernetes.io/master",
@@ -314,7 +280,7 @@ mod tests {
             "k8s.io/b",
         ];
         for label in reserved {
-            assert!(!may_set(label), "{label}");
+            assert!(!may_set_label(label), "{label}");
         }
         assert!(is_reachable("10.0.0.4") && is_reachable("worker-1"));
         for address in [

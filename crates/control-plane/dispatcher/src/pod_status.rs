@@ -5,91 +5,37 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodStatus;
-use kontiki_apimachinery::meta::{Meta, metadata_mut};
-use kontiki_apimachinery::time;
-use kontiki_base::limits::OBJECT_BYTES;
+use kontiki_base::status::Status;
 use kontiki_proto::node::PodStatusUpdate;
-use kontiki_state::{Key, Members, Object, Op, Precondition, Snapshot};
-use serde_json::{Map, Value};
-
-use crate::write::{self, kind, status_writer};
+use kontiki_registry::Component;
+use kontiki_state::{Key, Object, Op, Snapshot};
+use serde_json::Value;
 
 /// Conditions that begin so are the agent's, and are gone when it does not say them.
 const RESIZE: &str = "PodResize";
 
-/// Operations that bring a pod up to date; none when it already is, is gone, or is not this node's.
-pub(crate) fn ops(
-    snapshot: &Snapshot,
+/// The operations that bring a pod up to date. There are none if it is, or if it is gone or belongs to another node.
+pub(crate) async fn ops(
+    agent: &mut Component,
     node: &str,
-    change: &PodStatusUpdate,
-    now_unix_ms: u64,
-) -> Vec<Op> {
-    let Some(pod) = find(snapshot, node, change) else {
-        return Vec::new();
+    update: &PodStatusUpdate,
+) -> Result<Vec<Op>, Status> {
+    let Some(pod) = find(agent.snapshot(), node, update) else {
+        return Ok(Vec::new());
     };
-    changed(&pod, change, now_unix_ms).unwrap_or_else(|error| {
-        tracing::error!(node, pod = %pod.key, %error, "a stored pod is malformed");
+    let ops = agent
+        .update_pod_status(&pod, |old| merged_status(old, &update.status_json, &pod))
+        .await;
+    if !(update.terminated && pod.header.deleting) {
+        return ops;
+    }
+    // A rejected status must not keep the pod from being deleted. If the deletion conflicts with the status, it is retried.
+    let mut ops = ops.unwrap_or_else(|status| {
+        tracing::warn!(node, pod = %pod.key, error = status.message, "the last status of a pod was rejected");
         Vec::new()
-    })
-}
-
-fn changed(
-    pod: &Object,
-    change: &PodStatusUpdate,
-    now_unix_ms: u64,
-) -> serde_json::Result<Vec<Op>> {
-    let bytes = pod.bytes();
-    let members = Members::of(&bytes)?;
-    let old = &members.without("spec")?;
-    let status = merged_status(&old["status"], &change.status_json, pod);
-    let mut new = status.and_then(|status| with_status(old, status, now_unix_ms));
-    let ends = change.terminated && pod.header.deleting;
-    let finalizers = !Meta::of(old).finalizers().is_empty();
-    if ends && finalizers && old["metadata"]["deletionGracePeriodSeconds"] != 0 {
-        // The last finalizer's removal deletes it: the node has nothing more to do for it. What a deletion changes belongs
-        // to nobody.
-        let new = new.get_or_insert_with(|| old.clone());
-        metadata_mut(new).insert("deletionGracePeriodSeconds".into(), 0.into());
-    }
-    let mut ops = Vec::new();
-    if let Some(new) = new {
-        let op = write::update_status(kind("pods"), pod, members, &new)?;
-        // One that the store does not take would hold up all others of its node.
-        if matches!(&op, Op::Update { bytes, .. } if bytes.len() > OBJECT_BYTES) {
-            tracing::error!(pod = %pod.key, "a pod's status is lost, because the object would be too large");
-        } else {
-            ops.push(op);
-        }
-    }
-    if ends && !finalizers {
-        let pre = Precondition::uid(Arc::clone(&pod.header.uid));
-        ops.push(Op::Delete {
-            key: pod.key.clone(),
-            pre,
-        });
-    }
+    });
+    ops.extend(agent.finish_pod_deletion(&pod).await?);
     Ok(ops)
-}
-
-/// The pod with another status, which is noted as its agent's. None when that is the one it has.
-fn with_status(old: &Value, status: Value, now_unix_ms: u64) -> Option<Value> {
-    // Who manages what is not copied: it is read from the old one.
-    let metadata = old["metadata"].as_object().into_iter().flatten();
-    let metadata = metadata.filter(|(name, _)| *name != "managedFields");
-    let metadata: Map<String, Value> = metadata
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect();
-    let mut new = Value::Object(Map::from_iter([
-        ("metadata".to_owned(), metadata.into()),
-        ("status".to_owned(), status),
-    ]));
-    kind("pods").prepare_status(&mut new, old);
-    if new["status"] == old["status"] {
-        return None;
-    }
-    let now = time::rfc3339(now_unix_ms);
-    status_writer(kind("pods"), &now).update(Some(old), &mut new);
-    Some(new)
 }
 
 fn find(snapshot: &Snapshot, node: &str, change: &PodStatusUpdate) -> Option<Arc<Object>> {

@@ -1,5 +1,7 @@
 //! The gRPC service: authenticates calls and passes them on to `session`, `tunnel` and `pod_tokens`.
 
+use std::sync::Arc;
+
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use kontiki_apiserver::ApiServer;
@@ -40,9 +42,11 @@ impl NodeService for NodeServiceHandler {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let caller = caller(&request, self.dispatcher.0.now_unix_ms())?;
         let incoming = request.into_inner().boxed();
-        Ok(Response::new(
-            self.dispatcher.open_session(caller, incoming),
-        ))
+        Ok(Response::new(self.dispatcher.open_session(
+            caller,
+            incoming,
+            Arc::new(self.api.clone()),
+        )))
     }
 
     async fn tunnel(

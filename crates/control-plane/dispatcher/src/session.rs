@@ -26,6 +26,7 @@ use kontiki_proto::node::{
     AssignmentChange, Heartbeat, HeartbeatPeriod, Hello, Redirect, SessionRequest, SessionResponse,
     StatusAck, Welcome,
 };
+use kontiki_registry::Admission;
 use kontiki_state::{Interest, Key, Revision, Snapshot, Subscription, Waker};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc::error::TrySendError;
@@ -40,7 +41,8 @@ use crate::identity::Caller;
 use crate::node_object::{self, Reported};
 use crate::references::Named;
 use crate::sessions::{Outgoing, Ticket};
-use crate::statuses::{self, Waiting};
+use crate::statuses::{self, Committed, Waiting};
+use crate::write::NodeWriter;
 use crate::{ingress, machine, policies};
 
 /// Messages of an agent.
@@ -55,6 +57,7 @@ const STALLED: Duration = Duration::from_secs(30);
 pub(crate) async fn serve(
     inner: Arc<Inner>,
     caller: Caller,
+    admission: Arc<dyn Admission>,
     mut incoming: Incoming,
     outgoing: Outgoing,
 ) {
@@ -64,7 +67,13 @@ pub(crate) async fn serve(
         let waiting = alive_in_line(&inner, Arc::from(hello.node_name.as_str()));
         // Hollow nodes use an administrator's certificate, and have no machine of their own.
         let machine = machine::describe(&hello).filter(|_| caller != Caller::Administrator);
-        let opening = Session::open(Arc::clone(&inner), hello, machine, outgoing.clone());
+        let opening = Session::open(
+            Arc::clone(&inner),
+            admission,
+            hello,
+            machine,
+            outgoing.clone(),
+        );
         // Boxed, so that its memory is freed while the session lasts.
         let opening = inner.turns.take(Box::pin(opening));
         // An agent that has given up may have another session by now, which this one must not replace.
@@ -103,7 +112,7 @@ async fn first(incoming: &mut Incoming) -> Result<Hello, Status> {
     }
 }
 
-type Commit = BoxFuture<'static, Option<u64>>;
+type Commit = BoxFuture<'static, Option<Committed>>;
 
 struct Session {
     inner: Arc<Inner>,
@@ -139,11 +148,14 @@ struct Session {
     n_acked: u64,
     /// The agent's last word on its node, for when the store says otherwise.
     node_status: Reported,
+    node_status_rejected: bool,
+    writer: NodeWriter,
 }
 
 impl Session {
     async fn open(
         inner: Arc<Inner>,
+        admission: Arc<dyn Admission>,
         hello: Hello,
         machine: Option<String>,
         outgoing: Outgoing,
@@ -157,7 +169,12 @@ impl Session {
         if let Some(machine) = &machine {
             Box::pin(machine::admit(&inner, &node, machine)).await?;
         }
-        node_object::register(&inner, &node, &hello, machine.as_deref()).await?;
+        let writer = NodeWriter {
+            inner: Arc::clone(&inner),
+            node: Arc::clone(&node),
+            admission,
+        };
+        node_object::register(&writer, &hello, machine.as_deref()).await?;
         let ticket = inner
             .sessions
             .enter(&node, outgoing.clone())
@@ -204,6 +221,8 @@ impl Session {
             commit: None,
             n_acked: 0,
             node_status,
+            node_status_rejected: false,
+            writer,
         };
         session.welcome()?;
         session.send_complete()?;
@@ -284,10 +303,13 @@ impl Session {
             .store()
             .snapshot()
             .find("nodes", "", &self.node);
-        if stored.is_some_and(|node| self.node_status.differs_from(&node)) {
+        if std::mem::take(&mut self.node_status_rejected)
+            || stored.is_some_and(|node| self.node_status.differs_from(&node))
+        {
             self.waiting.add_node_status(self.node_status.json.clone());
-            self.start_commit();
         }
+        self.waiting.retry();
+        self.start_commit();
         let period_ms = self.inner.heartbeat_period_ms();
         if period_ms != self.period_ms {
             self.period_ms = period_ms;
@@ -301,14 +323,19 @@ impl Session {
         if self.commit.is_none()
             && let Some(waiting) = self.waiting.take()
         {
-            let (inner, node) = (Arc::clone(&self.inner), Arc::clone(&self.node));
-            self.commit = Some(Box::pin(statuses::commit(inner, node, waiting)));
+            self.commit = Some(Box::pin(statuses::commit(self.writer.clone(), waiting)));
         }
     }
 
-    fn acknowledge(&mut self, n_batches: Option<u64>) -> Result<(), Status> {
+    fn acknowledge(&mut self, committed: Option<Committed>) -> Result<(), Status> {
         self.commit = None;
-        let n_batches = n_batches.ok_or_else(|| Status::unavailable("this replica is stopping"))?;
+        let Committed {
+            n_batches,
+            rejected_pods,
+            node_was_rejected,
+        } = committed.ok_or_else(|| Status::unavailable("this replica is stopping"))?;
+        self.waiting.defer(rejected_pods);
+        self.node_status_rejected |= node_was_rejected;
         self.start_commit();
         if n_batches == 0 {
             return Ok(());
@@ -472,7 +499,7 @@ async fn next_shared(
 }
 
 /// Waits for the commit under way, for ever when there is none.
-async fn committed(commit: &mut Option<Commit>) -> Option<u64> {
+async fn committed(commit: &mut Option<Commit>) -> Option<Committed> {
     match commit {
         Some(commit) => commit.await,
         None => std::future::pending().await,

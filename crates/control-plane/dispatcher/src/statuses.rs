@@ -2,18 +2,17 @@
 //! the size of the queue is limited by the number of the node's pods, however fast the agent reports.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
+use kontiki_base::status::{Reason, Status};
 use kontiki_proto::node::{PodStatusUpdate, StatusBatch};
 use kontiki_replication::Lane;
 use kontiki_state::{Op, OpResult};
 
-use crate::dispatcher::Inner;
-use crate::write::backoff;
+use crate::write::{NodeWriter, backoff};
 use crate::{events, node_object, pod_status};
 
 /// Pods that may wait; a node runs far fewer.
@@ -31,6 +30,18 @@ pub(crate) struct Waiting {
     node_status: Option<Bytes>,
     events: Vec<Bytes>,
     n_batches: u64,
+    /// Whether `pods` has rejected updates that are due for another attempt.
+    retries: bool,
+}
+
+/// The outcome of `commit`.
+#[derive(Debug, Default)]
+pub(crate) struct Committed {
+    /// The number of the agent's batches that can be acknowledged.
+    pub(crate) n_batches: u64,
+    /// Updates that admission has rejected. A webhook may be down, so they are retried with each heartbeat.
+    pub(crate) rejected_pods: Vec<PodStatusUpdate>,
+    pub(crate) node_was_rejected: bool,
 }
 
 impl Waiting {
@@ -57,18 +68,39 @@ impl Waiting {
         self.node_status.get_or_insert(status);
     }
 
+    /// Keeps rejected updates for a later attempt, unless newer ones have replaced them.
+    pub(crate) fn defer(&mut self, rejected: Vec<PodStatusUpdate>) {
+        for update in rejected {
+            let terminated = update.terminated;
+            self.pods
+                .entry(update.uid.clone())
+                .or_insert(update)
+                .terminated |= terminated;
+        }
+    }
+
+    /// Makes the deferred updates due.
+    pub(crate) fn retry(&mut self) {
+        self.retries = !self.pods.is_empty();
+    }
+
     /// Takes all that waits; none when nothing does.
     pub(crate) fn take(&mut self) -> Option<Self> {
-        let idle = self.n_batches == 0 && self.node_status.is_none();
+        let idle = self.n_batches == 0 && self.node_status.is_none() && !self.retries;
         (!idle).then(|| std::mem::take(self))
     }
 }
 
-/// Commits what waited and returns how many of the agent's batches that was; none when this replica stops.
-pub(crate) async fn commit(inner: Arc<Inner>, node: Arc<str>, mut waiting: Waiting) -> Option<u64> {
+/// Commits the waiting updates. Returns `None` if this replica stops.
+pub(crate) async fn commit(writer: NodeWriter, mut waiting: Waiting) -> Option<Committed> {
+    let mut committed = Committed {
+        n_batches: waiting.n_batches,
+        ..Committed::default()
+    };
+    let inner = &writer.inner;
     let mut backoff = backoff();
     while !waiting.pods.is_empty() || waiting.node_status.is_some() {
-        let (ops, asked) = operations(&inner, &node, &mut waiting);
+        let (ops, asked) = operations(&writer, &mut waiting, &mut committed).await;
         if ops.is_empty() {
             continue;
         }
@@ -83,9 +115,9 @@ pub(crate) async fn commit(inner: Arc<Inner>, node: Arc<str>, mut waiting: Waiti
             tokio::time::sleep(pause).await;
         }
     }
-    let events = events::record(&inner, &node, &waiting.events);
+    let events = events::record(&writer, &waiting.events);
     drop(tokio::time::timeout(EVENTS_TIMEOUT, events).await);
-    Some(waiting.n_batches)
+    Some(committed)
 }
 
 /// What an operation was for.
@@ -96,25 +128,54 @@ enum Asked {
 }
 
 /// Takes from `waiting` as much as one entry should hold. What needs no operation is dropped.
-fn operations(inner: &Inner, node: &str, waiting: &mut Waiting) -> (Vec<Op>, Vec<Asked>) {
-    let snapshot = inner.backend.store().snapshot();
-    let now_unix_ms = inner.now_unix_ms();
+async fn operations(
+    writer: &NodeWriter,
+    waiting: &mut Waiting,
+    committed: &mut Committed,
+) -> (Vec<Op>, Vec<Asked>) {
+    let (mut agent, node) = (writer.component(), &*writer.node);
     let (mut ops, mut asked) = (Vec::new(), Vec::new());
     let mut size_bytes = 0;
     if let Some(status) = waiting.node_status.take() {
-        let op = node_object::status_op(&snapshot, node, &status, now_unix_ms);
+        let op = node_object::status_ops(&mut agent, node, &status)
+            .await
+            .unwrap_or_else(|rejection| {
+                tracing::warn!(node, error = rejection.message, "node status rejected");
+                committed.node_was_rejected = may_be_temporary(&rejection);
+                Vec::new()
+            });
         asked.extend(op.iter().map(|_| Asked::Node(status.clone())));
         ops.extend(op);
     }
     while size_bytes < limits::ENTRY_SOFT_BYTES
         && let Some((_, update)) = waiting.pods.pop_first()
     {
-        let of_pod = pod_status::ops(&snapshot, node, &update, now_unix_ms);
+        let of_pod = match pod_status::ops(&mut agent, node, &update).await {
+            Ok(ops) => ops,
+            Err(rejection) => {
+                tracing::warn!(
+                    node,
+                    namespace = update.namespace,
+                    pod = update.name,
+                    error = rejection.message,
+                    "pod status rejected"
+                );
+                committed
+                    .rejected_pods
+                    .extend(may_be_temporary(&rejection).then_some(update));
+                continue;
+            }
+        };
         size_bytes += of_pod.iter().map(Op::size_bytes).sum::<usize>();
         asked.extend(of_pod.iter().map(|_| Asked::Pod(update.clone())));
         ops.extend(of_pod);
     }
     (ops, asked)
+}
+
+/// Whether the same update could be accepted later. An invalid or oversized one never is.
+fn may_be_temporary(rejection: &Status) -> bool {
+    !rejection.is_own(Reason::Invalid) && rejection.reason != Reason::RequestEntityTooLarge
 }
 
 /// Puts back what lost a race against another writer; true when something did.

@@ -12,6 +12,7 @@ use kontiki_proto::node::tunnel_request::Message as ToTunnel;
 use kontiki_proto::node::{
     Heartbeat, PodStatusUpdate, StatusBatch, TunnelEnd, TunnelHello, TunnelRequest,
 };
+use kontiki_registry::testing::update_op;
 use kontiki_replication::ProposeError;
 use kontiki_state::{Op, Precondition};
 use serde_json::{Value, json};
@@ -19,7 +20,7 @@ use tonic::Code;
 
 use crate::fake::{Agent, World, names, node_status};
 use crate::heartbeats::report_to;
-use crate::write::{kind, update};
+use crate::write::kind;
 
 fn status(name: &str, phase: &str, terminated: bool) -> StatusBatch {
     let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": "True"}]});
@@ -59,7 +60,12 @@ async fn the_first_session_makes_the_node_and_later_ones_keep_its_spec() {
     let (_agent, complete) = Agent::start(&dispatcher, "n1").await;
     assert_eq!(names(&complete), ["nodes.own/n1", "nodes/n1"]);
     let node = world.get("nodes", "", "n1").unwrap().value();
-    assert_eq!(node["spec"], json!({}), "an agent sets no spec");
+    let not_ready = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
+    assert_eq!(
+        node["spec"],
+        json!({"taints": [not_ready]}),
+        "only admission sets the spec"
+    );
     assert_eq!(node["metadata"]["labels"], json!({"zone": "a"}));
     assert_eq!(
         node["status"]["addresses"],
@@ -238,7 +244,7 @@ async fn statuses_survive_conflicts_and_elections_but_never_cross_nodes() {
     let pod = world.get("pods", "default", "web").unwrap();
     let mut labelled = pod.value();
     labelled["metadata"]["labels"] = json!({"by": "someone"});
-    *world.before.lock() = Some(update(kind("pods"), &pod, labelled));
+    *world.before.lock() = Some(update_op(kind("pods"), pod.revision, labelled));
     world.errors.lock().push_back(ProposeError::NoLeader);
     agent
         .send(ToServer::Statuses(status("web", "Running", false)))

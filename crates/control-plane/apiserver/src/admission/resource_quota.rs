@@ -13,14 +13,14 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kontiki_base::status::Status;
+use kontiki_kinds::core::resource_quota;
 use kontiki_policy::quota;
 use kontiki_policy::quota::{Change, Owned};
 use kontiki_scheme::kind::Subresource;
-use kontiki_state::{Object, Op, Precondition};
+use kontiki_state::{Object, Op};
 use serde_json::{Value, json};
 
 use super::{Effects, Operation, Plugin, Request};
-use crate::write::header_of;
 
 pub(crate) const QUOTAS: &str = "resourcequotas";
 
@@ -68,8 +68,10 @@ struct Standing {
 }
 
 fn charge(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), Status> {
-    let snapshot = request.server.store().snapshot();
-    let quotas = snapshot.list(QUOTAS, Some(&request.target.namespace), None);
+    let registry = request.server.registry();
+    let quotas = registry
+        .snapshot
+        .list(QUOTAS, Some(&request.target.namespace), None);
     let quotas = quotas.map(|object| standing(object, effects));
     let quotas: Vec<Standing> = quotas.collect::<Result<_, _>>()?;
     let resource = request.target.kind.resource();
@@ -84,20 +86,20 @@ fn charge(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(
         .map_err(|why| request.forbidden(new, &why))?;
     for charge in charges {
         let Standing { object, value, .. } = &quotas[charge.quota_idx];
-        let mut value = value.clone();
+        let mut charged = value.clone();
         for (name, amount) in charge.used {
-            value["status"]["used"][name] = json!(amount.to_string());
+            charged["status"]["used"][name] = json!(amount.to_string());
         }
-        let kind = kontiki_kinds::by_resource(QUOTAS)
-            .ok_or_else(|| Status::internal("ResourceQuota is no kind"))?;
-        let op = Op::Update {
-            key: object.key.clone(),
-            pre: Precondition::revision(object.revision),
-            header: header_of(kind, &value),
-            bytes: kontiki_scheme::stored::canonical(value),
-        };
+        let charged = registry.validate_update(
+            &resource_quota::KIND,
+            Some(Subresource::Status),
+            charged,
+            value,
+        )?;
         effects.ops.retain(|other| other.key() != &object.key);
-        effects.ops.push(op);
+        effects
+            .ops
+            .extend(charged.encode()?.update(object.revision));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_registry::generate_name;
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::Interest;
 use serde_json::{Value, json};
@@ -17,7 +18,6 @@ use tokio::sync::Notify;
 
 use super::{Effects, On, Operation, Plugin, Request};
 use crate::authz::node::{MIRROR, Named};
-use crate::write::generated_name;
 
 /// The account of pods that name none. A controller makes one in every namespace.
 const DEFAULT: &str = "default";
@@ -208,8 +208,8 @@ fn automounts(account: &Value, pod: &Value) -> bool {
 fn mount_token(request: &Request<'_>, pod: &mut Value) {
     let existing = token_volume_of(pod).map(str::to_owned);
     let is_new = existing.is_none();
-    let volume = existing
-        .unwrap_or_else(|| generated_name(VOLUME_PREFIX, &*request.server.options().random));
+    let volume =
+        existing.unwrap_or_else(|| generate_name(VOLUME_PREFIX, &*request.server.options().random));
     let mut is_mounted = false;
     for list in ["initContainers", "containers"] {
         let containers = pod["spec"].get_mut(list).and_then(Value::as_array_mut);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_policy::node_restriction::may_set_label;
 use serde_json::Value;
 
 use super::content::Operation;
@@ -14,25 +15,6 @@ use crate::options::{Context, Target};
 use crate::server::ApiServer;
 
 const LEASES: &str = "kube-node-lease";
-/// Labels of Kubernetes' own that a node may set on itself.
-const LABELS: &[&str] = &[
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "kubernetes.io/arch",
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
-    "node.kubernetes.io/instance-type",
-    "beta.kubernetes.io/instance-type",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-];
-/// Prefixes of labels that are a node's own.
-const LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
-/// Prefix of labels that only administrators set.
-const RESTRICTED: &str = "node-restriction.kubernetes.io";
-
 /// A node's write.
 struct Restricted<'a> {
     server: &'a ApiServer,
@@ -392,42 +374,5 @@ fn labels(object: &Value) -> BTreeSet<(&str, &str)> {
 }
 
 fn forbidden_labels(keys: BTreeSet<&str>) -> Vec<&str> {
-    keys.into_iter().filter(|key| !may_set(key)).collect()
-}
-
-/// Whether a node may set a label on itself.
-fn may_set(key: &str) -> bool {
-    let domain = key.split_once('/').map_or("", |(domain, _)| domain);
-    let is_in = |root: &str| {
-        domain
-            .strip_suffix(root)
-            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    let is_ours = is_in("kubernetes.io") || is_in("k8s.io");
-    !is_in(RESTRICTED)
-        && (!is_ours || LABELS.contains(&key) || LABEL_DOMAINS.iter().any(|root| is_in(root)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn labels_of_the_system_are_not_a_nodes_to_set() {
-        for (key, may) in [
-            ("mine", true),
-            ("example.com/mine", true),
-            ("kubernetes.io/hostname", true),
-            ("node.kubernetes.io/instance-type", true),
-            ("a.kubelet.kubernetes.io/x", true),
-            ("kubernetes.io/other", false),
-            ("node-role.kubernetes.io/control-plane", false),
-            ("k8s.io/x", false),
-            ("notkubernetes.io/x", true),
-            ("node-restriction.kubernetes.io/x", false),
-            ("example.com.node-restriction.kubernetes.io/x", false),
-        ] {
-            assert_eq!(may_set(key), may, "{key}");
-        }
-    }
+    keys.into_iter().filter(|key| !may_set_label(key)).collect()
 }

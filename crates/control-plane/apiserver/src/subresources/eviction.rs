@@ -21,7 +21,6 @@ use crate::authz::forbidden_because;
 use crate::body::Body;
 use crate::options::{Context, DeleteOptions, Target, WriteOptions, Written};
 use crate::server::ApiServer;
-use crate::write::Draft;
 
 const BUDGETS: &str = "poddisruptionbudgets.policy";
 /// Evictions that a budget's controller has not confirmed yet.
@@ -93,10 +92,14 @@ impl ApiServer {
             return Ok(Vec::new());
         }
         let kind = by_resource(BUDGETS).ok_or_else(|| Status::internal("a kind is missing"))?;
+        let old = stored.value();
         Writer::new(kind, "kube-apiserver", now)
             .to(Some(Subresource::Status))
-            .update(Some(&stored.value()), &mut budget);
-        Ok(vec![Draft::new(kind, budget)?.update(stored.revision)])
+            .update(Some(&old), &mut budget);
+        let validated =
+            self.registry()
+                .validate_update(kind, Some(Subresource::Status), budget, &old)?;
+        Ok(validated.encode()?.update(stored.revision))
     }
 
     /// Budgets that are about a pod; one without labels has none.

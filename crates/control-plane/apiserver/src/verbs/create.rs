@@ -1,7 +1,8 @@
 //! Create: POST to a collection, or to a subresource that acts (binding, eviction).
 
-use kontiki_apimachinery::meta::{Meta, metadata_mut};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::{Reason, Status};
+use kontiki_registry::{Validated, is_service};
 use kontiki_scheme::kind::{Review, Subresource};
 use kontiki_state::{Op, OpResult};
 use serde_json::Value;
@@ -16,10 +17,7 @@ use crate::errors::{
 };
 use crate::options::{Answer, Context, Target, WriteOptions, Written};
 use crate::server::ApiServer;
-use crate::services;
-use crate::write::{
-    Draft, definition_check, field_manager, generated_name, namespace_check, refusal,
-};
+use crate::write::{definition_check, field_manager, namespace_check, refusal};
 
 /// Attempts to find a generated name that is free; upstream's `maxNameGenerationCreateAttempts`.
 const ATTEMPTS: usize = 8;
@@ -123,7 +121,7 @@ impl ApiServer {
         request.mutate(&mut object, &mut effects).await?;
         recheck(&target.kind, &mut object)?;
         warnings.append(&mut effects.warnings);
-        self.identify(&mut object);
+        self.registry().identify(&mut object);
         self.authorize_content(context, target, Operation::Create(&object))?;
         self.name_and_store(&request, object, warnings).await
     }
@@ -139,28 +137,31 @@ impl ApiServer {
         let (context, target) = (request.context, request.target);
         let base = Meta::of(&object).generate_name().to_owned();
         let generates = Meta::of(&object).name().is_empty() && !base.is_empty();
-        let chooses = generates || services::is_service(&target.kind);
+        let chooses = generates || is_service(&target.kind);
         let (mut n_taken, n_warnings) = (0, warnings.len());
         for _ in 0..RACES {
             // The attempt before this one gave the same warnings.
             warnings.truncate(n_warnings);
             // A copy is only needed if there may be another attempt: with another name or address, or with new quota usage.
-            let mut attempt = if chooses {
+            let attempt = if chooses {
                 object.clone()
             } else {
                 std::mem::take(&mut object)
             };
-            if generates {
-                let name = generated_name(&base, &*self.options().random);
-                metadata_mut(&mut attempt).insert("name".into(), name.into());
-            }
-            let effects = self.examine_named(request, &mut attempt, warnings).await?;
-            if !effects.ops.is_empty() && !chooses {
-                object = attempt.clone();
-            }
-            self.fill_token_secret(context, target, &mut attempt)
+            let mut validated =
+                self.registry()
+                    .validate_create(&target.kind, attempt, Some(warnings))?;
+            let mut effects = Effects::of_request(request);
+            request
+                .validate(Some(&validated.object), &mut effects)
                 .await?;
-            match self.store_new(request, attempt, effects.ops).await? {
+            warnings.append(&mut effects.warnings);
+            if !effects.ops.is_empty() && !chooses {
+                object = validated.object.clone();
+            }
+            self.fill_token_secret(context, target, &mut validated.object)
+                .await?;
+            match self.store_new(request, validated, effects.ops).await? {
                 Attempt::Created(answer) => return Ok(answer),
                 Attempt::NameTaken(status) if !generates => return Err(status),
                 Attempt::NameTaken(_) => {
@@ -186,29 +187,30 @@ impl ApiServer {
     async fn store_new(
         &self,
         request: &Request<'_>,
-        object: Value,
+        object: Validated,
         further: Vec<Op>,
     ) -> Result<Attempt, Status> {
         let target = request.target;
-        let object = self.storage_form(&target.kind, object).await?;
-        let draft = Draft::new(&target.kind, object)?;
+        let encoded = self.encode(&target.kind, object).await?;
         let named = Target {
-            name: draft.key.name.to_string(),
+            name: encoded.key().name.to_string(),
             ..target.clone()
         };
         if request.dry_run {
             return match self.find(&named) {
                 Some(_) => Err(already_exists(&target.kind, &named.name)),
-                None => Ok(Attempt::Created(draft.rendered(None))),
+                None => Ok(Attempt::Created(Answer::Rendered(
+                    encoded.into_value(None)?,
+                ))),
             };
         }
-        let mut ops = vec![draft.create()];
+        let mut ops = encoded.create();
         ops.extend(namespace_check(target));
         ops.extend(definition_check(&target.kind));
         ops.extend(further);
         match self.commit(request.context, &named, ops).await? {
             done @ OpResult::Done { .. } => {
-                let object = draft.stored(&done, None);
+                let object = encoded.into_object(&done, None);
                 Ok(Attempt::Created(Answer::Object(object)))
             }
             OpResult::Aborted => Ok(Attempt::Overtaken),
@@ -220,30 +222,6 @@ impl ApiServer {
                 }
             }
         }
-    }
-
-    /// The steps that need the object's final name: defaults that contain it, addresses of Services, validation and validating
-    /// admission. Returns what is to be committed together with the object.
-    async fn examine_named(
-        &self,
-        request: &Request<'_>,
-        object: &mut Value,
-        warnings: &mut Vec<String>,
-    ) -> Result<Effects, Status> {
-        let kind = &request.target.kind;
-        warnings.extend(kind.warnings(object, None));
-        kind.prepare_create(object);
-        let claims = services::allocate(self, kind, None, object)?;
-        let (errors, mut further_warnings) = kind.examine(object);
-        if !errors.is_empty() {
-            return Err(kind.invalid(object, &errors));
-        }
-        warnings.append(&mut further_warnings);
-        let mut effects = Effects::of_request(request);
-        request.validate(Some(&*object), &mut effects).await?;
-        warnings.append(&mut effects.warnings);
-        effects.ops.splice(0..0, claims.ops);
-        Ok(effects)
     }
 
     /// Why the store did not take a new object.

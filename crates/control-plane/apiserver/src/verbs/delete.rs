@@ -10,8 +10,8 @@
 use kontiki_apimachinery::meta;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::{Reason, Status};
-use kontiki_scheme::deletion;
-use kontiki_state::{Object, Op, OpResult, Precondition};
+use kontiki_registry::{Deletion, Validated};
+use kontiki_state::{Object, Op, OpResult};
 use serde_json::{Value, json};
 
 use crate::admission::{self, Effects, Request, Sent};
@@ -22,8 +22,7 @@ use crate::options::{
     Answer, Context, DeleteOptions, ListOptions, Page, Propagation, Target, Written,
 };
 use crate::server::ApiServer;
-use crate::services;
-use crate::write::{Draft, refusal, written};
+use crate::write::{refusal, written};
 
 /// Attempts to delete an object that keeps changing. Upstream never gives up: unless the client names a revision, it wants the
 /// object deleted whatever its state.
@@ -122,26 +121,34 @@ impl ApiServer {
                 Some(judge) => effects.ops = judge(&mut base)?,
                 None => request.validate(None, &mut effects).await?,
             }
-            let marked = match self.marked(target, options, &base) {
-                Marked::Unchanged if base != old => Marked::Pending(base),
-                marked => marked,
-            };
+            let foreground = Meta::of(&base).finalizers().contains(&meta::FOREGROUND);
+            let default =
+                (target.kind.orphans_dependents() && !foreground).then_some(Propagation::Orphan);
+            let marked = self.registry().mark_deleted(
+                &target.kind,
+                base,
+                &old,
+                options.propagation.or(default),
+                options.grace_period_seconds,
+            );
             let outcome = match marked {
-                Marked::Gone => {
+                Deletion::Remove => {
                     self.remove(context, target, options, &object, effects.ops)
                         .await?
                 }
-                Marked::Pending(value) if options.dry_run => {
-                    let value = self.storage_form(&target.kind, value).await?;
-                    let draft = Draft::new(&target.kind, value)?;
-                    Some(pending(draft.rendered(Some(object.revision)), options))
+                Deletion::Mark(value) if options.dry_run => {
+                    let encoded = self.encode(&target.kind, value).await?;
+                    Some(pending(
+                        Answer::Rendered(encoded.into_value(Some(object.revision))?),
+                        options,
+                    ))
                 }
-                Marked::Pending(value) => {
+                Deletion::Mark(value) => {
                     let ops = effects.ops;
                     self.mark(context, target, options, &object, value, ops)
                         .await?
                 }
-                Marked::Unchanged => Some(pending(Answer::Object(object), options)),
+                Deletion::Unchanged => Some(pending(Answer::Object(object), options)),
             };
             if let Some(written) = outcome {
                 let mut warnings = effects.warnings;
@@ -156,42 +163,21 @@ impl ApiServer {
         Err(conflict(&target.kind, &target.name, MODIFIED))
     }
 
-    /// Marks the object for deletion as the options say.
-    fn marked(&self, target: &Target, options: &DeleteOptions, old: &Value) -> Marked {
-        let mut new = old.clone();
-        let is_told = Meta::of(old).finalizers().contains(&meta::FOREGROUND);
-        let orphans = target.kind.orphans_dependents() && !is_told;
-        let default = orphans.then_some(Propagation::Orphan);
-        if let Some(propagation) = options.propagation.or(default) {
-            deletion::set_propagation(&mut new, propagation);
-        }
-        let grace = options.grace_period_seconds;
-        deletion::mark(&target.kind, &mut new, grace, self.now_unix_ms());
-        if deletion::is_finished(&new) {
-            Marked::Gone
-        } else if new == *old {
-            Marked::Unchanged
-        } else {
-            Marked::Pending(new)
-        }
-    }
-
     async fn mark(
         &self,
         context: &Context,
         target: &Target,
         options: &DeleteOptions,
         object: &Object,
-        value: Value,
+        value: Validated,
         extra: Vec<Op>,
     ) -> Result<Option<Written>, Status> {
-        let value = self.storage_form(&target.kind, value).await?;
-        let draft = Draft::new(&target.kind, value)?;
-        let mut ops = vec![draft.update(object.revision)];
+        let encoded = self.encode(&target.kind, value).await?;
+        let mut ops = encoded.update(object.revision);
         ops.extend(extra);
         match self.commit(context, target, ops).await? {
             done @ OpResult::Done { .. } => {
-                let stored = draft.stored(&done, Some(object.created));
+                let stored = encoded.into_object(&done, Some(object.created));
                 Ok(Some(pending(Answer::Object(stored), options)))
             }
             OpResult::Conflict { .. } | OpResult::Aborted => Ok(None),
@@ -211,12 +197,7 @@ impl ApiServer {
         if options.dry_run {
             return Ok(Some(written(deleted(target, old), Vec::new())));
         }
-        let pre = Precondition::revision(object.revision);
-        let mut ops = vec![Op::Delete {
-            key: object.key.clone(),
-            pre,
-        }];
-        ops.extend(services::release_all(self, &target.kind, &old));
+        let mut ops = self.registry().remove(&target.kind, object, &old);
         ops.extend(extra);
         match self.commit(context, target, ops).await? {
             OpResult::Done { .. } => Ok(Some(written(deleted(target, old), Vec::new()))),
@@ -225,15 +206,6 @@ impl ApiServer {
             refused => Err(refusal(&target.kind, &target.name, &refused)),
         }
     }
-}
-
-enum Marked {
-    /// Nothing prevents its removal.
-    Gone,
-    /// It remains for now, marked as being deleted.
-    Pending(Value),
-    /// It was marked in the same way already.
-    Unchanged,
 }
 
 /// The answer for a deletion that is not complete yet. Upstream only answers 202 if `orphanDependents` is false.

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::{Reason, Status};
+use kontiki_registry::Validated;
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Op;
 use serde_json::Value;
@@ -18,8 +19,8 @@ use crate::errors::{MODIFIED, conflict};
 use crate::modify::Change;
 use crate::options::{Answer, Context, Target, WriteOptions, Written};
 use crate::server::ApiServer;
+use crate::versions;
 use crate::write::{field_manager, written};
-use crate::{services, versions};
 
 impl ApiServer {
     /// Replaces an object (PUT).
@@ -129,8 +130,11 @@ impl ApiServer {
         let kind = &target.kind;
         let (mut new, mut warnings) = (change.value, change.warnings);
         if change.is_admitted {
+            let validated =
+                self.registry()
+                    .validate_component_update(kind, target.subresource, new, old)?;
             return Ok(Admitted {
-                value: new,
+                validated,
                 ops: Vec::new(),
                 warnings,
                 _turn: None,
@@ -167,55 +171,21 @@ impl ApiServer {
         request.mutate(&mut new, &mut effects).await?;
         recheck(kind, &mut new)?;
         self.authorize_content(context, target, Operation::Update(old, &new))?;
-        let errors = self.examine_change(target, old, &mut new, &mut effects)?;
-        if !errors.is_empty() {
-            return Err(kind.invalid(&new, &errors));
-        }
+        let validated = self
+            .registry()
+            .validate_update(kind, target.subresource, new, old)?;
         if part.is_none() {
-            warnings.extend(kind.warnings(&new, Some(old)));
+            warnings.extend(kind.warnings(&validated.object, Some(old)));
         }
-        request.validate(Some(&new), &mut effects).await?;
+        request
+            .validate(Some(&validated.object), &mut effects)
+            .await?;
         warnings.append(&mut effects.warnings);
         Ok(Admitted {
-            value: new,
+            validated,
             ops: effects.ops,
             warnings,
             _turn: effects.turn,
-        })
-    }
-
-    /// Resets the fields that the request must not change, allocates addresses of Services, and validates the result.
-    fn examine_change(
-        &self,
-        target: &Target,
-        old: &Value,
-        new: &mut Value,
-        effects: &mut Effects,
-    ) -> Result<Vec<FieldError>, Status> {
-        let kind = &target.kind;
-        Ok(match target.subresource {
-            Some(Subresource::Status) => {
-                kind.prepare_status(new, old);
-                kind.validate_status(new, old)
-            }
-            Some(Subresource::Approval) => {
-                kind.prepare_approval(new, old);
-                kind.validate_approval(new, old)
-            }
-            Some(part) if is_part_of_spec(part) => {
-                kind.prepare_part(part, new, old);
-                kind.validate_part(part, new, old)
-            }
-            Some(Subresource::Finalize) => {
-                *new = with_finalizers(old, new);
-                kind.validate(new, Some(old))
-            }
-            _ => {
-                kind.prepare_update(new, old);
-                let claims = services::allocate(self, kind, Some(old), new)?;
-                effects.ops.extend(claims.ops);
-                kind.validate(new, Some(old))
-            }
         })
     }
 }
@@ -231,8 +201,8 @@ fn is_part_of_spec(subresource: Subresource) -> bool {
 /// A change that may be stored.
 pub(crate) struct Admitted {
     /// The object, in the stored version.
-    pub(crate) value: Value,
-    /// Further operations of the transaction: claims made and given back, usage counted.
+    pub(crate) validated: Validated,
+    /// Updates of quotas, for the same transaction.
     pub(crate) ops: Vec<Op>,
     /// For the client's eyes.
     pub(crate) warnings: Vec<String>,
@@ -274,22 +244,6 @@ fn registry_key(target: &Target) -> String {
         .filter(|part| !part.is_empty())
         .collect::<Vec<_>>()
         .join("/")
-}
-
-/// `finalize` writes `spec.finalizers` and nothing else.
-fn with_finalizers(old: &Value, new: &Value) -> Value {
-    let mut out = old.clone();
-    let finalizers = new.pointer("/spec/finalizers").cloned();
-    if let Some(spec) = out.get_mut("spec").and_then(Value::as_object_mut) {
-        match finalizers {
-            Some(finalizers) => spec.insert("finalizers".into(), finalizers),
-            None => spec.remove("finalizers"),
-        };
-    }
-    if let Some(entries) = new.pointer("/metadata/managedFields") {
-        out["metadata"]["managedFields"] = entries.clone();
-    }
-    out
 }
 
 /// Removes duplicate warnings, which arise when a change is retried.

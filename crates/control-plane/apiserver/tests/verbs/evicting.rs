@@ -180,12 +180,7 @@ async fn an_eviction_that_another_overtakes_counts_again() {
     taken["status"]["disruptionsAllowed"] = json!(0);
     let kind = kontiki_kinds::by_resource(BUDGETS).unwrap();
     memory.overtake_next(kontiki_state::Proposal::batch(vec![
-        kontiki_state::Op::Update {
-            key: stored.key.clone(),
-            pre: kontiki_state::Precondition::NONE,
-            header: kontiki_apiserver::write::header_of(kind, &taken),
-            bytes: kontiki_scheme::stored::canonical(taken),
-        },
+        kontiki_registry::testing::update_op(kind, stored.revision, taken),
     ]));
     let refused = evict(&server, "a").await.unwrap_err();
     assert_eq!(refused.reason, Reason::TooManyRequests);

@@ -1,10 +1,11 @@
 //! Quotas hold whatever comes at once: charged in the write's own transaction.
 
-use kontiki_apiserver::admission::{ControllerWrite, Operation as Op};
 use kontiki_apiserver::testing::{self, Memory, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, Operation, Outcome, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_registry::testing::component;
+use kontiki_registry::{Actor, Component, Ownership};
 use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
@@ -101,12 +102,11 @@ async fn who_is_overtaken_counts_again() {
         .unwrap()
         .remove("resourceVersion");
     taken["status"]["used"]["pods"] = json!("1");
-    let update = kontiki_state::Op::Update {
-        key: stored.key.clone(),
-        pre: kontiki_state::Precondition::NONE,
-        header: stored.header.clone(),
-        bytes: kontiki_scheme::stored::canonical(taken),
-    };
+    let update = kontiki_registry::testing::update_op(
+        &kontiki_kinds::core::resource_quota::KIND,
+        stored.revision,
+        taken,
+    );
     memory.overtake_next(kontiki_state::Proposal::batch(vec![update]));
     let status = post(&server, &collection("pods", "default"), pod("p"))
         .await
@@ -180,28 +180,28 @@ async fn a_batch_is_charged_as_a_whole() {
 async fn writes_of_one_plan_are_charged_together() {
     let server = testing::server().await;
     quota(&server, json!({"pods": "2"})).await;
-    let mut ops = Vec::new();
+    let actor = Actor::Controller {
+        name: "replicaset-controller",
+        field_manager: "test",
+    };
+    let registry = component(&server.store().snapshot(), 0, 0, actor.clone()).registry;
+    let mut controller = Component::new(registry, actor, std::sync::Arc::new(server));
     let mut admitted = Vec::new();
-    for name in ["a", "b", "c"] {
-        let write = ControllerWrite {
-            controller: "replicaset-controller",
-            operation: Op::Create,
-            kind: kontiki_kinds::by_resource("pods").unwrap().clone(),
-            subresource: None,
-            namespace: "default",
-            name,
-            old: None,
-        };
-        assert!(server.admits(&write));
+    // An invalid pod must not be charged.
+    for name in ["a", "Invalid", "b", "c"] {
         let mut object = pod(name);
-        admitted.push(
-            server
-                .admit_controller(&write, Some(&mut object), &mut ops)
-                .await
-                .is_ok(),
-        );
+        object["metadata"]["namespace"] = "default".into();
+        let created = controller
+            .create(
+                &kontiki_kinds::core::pod::KIND,
+                object,
+                Ownership::AllFields,
+            )
+            .await;
+        admitted.push(created.is_ok());
     }
-    assert_eq!((admitted, ops.len()), (vec![true, true, false], 1));
+    let ops = controller.charges;
+    assert_eq!((admitted, ops.len()), (vec![true, false, true, false], 1));
     let kontiki_state::Op::Update { bytes, .. } = &ops[0] else {
         panic!("{ops:?}")
     };

@@ -189,7 +189,10 @@ async fn services_have_both_families_where_they_ask_and_the_cluster_has_them() {
     }
 
     let options = Options {
-        second_service_cidr: Some(("fd00:1::".parse().unwrap(), 112)),
+        service_ranges: kontiki_registry::ServiceRanges {
+            ipv6: Some("fd00:1::/112".parse().unwrap()),
+            ..Default::default()
+        },
         ..Options::default()
     };
     let server = testing::server_with_options(Memory::default(), options).await;

@@ -52,9 +52,9 @@ impl Bundle {
         self.shares.push(Share {
             job,
             ops,
-            announced: committed.announced,
-            refused: !committed.refused.is_empty(),
-            is_cut: committed.is_cut,
+            announced: committed.success_events,
+            refused: !committed.rejections.is_empty(),
+            is_cut: committed.is_truncated,
         });
     }
 }

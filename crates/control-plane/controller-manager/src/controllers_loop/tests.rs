@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use kontiki_apimachinery::meta::AUTHORITIES;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SeededRandom;
-use kontiki_controllers::commit::{Stamp, commit};
+use kontiki_controllers::commit::commit;
 use kontiki_controllers::{Question, Settings, Write};
+use kontiki_registry::testing::{fixture_writer, ready};
 use kontiki_replication::ReadError;
 use kontiki_scheme::custom::DEFINITIONS;
 use kontiki_state::{Command, Header, Key, Revision, Store};
@@ -62,25 +63,15 @@ impl Bare {
         let write = Write::Create {
             resource: resource.into(),
             object,
-            announce: None,
-            unowned: false,
+            report: None,
+            ownership: kontiki_registry::Ownership::AllFields,
         };
-        let mut bits = self.index.load(Ordering::SeqCst);
-        let mut draw = || {
-            bits = bits.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            bits
-        };
-        let mut stamp = Stamp {
-            now_ms: 0,
-            bits: &mut draw,
-        };
-        let ops = commit(
+        let ops = ready(commit(
             &Kinds::built_in(),
-            &self.store.snapshot(),
+            fixture_writer(&self.store.snapshot(), 0, self.store.snapshot().revision()),
             vec![write],
-            "kubectl",
-            &mut stamp,
-        )
+            false,
+        ))
         .ops;
         assert!(!ops.is_empty(), "{resource}");
         let results = self.propose(Proposal::batch(ops), Lane::User).await;
@@ -101,19 +92,14 @@ impl Bare {
                 key: node.key.clone(),
                 revision: node.revision,
                 object: value,
-                status_only: true,
+                subresource: Some(kontiki_scheme::kind::Subresource::Status),
             };
-            let mut stamp = Stamp {
-                now_ms: 0,
-                bits: &mut || 0,
-            };
-            let ops = commit(
+            let ops = ready(commit(
                 &Kinds::built_in(),
-                &snapshot,
+                fixture_writer(&snapshot, 0, snapshot.revision()),
                 vec![write],
-                "kubectl",
-                &mut stamp,
-            )
+                false,
+            ))
             .ops;
             let results = self.propose(Proposal::batch(ops), Lane::System).await;
             match results.unwrap()[0] {
@@ -137,14 +123,16 @@ impl Bare {
             key: found.key.clone(),
             revision: found.revision,
             object,
-            status_only: true,
-        };
-        let mut stamp = Stamp {
-            now_ms: 0,
-            bits: &mut || 0,
+            subresource: Some(kontiki_scheme::kind::Subresource::Status),
         };
         let writes = vec![write];
-        let ops = commit(&Kinds::built_in(), &snapshot, writes, "test", &mut stamp).ops;
+        let ops = ready(commit(
+            &Kinds::built_in(),
+            fixture_writer(&snapshot, 0, snapshot.revision()),
+            writes,
+            false,
+        ))
+        .ops;
         let index = self.index.fetch_add(1, Ordering::SeqCst) + 1;
         let proposals = vec![Proposal::batch(ops)];
         let applied = self.store.apply(index, TERM, &Command::Batch { proposals });
@@ -173,7 +161,8 @@ fn options() -> Options {
         random: Arc::new(SeededRandom::new(5)),
         settings: Arc::new(Settings::default),
         heartbeats: Arc::new(|_| None),
-        admission: Arc::new(crate::Unadmitted),
+        admission: Arc::new(kontiki_registry::AdmitAll),
+        service_ranges: Default::default(),
         profiles: Vec::new(),
         ask: Arc::new(|_| Box::pin(std::future::ready(Err("nobody answers".to_owned())))),
         only: None,

@@ -3,17 +3,17 @@
 //! Pods that share a claim are bound in one transaction: apart, each but the first would find the claim changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kontiki_apimachinery::meta::add_finalizer;
-use kontiki_controllers::Write;
-use kontiki_controllers::commit::{Stamp, commit};
-use kontiki_kinds::Kinds;
 use kontiki_kinds::resource::devices::{CLAIMS, CONSUMERS, FINALIZER};
+use kontiki_kinds::resource::resource_claim;
+use kontiki_registry::Component;
 use kontiki_scheduler::{Grant, PodRef};
-use kontiki_state::{Key, Op, Revision, Snapshot};
+use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::{Value, json};
 
-use super::{FIELD_MANAGER, Placement};
+use super::Placement;
 
 /// The binding of a pod that has claims.
 pub struct Binding {
@@ -33,8 +33,8 @@ pub struct Group {
     pub bindings: Vec<Binding>,
 }
 
-/// Claims as they are to be, with the revisions that were read.
-type Claims = BTreeMap<Key, (Revision, Value)>;
+/// Stored claims and their new content.
+type Claims = BTreeMap<Key, (Arc<Object>, Value)>;
 
 impl Group {
     /// Takes those bindings out before which there are more bytes than this.
@@ -73,33 +73,31 @@ pub fn group(bindings: Vec<Binding>) -> Vec<Group> {
 
 /// The updates of a group's claims. Pods whose claims have changed are removed from the group and returned, so that they are
 /// scheduled again.
-pub fn give(snapshot: &Snapshot, group: &mut Group, now_ms: u64) -> (Vec<Op>, Vec<Binding>) {
+pub async fn give(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>, Vec<Binding>) {
     let mut claims = Claims::new();
     let all = std::mem::take(&mut group.bindings).into_iter();
-    let (bound, refused) = all.partition(|binding| {
-        let changed = reserve(snapshot, &claims, binding);
+    let (bound, mut refused): (_, Vec<_>) = all.partition(|binding| {
+        let changed = reserve(scheduler.snapshot(), &claims, binding);
         let is_given = changed.is_some();
         claims.extend(changed.into_iter().flatten());
         is_given
     });
     group.bindings = bound;
-    let write = |(key, (revision, object))| Write::Update {
-        key,
-        revision,
-        object,
-        status_only: false,
-    };
-    let mut stamp = Stamp {
-        now_ms,
-        bits: &mut || 0,
-    };
-    let kinds = Kinds::built_in();
-    // One by one: of many at once the last might be left out.
-    let ops = claims
-        .into_iter()
-        .map(write)
-        .flat_map(|write| commit(&kinds, snapshot, vec![write], FIELD_MANAGER, &mut stamp).ops);
-    (ops.collect(), refused)
+    let mut ops = Vec::new();
+    for (stored, new) in claims.into_values() {
+        match scheduler
+            .update(&resource_claim::KIND, &stored, new, None)
+            .await
+        {
+            Ok(more) => ops.extend(more),
+            Err(status) => {
+                tracing::warn!(claim = %stored.key, error = status.message, "failed to allocate devices");
+                refused.append(&mut group.bindings);
+                return (Vec::new(), refused);
+            }
+        }
+    }
+    (ops, refused)
 }
 
 /// A pod's claims once it has them; none when one is gone, full, or not as the scheduler saw it.
@@ -128,7 +126,7 @@ fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Cl
         if consumers.as_array().is_some_and(|it| it.len() > CONSUMERS) {
             return None;
         }
-        changed.insert(claim.key.clone(), (claim.revision, object));
+        changed.insert(claim.key.clone(), (claim, object));
     }
     Some(changed)
 }

@@ -1,7 +1,10 @@
 //! The managers of the fields that decisions change.
 
+use kontiki_kinds::by_resource;
+use kontiki_registry::testing::{component, create_op, ready};
+use kontiki_registry::{Actor, header_of, render};
 use kontiki_scheduler::Grant;
-use kontiki_state::{Command, Key, Proposal, State};
+use kontiki_state::{Command, Proposal, State};
 
 use super::devices::{Binding, give, group};
 use super::*;
@@ -13,11 +16,7 @@ fn with_pod() -> (State, PodRef) {
         "spec": {"containers": [{"name": "c", "image": "i"}]}, "status": {"phase": "Pending"}});
     let kind = by_resource("pods").unwrap();
     Writer::new(kind, "kube-controller-manager", "2026-01-01T00:00:00Z").update(None, &mut pod);
-    let op = Op::Create {
-        key: Key::new("pods", "default", "web"),
-        header: header_of(kind, &pod),
-        bytes: stored::canonical(pod),
-    };
+    let op = create_op(kind, pod);
     let mut state = State::new();
     apply(&mut state, 1, vec![op]);
     let pod = PodRef {
@@ -26,6 +25,10 @@ fn with_pod() -> (State, PodRef) {
         uid: "u1".into(),
     };
     (state, pod)
+}
+
+fn scheduler(state: &State, now_ms: u64) -> Component {
+    component(&state.snapshot(), now_ms, 0, Actor::Scheduler)
 }
 
 fn apply(state: &mut State, index: u64, ops: Vec<Op>) {
@@ -49,8 +52,14 @@ fn managers(state: &State) -> Vec<(String, String)> {
 /// What was written without decoding all of it is what writing all of it gives.
 fn assert_canonical(pod: &Object) {
     let kind = by_resource("pods").unwrap();
-    assert_eq!(header_of(kind, &pod.value()), pod.header);
-    assert_eq!(stored::canonical(pod.value()), pod.bytes());
+    let whole = render(
+        pod.key.clone(),
+        header_of(kind, &pod.value()),
+        pod.value(),
+        0,
+        0,
+    );
+    assert_eq!((&whole.header, whole.bytes()), (&pod.header, pod.bytes()));
 }
 
 #[test]
@@ -67,16 +76,16 @@ fn a_condition_is_the_schedulers_and_a_binding_is_nobodys() {
         let pod = state.snapshot().find("pods", "default", "web").unwrap();
         pod.value()["status"]["conditions"][0]["observedGeneration"].clone()
     };
-    let ops = place(&state.snapshot(), &waits, 1_767_225_600_000).ops;
+    let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &waits)).ops;
     apply(&mut state, 2, ops);
     assert_eq!(generation(&state), 1);
-    let scheduler = (FIELD_MANAGER.to_owned(), "status".to_owned());
-    assert_eq!(managers(&state), [creator.clone(), scheduler]);
+    let owner = ("kube-scheduler".to_owned(), "status".to_owned());
+    assert_eq!(managers(&state), [creator.clone(), owner]);
     let bind = Decision::Bind {
         pod,
         node: "n1".into(),
     };
-    let ops = place(&state.snapshot(), &bind, 1_767_225_601_000).ops;
+    let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     let before = managers(&state);
     apply(&mut state, 3, ops);
     assert_eq!(managers(&state), before);
@@ -98,14 +107,14 @@ fn a_nomination_ends_with_the_binding() {
         let pod = state.snapshot().find("pods", "default", "web").unwrap();
         pod.value()["status"].get("nominatedNodeName").cloned()
     };
-    let ops = place(&state.snapshot(), &preempts, 1_767_225_600_000).ops;
+    let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &preempts)).ops;
     apply(&mut state, 2, ops);
     assert_eq!(nominated(&state), Some(json!("n1")));
     let bind = Decision::Bind {
         pod,
         node: "n1".into(),
     };
-    let ops = place(&state.snapshot(), &bind, 1_767_225_601_000).ops;
+    let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     apply(&mut state, 3, ops);
     assert_eq!(nominated(&state), None);
     assert_canonical(&state.snapshot().find("pods", "default", "web").unwrap());
@@ -125,11 +134,7 @@ fn pods_that_share_a_claim_get_it_together_and_none_gets_what_was_freed() {
         let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
             "metadata": {"name": name, "namespace": "default", "uid": name},
             "spec": {}, "status": {"allocation": allocation}});
-        Op::Create {
-            key: Key::new(CLAIMS, "default", name),
-            header: header_of(kind, &claim),
-            bytes: stored::canonical(claim),
-        }
+        create_op(kind, claim)
     };
     let mut state = State::new();
     apply(&mut state, 1, claims.into_iter().map(create).collect());
@@ -155,9 +160,9 @@ fn pods_that_share_a_claim_get_it_together_and_none_gets_what_was_freed() {
     ];
     let mut groups = group(bindings);
     assert_eq!(groups.len(), 2);
-    let (ops, refused) = give(&state.snapshot(), &mut groups[0], 0);
+    let (ops, refused) = ready(give(&mut scheduler(&state, 0), &mut groups[0]));
     assert_eq!((ops.len(), refused.len()), (0, 1));
-    let (ops, refused) = give(&state.snapshot(), &mut groups[1], 0);
+    let (ops, refused) = ready(give(&mut scheduler(&state, 0), &mut groups[1]));
     assert_eq!((ops.len(), refused.len()), (2, 0));
     apply(&mut state, 2, ops);
     let shared = state.snapshot().find(CLAIMS, "default", "shared").unwrap();
@@ -173,17 +178,13 @@ fn a_bound_pod_shows_the_zone_of_its_node() {
     let zone = "topology.kubernetes.io/zone";
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": {zone: "z1"}}});
     let kind = by_resource("nodes").unwrap();
-    let op = Op::Create {
-        key: Key::new("nodes", "", "n1"),
-        header: header_of(kind, &node),
-        bytes: stored::canonical(node),
-    };
+    let op = create_op(kind, node);
     apply(&mut state, 2, vec![op]);
     let bind = Decision::Bind {
         pod,
         node: "n1".into(),
     };
-    let ops = place(&state.snapshot(), &bind, 1_767_225_601_000).ops;
+    let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     apply(&mut state, 3, ops);
     let pod = state.snapshot().find("pods", "default", "web").unwrap();
     assert_eq!(pod.value()["metadata"]["labels"], json!({zone: "z1"}));

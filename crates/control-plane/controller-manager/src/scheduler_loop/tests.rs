@@ -7,10 +7,9 @@ use std::sync::{Mutex, PoisonError};
 use kontiki_base::clock::Clock;
 use kontiki_base::random::SeededRandom;
 use kontiki_controllers::Settings;
-use kontiki_controllers::commit::header_of;
 use kontiki_kinds::by_resource;
+use kontiki_registry::testing::create_op;
 use kontiki_replication::ReadError;
-use kontiki_scheme::stored;
 use kontiki_state::{Command, Key, Op, Origin, Precondition, Revision, State, Store};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -54,12 +53,7 @@ fn apply(store: &Store, index: &AtomicU64, proposal: Proposal) -> Vec<OpResult> 
 
 fn creation(resource: &str, object: Value) -> Op {
     let kind = by_resource(resource).unwrap();
-    let text = |name: &str| object["metadata"][name].as_str().unwrap_or_default();
-    Op::Create {
-        key: Key::new(resource, text("namespace"), text("name")),
-        header: header_of(kind, &object),
-        bytes: stored::canonical(object),
-    }
+    create_op(kind, object)
 }
 
 fn pod(name: &str, node: Option<&str>) -> Op {
@@ -228,7 +222,8 @@ async fn schedule_for_long<B: ReplicatedStore + Clone>(backend: B) {
         random: Arc::new(SeededRandom::new(5)),
         settings: Arc::new(Settings::default),
         heartbeats: Arc::new(|_| None),
-        admission: Arc::new(crate::Unadmitted),
+        admission: Arc::new(kontiki_registry::AdmitAll),
+        service_ranges: Default::default(),
         profiles: Vec::new(),
         ask: Arc::new(|_| Box::pin(std::future::ready(Err("nobody answers".to_owned())))),
         only: None,

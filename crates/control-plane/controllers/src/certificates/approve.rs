@@ -2,6 +2,7 @@
 
 use kontiki_kinds::auth::certificate_signing_request::pem;
 use kontiki_policy::rbac::Ask;
+use kontiki_scheme::kind::Subresource;
 
 use super::{NODE_CLIENT_SIGNER, Request, add_condition, has, is_issued, rights, sign};
 use crate::Error;
@@ -40,7 +41,7 @@ pub(super) fn approve(view: &View<'_>, request: &Request, plan: &mut Plan) -> Re
             ..Ask::default()
         };
         if rights::may(view, user, groups, &ask)? {
-            plan.edit_status(&request.object, |value| {
+            plan.edit_subresource(&request.object, Some(Subresource::Approval), |value| {
                 add_condition(view, value, "Approved", "AutoApproved", message);
             });
             return Ok(());

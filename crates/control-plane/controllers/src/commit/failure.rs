@@ -4,6 +4,7 @@
 //! A reconcile does not know yet whether admission accepts its pods, so it plans their creation and removes the condition. If
 //! they are refused, this module adds the condition again in the same write, so the status does not flap.
 
+use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Snapshot};
 use serde_json::{Value, json};
 
@@ -27,7 +28,7 @@ pub fn note(snapshot: &Snapshot, writes: &mut Vec<Write>, about: &Key, why: &str
     };
     let old = stored.value();
     let planned = writes.iter().position(
-        |write| matches!(write, Write::Update { key, status_only: true, .. } if key == about),
+        |write| matches!(write, Write::Update { key, subresource: Some(Subresource::Status), .. } if key == about),
     );
     let (revision, mut new) = match planned.map(|idx| writes.remove(idx)) {
         Some(Write::Update {
@@ -61,7 +62,7 @@ pub fn note(snapshot: &Snapshot, writes: &mut Vec<Write>, about: &Key, why: &str
             key: about.clone(),
             revision,
             object: new,
-            status_only: true,
+            subresource: Some(Subresource::Status),
         });
     }
 }

@@ -7,6 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::Work;
 use super::node_pods::is_bound;
 use super::template::failures_before;
+use crate::plan::CreateReport;
 use crate::pods::{available_in_ms, is_ready, phase};
 use crate::scaled::scaled;
 use crate::view::{Found, ms_of};
@@ -78,7 +79,8 @@ impl Work<'_> {
         if self.room > 0 {
             self.room -= 1;
             let pod = self.new_pod(node, n_failures);
-            self.plan.create_announced(&pod, &self.set);
+            self.plan
+                .create_for_owner(&pod, CreateReport::pod(&self.set));
         }
     }
 

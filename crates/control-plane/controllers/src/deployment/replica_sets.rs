@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{REVISION, Work};
 use crate::hash::template_hash;
-use crate::plan::{Plan, to_value};
+use crate::plan::{CreateReport, Plan, to_value};
 use crate::pods::controller_ref;
 use crate::view::{Found, ms_of};
 
@@ -160,7 +160,11 @@ impl Set {
                     _ => format!("Scaled up replica set {name} from 0 to {replicas}"),
                 };
                 let failure = format!("Failed to create new replica set \"{name}\": ");
-                plan.create_set(&self.set, deployment, &success, &failure);
+                let report = CreateReport::new(deployment, &success, &failure)
+                    .success_reason("ScalingReplicaSet")
+                    .set_condition_on_failure()
+                    .cancel_owner_update_on_failure();
+                plan.create_for_owner(&self.set, report);
             }
             Some(object) if self.deleted => plan.delete(object),
             Some(object) => plan.edit(object, |value| {

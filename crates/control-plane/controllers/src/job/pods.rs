@@ -10,7 +10,7 @@ use super::failure_policy::Verdict;
 use super::indexes::{INDEX, Indexes, index_of, parse};
 use super::per_index::Failures;
 use super::{FINALIZER, Work};
-use crate::plan::Plan;
+use crate::plan::{CreateReport, Plan};
 use crate::pods::{
     burst, controller_ref, deletion_rank, ended_ms, from_template, is_active, is_finished,
     name_prefix, name_prefix_with, phase,
@@ -185,7 +185,8 @@ impl Work<'_> {
                 }
             }
         }
-        self.plan.create_announced(&pod, &self.job);
+        self.plan
+            .create_for_owner(&pod, CreateReport::pod(&self.job));
     }
 
     fn failures(&self, index: i32) -> Failures {

@@ -1,12 +1,13 @@
 //! What a new leader makes of the default roles, from nothing and from what people changed.
 
 use kontiki_kinds::Kinds;
+use kontiki_registry::testing::{fixture_writer, ready};
 use kontiki_state::{Command, Proposal, Store};
 
 use super::*;
 use crate::Write;
 use crate::cluster_role_aggregation::ClusterRoleAggregation;
-use crate::commit::{Stamp, commit};
+use crate::commit::commit;
 use crate::view::Settings;
 
 const ROLES: &str = "clusterroles.rbac.authorization.k8s.io";
@@ -37,15 +38,13 @@ impl World {
 
     fn carry_out(&self, writes: Vec<Write>) {
         let snapshot = self.0.snapshot();
-        let mut next = snapshot.revision();
-        let mut stamp = Stamp {
-            now_ms: 0,
-            bits: &mut || {
-                next += 1;
-                next
-            },
-        };
-        let ops = commit(&Kinds::built_in(), &snapshot, writes, "test", &mut stamp).ops;
+        let ops = ready(commit(
+            &Kinds::built_in(),
+            fixture_writer(&snapshot, 0, snapshot.revision()),
+            writes,
+            false,
+        ))
+        .ops;
         let proposals = vec![Proposal::batch(ops)];
         self.0
             .apply(snapshot.index() + 1, 1, &Command::Batch { proposals });

@@ -17,6 +17,7 @@ use serde_json::json;
 use super::Work;
 use super::identity::ordinal;
 use crate::Error;
+use crate::plan::CreateReport;
 use crate::pods::controller_ref;
 use crate::view::{Found, controller_of};
 
@@ -141,7 +142,8 @@ impl Work<'_> {
             let told = format!("Claim {{}} Pod {pod} in StatefulSet {}", self.set.name());
             let success = format!("create {told} success");
             let failure = format!("create {} failed error: ", told.replacen("{}", &name, 1));
-            self.plan.create_told(&claim, &self.set, &success, &failure);
+            self.plan
+                .create_for_owner(&claim, CreateReport::new(&self.set, &success, &failure));
         }
         Ok(true)
     }

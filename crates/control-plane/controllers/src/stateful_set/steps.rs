@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::identity::{self, ordinal, revision_of};
 use super::{BURST, Work};
 use crate::Error;
+use crate::plan::CreateReport;
 use crate::pods::{is_finished, phase};
 use crate::scaled::scaled;
 use crate::view::Found;
@@ -209,7 +210,8 @@ impl Work<'_> {
         let name = pod.metadata.name.clone().unwrap_or_default();
         let success = format!("{} successful", told("{}"));
         let failure = format!("{} failed error: ", told(&name));
-        self.plan.create_told(&pod, &self.set, &success, &failure);
+        self.plan
+            .create_for_owner(&pod, CreateReport::new(&self.set, &success, &failure));
         self.room -= 1;
     }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kontiki_controllers::{Certificate, CertificateSigner};
 use serde_json::{Value, json};
 
@@ -13,14 +15,26 @@ const HOUR_MS: u64 = 3_600_000;
 /// Asks for a certificate of `system:node:n1` in `system:nodes`.
 const NODE_REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIcU1JR1NBZ0VBTURBeEZUQVRCZ05WQkFvTURITjVjM1JsYlRwdWIyUmxjekVYTUJVR0ExVUVBd3dPYzNsegpkR1Z0T201dlpHVTZiakV3V1RBVEJnY3Foa2pPUFFJQkJnZ3Foa2pPUFFNQkJ3TkNBQVI1enJ3eGh0RytZdkowCmNDd2EwTXhmRCtjbFB1NmphMndwWmErN0FNNHV0UG1HbGUyUzdzYXJ3WlJwdDVOWEFxNTRZdUNBN0kvOTVONHYKVWtjQS80d01vQUF3Q2dZSUtvWkl6ajBFQXdJRFJ3QXdSQUlnT2xBUXduNVk5dEtuV3hYMjRFZ2R2RkxPTkNRKwp5TkxQNWFKVE9XSGNmOThDSUhNM2V1V3NwT0VXMTlVN3JrVUE2WGVqY3I2TTljU3gzbUd2dDZTRGljRU0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==";
 
-/// Signs by telling what it was asked to sign.
+const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
+MIHYMIGLAhR71t+Beuwuho5SICH8ZgaLuXfCFjAFBgMrZXAwDzENMAsGA1UEAwwE
+dGVzdDAeFw0yNjEyMjYxMzE4MTlaFw0yNjEyMjcxMzE4MTlaMA8xDTALBgNVBAMM
+BHRlc3QwKjAFBgMrZXADIQBNnF9+bTfuY1y195qEh/18G3kkU6NID2T2LuFJ93EG
+EjAFBgMrZXADQQD+2TSZGp5BrlTdB4/xJWFeV/MhV0ungkPwUKGBS60RbQrX4+vU
++Jq0fFP826pak1RjFfvUCAln6pYkKWH11yEH
+-----END CERTIFICATE-----
+";
+
+/// Returns a fixed certificate, preceded by a line that describes what it was asked to sign.
 #[derive(Debug)]
 pub struct Says;
 
 impl CertificateSigner for Says {
     fn sign(&self, certificate: &Certificate<'_>) -> Result<String, String> {
         let life_s = (certificate.not_after_ms - certificate.not_before_ms) / 1000;
-        Ok(format!("{} for {life_s}", certificate.usages.join("+")))
+        Ok(format!(
+            "{} for {life_s}\n{CERTIFICATE}",
+            certificate.usages.join("+")
+        ))
     }
 }
 
@@ -48,7 +62,7 @@ pub fn ask(world: &mut World, name: &str, signer: &str, usage: &str) {
 pub fn decide(world: &mut World, name: &str, word: &str) {
     let now = kontiki_apimachinery::time::rfc3339(world.now_ms);
     world.edit(REQUESTS, "", name, |request| {
-        let condition = json!({"type": word, "status": "True", "lastUpdateTime": now});
+        let condition = json!({"type": word, "status": "True", "lastUpdateTime": now, "lastTransitionTime": now});
         request["status"] = json!({"conditions": [condition]});
     });
     world.settle();
@@ -77,11 +91,9 @@ fn a_nodes_own_request_is_approved_and_signed_once_it_may_be() {
     let status = status(&world, "n1");
     assert_eq!(status["conditions"][0]["type"], "Approved");
     assert_eq!(status["conditions"][0]["reason"], "AutoApproved");
-    // "digital signature+client auth for 3900": an hour, and five minutes before.
-    assert_eq!(
-        status["certificate"],
-        "ZGlnaXRhbCBzaWduYXR1cmUrY2xpZW50IGF1dGggZm9yIDM5MDA="
-    );
+    // An hour, and five minutes before it.
+    let expected = format!("digital signature+client auth for 3900\n{CERTIFICATE}");
+    assert_eq!(status["certificate"], STANDARD.encode(expected));
 }
 
 #[test]

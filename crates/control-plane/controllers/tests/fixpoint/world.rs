@@ -5,15 +5,20 @@
 //! it finds no watch tells of.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use kontiki_apimachinery::time;
-use kontiki_controllers::commit::{Stamp, draft, header_of, settle};
+use kontiki_base::random::SeededRandom;
+use kontiki_base::status::{Reason, Status};
+use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
     Answer, Answers, CONTROLLERS, Error, Plan, Propagation, Question, Settings, View, Write,
     defined,
 };
 use kontiki_kinds::{Kinds, by_resource};
-use kontiki_scheme::stored;
+use kontiki_registry::testing::{fixture_writer, ready, update_op};
+use kontiki_registry::{Actor, Admission, Attributes, Component, Operation, Registry};
 use kontiki_state::{
     Command, Key, Object, Op, OpResult, Origin, Precondition, Proposal, Snapshot, State,
 };
@@ -54,6 +59,32 @@ pub struct World {
     pub api: Option<Api>,
     answers: Answers,
     news: News,
+}
+
+/// Admission that rejects the creates of one resource.
+struct RejectCreates(Option<&'static str>);
+
+impl Admission for RejectCreates {
+    fn handles(&self, write: &Attributes<'_>) -> bool {
+        write.operation == Operation::Create && self.0 == Some(write.kind.resource())
+    }
+
+    fn mutate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        _: &'a mut Value,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async { Err(Status::new(Reason::Forbidden, "it is refused")) })
+    }
+
+    fn validate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        _: Option<&'a Value>,
+        _: &'a mut Vec<Op>,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        unreachable!("the mutating phase rejects the write")
+    }
 }
 
 impl World {
@@ -133,37 +164,31 @@ impl World {
 
     /// Commits what a user writes.
     pub fn commit(&mut self, writes: Vec<Write>, atomic: bool) {
-        self.commit_as("kubectl", writes, atomic);
+        self.commit_as(
+            fixture_writer(&self.snapshot(), self.now_ms, self.bits),
+            writes,
+            atomic,
+        );
     }
 
     /// Returns whether all is done.
-    fn commit_as(&mut self, manager: &str, writes: Vec<Write>, atomic: bool) -> bool {
-        let snapshot = self.state.snapshot();
-        let bits = &mut self.bits;
-        let mut draw = || {
-            *bits = bits
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1_442_695_040_888_963_407);
-            *bits ^ (*bits >> 33)
-        };
-        let mut stamp = Stamp {
-            now_ms: self.now_ms,
-            bits: &mut draw,
-        };
-        let mut drafts = draft(&self.kinds, &snapshot, writes, manager, &mut stamp);
-        for write in std::mem::take(&mut drafts.writes) {
-            let created = match &write {
-                Write::Create { resource, .. } => Some(&**resource),
-                _ => None,
-            };
-            if created.is_some() && created == self.refuses {
-                drafts.refuse(write, "it is refused".to_owned())
-            } else {
-                drafts.writes.push(write)
-            }
-        }
-        let committed = settle(&self.kinds, &snapshot, drafts, manager, self.now_ms);
-        let is_whole = committed.refused.is_empty() && !committed.is_cut;
+    fn commit_as(&mut self, writer: Component, writes: Vec<Write>, atomic: bool) -> bool {
+        // Only creates advance the seed, so that generated names do not depend on how often other writes were repeated.
+        self.bits += u64::from(
+            writes
+                .iter()
+                .any(|write| matches!(write, Write::Create { .. })),
+        );
+        let committed = ready(commit(&self.kinds, writer, writes, atomic));
+        let invalid = committed
+            .rejections
+            .iter()
+            .find(|status| status.reason == Reason::Invalid);
+        assert!(
+            invalid.is_none(),
+            "a controller wrote an invalid object: {invalid:?}"
+        );
+        let is_whole = committed.rejections.is_empty() && !committed.is_truncated;
         if committed.ops.is_empty() {
             return is_whole;
         }
@@ -177,8 +202,8 @@ impl World {
         let write = Write::Create {
             resource: resource.into(),
             object,
-            announce: None,
-            unowned: false,
+            report: None,
+            ownership: kontiki_registry::Ownership::AllFields,
         };
         self.commit(vec![write], false);
     }
@@ -216,7 +241,7 @@ impl World {
                 key,
                 revision,
                 object,
-                status_only: false,
+                subresource: None,
             }],
             false,
         );
@@ -332,8 +357,18 @@ impl World {
             if !plan.atomic || n_writes == 0 {
                 writes.truncate(n_writes);
             }
-            let manager = CONTROLLERS[job.0].field_manager();
-            if !self.commit_as(manager, writes, plan.atomic) {
+            let controller = CONTROLLERS[job.0];
+            let actor = Actor::Controller {
+                name: controller.name(),
+                field_manager: controller.field_manager(),
+            };
+            let registry = Registry::new(
+                self.snapshot(),
+                self.now_ms,
+                Arc::new(SeededRandom::new(self.bits)),
+            );
+            let writer = Component::new(registry, actor, Arc::new(RejectCreates(self.refuses)));
+            if !self.commit_as(writer, writes, plan.atomic) {
                 self.news.come_back(job, self.now_ms);
             }
             self.dies_after = self.dies_after.map(|left| left - n_writes);
@@ -424,14 +459,7 @@ impl World {
             } else {
                 continue;
             }
-            let header = header_of(kind, &pod);
-            let bytes = stored::canonical(pod);
-            ops.push(Op::Update {
-                key: object.key.clone(),
-                pre,
-                header,
-                bytes,
-            });
+            ops.push(update_op(kind, object.revision, pod));
         }
         if !ops.is_empty() {
             self.apply(Proposal::batch(ops));

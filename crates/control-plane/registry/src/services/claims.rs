@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::random::Random;
+use kontiki_base::resources::{CLUSTER_IP_CLAIMS, IP_ADDRESSES, NODE_PORT_CLAIMS};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{Header, Key, Op, Precondition, Snapshot};
@@ -14,11 +15,8 @@ use serde_json::{Value, json};
 
 use super::fields::Needs;
 use super::networks::{Network, networks};
-use crate::server::ApiServer;
+use crate::registry::Registry;
 
-const IPS: &str = "clusterips.internal";
-const PORTS: &str = "nodeports.internal";
-const ADDRESSES: &str = "ipaddresses.networking.k8s.io";
 /// The label of an IPAddress with the name of the component that has created it.
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 /// What it says where upstream's allocator made it for a Service. Such an object comes from another cluster, and keeps no
@@ -27,29 +25,22 @@ const ALLOCATOR: &str = "ipallocator.k8s.io";
 /// Random picks before a search from one end to the other.
 const PICKS: usize = 16;
 
-/// The claims that a write of a Service takes and gives back.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Claims {
-    /// Operations for the Service's transaction.
-    pub(crate) ops: Vec<Op>,
-}
-
 /// The addresses of the cluster, as this replica knows them, for one Service.
 pub(super) struct Pool<'a> {
-    server: &'a ApiServer,
+    registry: &'a Registry,
     kind: &'a Kind,
-    snapshot: Snapshot,
+    snapshot: &'a Snapshot,
     service: Value,
     /// Picked for this Service already.
     picked: BTreeSet<String>,
 }
 
 impl<'a> Pool<'a> {
-    pub(super) fn new(server: &'a ApiServer, kind: &'a Kind, service: &Value) -> Self {
+    pub(super) fn new(registry: &'a Registry, kind: &'a Kind, service: &Value) -> Self {
         let service = json!({"metadata": service["metadata"]});
-        let snapshot = server.store().snapshot();
+        let snapshot = &registry.snapshot;
         Self {
-            server,
+            registry,
             kind,
             snapshot,
             service,
@@ -58,22 +49,22 @@ impl<'a> Pool<'a> {
     }
 
     fn random(&self) -> &dyn Random {
-        &*self.server.options().random
+        &*self.registry.random
     }
 
     fn is_free(&self, resource: &str, name: &str) -> bool {
         // People and their controllers keep an address to themselves by an object of its name.
         let is_kept = || {
-            let address = self.snapshot.find(ADDRESSES, "", name);
+            let address = self.snapshot.find(IP_ADDRESSES, "", name);
             address.is_some_and(|it| it.header.label(MANAGED_BY) != Some(ALLOCATOR))
         };
         !self.picked.contains(name)
             && self.snapshot.find(resource, "", name).is_none()
-            && (resource != IPS || !is_kept())
+            && (resource != CLUSTER_IP_CLAIMS || !is_kept())
     }
 
     fn networks(&self, family: &str) -> Vec<Network> {
-        networks(self.server.options(), &self.snapshot, family)
+        networks(&self.registry.service_ranges, self.snapshot, family)
     }
 
     /// Whether the cluster has addresses of a family.
@@ -85,7 +76,7 @@ impl<'a> Pool<'a> {
     pub(super) fn free_ip(&mut self, family: &str) -> Result<String, Status> {
         for network in self.networks(family) {
             let low = 256.min(network.last / 16);
-            let ip = self.pick(IPS, low, network.last, |offset| {
+            let ip = self.pick(CLUSTER_IP_CLAIMS, low, network.last, |offset| {
                 network.at(offset).to_string()
             });
             if let Some(ip) = ip {
@@ -98,10 +89,10 @@ impl<'a> Pool<'a> {
 
     /// A free NodePort.
     pub(super) fn free_port(&mut self) -> Result<u16, Status> {
-        let range = self.server.options().node_ports.clone();
+        let range = self.registry.service_ranges.node_ports.clone();
         let (start, end) = (u32::from(*range.start()), u32::from(*range.end()));
         let low = 86.min((end - start) / 32);
-        let port = self.pick(PORTS, low, end - start + 1, |offset| {
+        let port = self.pick(NODE_PORT_CLAIMS, low, end - start + 1, |offset| {
             (start + offset).to_string()
         });
         port.and_then(|port| port.parse().ok())
@@ -118,7 +109,7 @@ impl<'a> Pool<'a> {
         let span = u64::from(end.saturating_sub(low).max(1));
         let random = (0..PICKS).map(|_| low + self.random().below(span) as u32);
         let picks: Vec<u32> = random.filter(|offset| *offset < end).collect();
-        let first = if resource == IPS { 1 } else { 0 };
+        let first = if resource == CLUSTER_IP_CLAIMS { 1 } else { 0 };
         let mut names = picks
             .into_iter()
             .chain(low.max(first)..end)
@@ -134,7 +125,7 @@ impl<'a> Pool<'a> {
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
         let networks = self.networks(family);
         let why = if networks.iter().any(|network| network.has(ip)) {
-            if self.is_free(IPS, ip) {
+            if self.is_free(CLUSTER_IP_CLAIMS, ip) {
                 return Ok(());
             }
             "provided IP is already allocated".to_owned()
@@ -153,14 +144,14 @@ impl<'a> Pool<'a> {
     }
 
     pub(super) fn check_port(&self, at: usize, port: u16) -> Result<(), Status> {
-        let range = self.server.options().node_ports.clone();
+        let range = self.registry.service_ranges.node_ports.clone();
         let detail = if !range.contains(&port) {
             format!(
                 "provided port is not in the valid range. The range of valid ports is {}-{}",
                 range.start(),
                 range.end()
             )
-        } else if self.is_free(PORTS, &port.to_string()) {
+        } else if self.is_free(NODE_PORT_CLAIMS, &port.to_string()) {
             return Ok(());
         } else {
             "provided port is already allocated".to_owned()
@@ -178,13 +169,18 @@ impl<'a> Pool<'a> {
     }
 
     /// The operations from one set of addresses to another.
-    pub(super) fn into_claims(self, before: &Needs, after: &Needs) -> Claims {
+    pub(super) fn into_claims(self, before: &Needs, after: &Needs) -> Vec<Op> {
         let meta = Meta::of(&self.service);
         let (uid, owner) = (meta.uid(), format!("{}/{}", meta.namespace(), meta.name()));
         let named = |needs: &Needs| -> BTreeSet<(&'static str, String)> {
-            let ips = needs.ips.iter().map(|ip| (IPS, ip.clone()));
-            ips.chain(needs.ports.iter().map(|port| (PORTS, port.to_string())))
-                .collect()
+            let ips = needs.ips.iter().map(|ip| (CLUSTER_IP_CLAIMS, ip.clone()));
+            ips.chain(
+                needs
+                    .ports
+                    .iter()
+                    .map(|port| (NODE_PORT_CLAIMS, port.to_string())),
+            )
+            .collect()
         };
         let (before, after) = (named(before), named(after));
         let mut ops = Vec::new();
@@ -211,6 +207,6 @@ impl<'a> Pool<'a> {
                 });
             }
         }
-        Claims { ops }
+        ops
     }
 }

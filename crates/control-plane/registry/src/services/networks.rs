@@ -1,14 +1,32 @@
 //! The networks that service addresses are allocated from: the configured ones, and those of ServiceCIDRs.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
+use ipnet::{Ipv4Net, Ipv6Net};
 use kontiki_apimachinery::ip::Cidr;
+use kontiki_base::resources;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 
-use crate::server::Options;
+/// The configured ranges that Services get their addresses and ports from.
+#[derive(Debug, Clone)]
+pub struct ServiceRanges {
+    pub ipv4: Ipv4Net,
+    /// Set in a dual-stack cluster.
+    pub ipv6: Option<Ipv6Net>,
+    pub node_ports: RangeInclusive<u16>,
+}
 
-const CIDRS: &str = "servicecidrs.networking.k8s.io";
+impl Default for ServiceRanges {
+    fn default() -> Self {
+        Self {
+            ipv4: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16),
+            ipv6: None,
+            node_ports: 30000..=32767,
+        }
+    }
+}
 
 /// Addresses that Services may have.
 #[derive(PartialEq, Eq)]
@@ -20,21 +38,19 @@ pub(super) struct Network {
 }
 
 /// The networks of a family, `IPv4` or `IPv6`: the cluster's own first.
-pub(super) fn networks(options: &Options, snapshot: &Snapshot, family: &str) -> Vec<Network> {
+pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str) -> Vec<Network> {
     let is_v4 = family == "IPv4";
     let own = if is_v4 {
-        Some((options.service_cidr.0.into(), options.service_cidr.1))
+        Some((ranges.ipv4.addr().into(), ranges.ipv4.prefix_len()))
     } else {
-        options
-            .second_service_cidr
-            .map(|(address, prefix)| (address.into(), prefix))
+        ranges.ipv6.map(|net| (net.addr().into(), net.prefix_len()))
     };
     // A ServiceCIDR adds addresses and no family: nodes serve those of the cluster's settings.
     let Some(own) = own else {
         return Vec::new();
     };
     let mut all = vec![Network::new(own)];
-    for object in snapshot.list(CIDRS, None, None) {
+    for object in snapshot.list(resources::SERVICE_CIDRS, None, None) {
         let value = object.value();
         if !is_ready(&object, &value) {
             continue;

@@ -8,31 +8,34 @@ mod families;
 mod fields;
 mod networks;
 
-pub(crate) use claims::Claims;
 use claims::Pool;
 use fields::Needs;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::Op;
+pub use networks::ServiceRanges;
 use serde_json::Value;
 
-use crate::server::ApiServer;
+use crate::registry::Registry;
 
 /// Fills in the addresses that a Service needs, and says which claims that takes and gives back.
 pub(crate) fn allocate(
-    server: &ApiServer,
+    registry: &Registry,
     kind: &Kind,
     old: Option<&Value>,
     new: &mut Value,
-) -> Result<Claims, Status> {
+) -> Result<Vec<Op>, Status> {
     if !is_service(kind) || !new["spec"].is_object() {
-        return Ok(Claims::default());
+        return Ok(Vec::new());
+    }
+    let before = old.map(Needs::of).unwrap_or_default();
+    let mut pool = Pool::new(registry, kind, new);
+    if !registry.validates {
+        return Ok(pool.into_claims(&before, &Needs::of(new)));
     }
     if let Some(old) = old {
         fields::carry_over(new, old);
     }
-    let before = old.map(Needs::of).unwrap_or_default();
-    let mut pool = Pool::new(server, kind, new);
     if fields::wants_ip(new) {
         families::settle(new, old, &pool)?;
     }
@@ -42,15 +45,15 @@ pub(crate) fn allocate(
 }
 
 /// Gives back all that a Service had claimed.
-pub(crate) fn release_all(server: &ApiServer, kind: &Kind, old: &Value) -> Vec<Op> {
+pub(crate) fn release_all(registry: &Registry, kind: &Kind, old: &Value) -> Vec<Op> {
     if !is_service(kind) {
         return Vec::new();
     }
-    let pool = Pool::new(server, kind, old);
-    pool.into_claims(&Needs::of(old), &Needs::default()).ops
+    let pool = Pool::new(registry, kind, old);
+    pool.into_claims(&Needs::of(old), &Needs::default())
 }
 
 /// Whether objects of a kind need addresses.
-pub(crate) fn is_service(kind: &Kind) -> bool {
+pub fn is_service(kind: &Kind) -> bool {
     kind.kind() == "Service" && kind.group().is_empty()
 }

@@ -1,0 +1,276 @@
+//! [`Component`]: the whole write path for controllers, the scheduler and agents.
+
+mod pods;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources;
+use kontiki_base::status::Status;
+use kontiki_scheme::admission::Requester;
+use kontiki_scheme::deletion::{Propagation, is_finished};
+use kontiki_scheme::kind::{Kind, Subresource};
+use kontiki_scheme::managed_fields::Writer;
+use kontiki_state::{Key, Object, Op, Snapshot};
+use serde_json::{Value, json};
+
+use crate::admission::{Actor, Admission, Attributes, Operation};
+use crate::deletion::Deletion;
+use crate::registry::Registry;
+use crate::validation::differs;
+
+/// Which fields of a new object the component's field manager owns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ownership {
+    AllFields,
+    /// Only this label, so that users can apply their own version of the object without conflicts.
+    Label(&'static str),
+}
+
+/// Turns the writes of one component into operations, which the caller proposes. The futures only wait if an admission
+/// plugin does, for example for a webhook.
+pub struct Component {
+    pub registry: Registry,
+    /// Updates of ResourceQuotas. They must be committed in one transaction with the writes that caused them.
+    pub charges: Vec<Op>,
+    actor: Actor,
+    admission: Arc<dyn Admission>,
+    last_created: Option<Defaulted>,
+}
+
+/// Caches defaults and managed fields: the replicas of a workload are identical until they are named.
+struct Defaulted {
+    kind: Kind,
+    ownership: Ownership,
+    input: Value,
+    output: Value,
+}
+
+impl Component {
+    pub fn new(registry: Registry, actor: Actor, admission: Arc<dyn Admission>) -> Self {
+        Self {
+            registry,
+            charges: Vec::new(),
+            actor,
+            admission,
+            last_created: None,
+        }
+    }
+
+    pub fn snapshot(&self) -> &Snapshot {
+        &self.registry.snapshot
+    }
+
+    /// Creates an object. Returns no operations if its namespace is missing or terminating.
+    pub async fn create(
+        &mut self,
+        kind: &Kind,
+        object: Value,
+        ownership: Ownership,
+    ) -> Result<Vec<Op>, Status> {
+        let namespace = Meta::of(&object).namespace().to_owned();
+        if kind.namespaced()
+            && self
+                .snapshot()
+                .find(resources::NAMESPACES, "", &namespace)
+                .is_none_or(|found| found.header.deleting)
+        {
+            return Ok(Vec::new());
+        }
+        let mut object = self.defaulted(kind, object, ownership);
+        let name = Meta::of(&object).name().to_owned();
+        // Before allocation, which would find the addresses of a Service taken by the Service itself.
+        if self
+            .snapshot()
+            .find(kind.resource(), &namespace, &name)
+            .is_some()
+        {
+            return Err(Status::already_exists(kind.group(), kind.plural(), &name));
+        }
+        let write = Attributes {
+            actor: &self.actor,
+            operation: Operation::Create,
+            kind,
+            subresource: None,
+            namespace: &namespace,
+            name: &name,
+            old: None,
+        };
+        let has_plugins = self.admission.handles(&write);
+        self.mutate(&write, has_plugins, &mut object).await?;
+        self.registry.identify(&mut object);
+        let validated = self.registry.validate_create(kind, object, None)?;
+        let mut charges = self.charges.clone();
+        if has_plugins {
+            let write = Attributes {
+                name: Meta::of(&validated.object).name(),
+                ..write
+            };
+            self.admission
+                .validate(&write, Some(&validated.object), &mut charges)
+                .await?;
+        }
+        let ops = validated.encode()?.create();
+        self.charges = charges;
+        Ok(ops)
+    }
+
+    /// Replaces `stored` with `new`, or removes it if `new` has lost its last finalizer. Without a subresource, `new` may
+    /// change both the status and the rest of the object.
+    pub async fn update(
+        &mut self,
+        kind: &Kind,
+        stored: &Object,
+        mut new: Value,
+        subresource: Option<Subresource>,
+    ) -> Result<Vec<Op>, Status> {
+        let old = stored.value();
+        if kind.definition().is_none() && differs(&new, &old, &["metadata", "status"]) {
+            kind.default(&mut new);
+        }
+        if new == old {
+            return Ok(Vec::new());
+        }
+        if Meta::of(&new).is_tracked() {
+            let now = self.registry.timestamp();
+            let writer = Writer::new(kind, self.actor.field_manager(), &now);
+            match subresource {
+                Some(_) => writer.to(subresource).update(Some(&old), &mut new),
+                None => writer.update_parts(&old, &mut new),
+            }
+        }
+        let write = Attributes {
+            old: Some(&old),
+            ..attributes(
+                &self.actor,
+                Operation::Update,
+                kind,
+                subresource,
+                &stored.key,
+            )
+        };
+        let has_plugins = self.admission.handles(&write);
+        self.mutate(&write, has_plugins, &mut new).await?;
+        let validated = self
+            .registry
+            .validate_component_update(kind, subresource, new, &old)?;
+        let mut charges = self.charges.clone();
+        if has_plugins {
+            self.admission
+                .validate(&write, Some(&validated.object), &mut charges)
+                .await?;
+        }
+        let ops = if is_finished(&validated.object) {
+            self.registry.remove(kind, stored, &old)
+        } else {
+            validated.encode()?.update(stored.revision)
+        };
+        self.charges = charges;
+        Ok(ops)
+    }
+
+    /// Deletes `stored`, honouring its grace period and finalizers. `edit` makes changes that belong to the delete.
+    pub async fn delete(
+        &mut self,
+        kind: &Kind,
+        stored: &Object,
+        propagation: Option<Propagation>,
+        grace_seconds: Option<i64>,
+        edit: impl FnOnce(&mut Value),
+    ) -> Result<Vec<Op>, Status> {
+        let old = stored.value();
+        self.registry.admit_delete(kind, &old)?;
+        let write = Attributes {
+            old: Some(&old),
+            ..attributes(&self.actor, Operation::Delete, kind, None, &stored.key)
+        };
+        if self.admission.handles(&write) {
+            self.admission
+                .validate(&write, None, &mut self.charges)
+                .await?;
+        }
+        let mut new = old.clone();
+        edit(&mut new);
+        Ok(
+            match self
+                .registry
+                .mark_deleted(kind, new, &old, propagation, grace_seconds)
+            {
+                Deletion::Remove => self.registry.remove(kind, stored, &old),
+                Deletion::Mark(marked) => marked.encode()?.update(stored.revision),
+                Deletion::Unchanged => Vec::new(),
+            },
+        )
+    }
+
+    /// The mutating phase of admission: the kind's own hook, then the plugins.
+    async fn mutate(
+        &self,
+        write: &Attributes<'_>,
+        has_plugins: bool,
+        new: &mut Value,
+    ) -> Result<(), Status> {
+        self.registry.admit(
+            write.kind,
+            write.subresource,
+            Requester::default(),
+            new,
+            write.old,
+        )?;
+        if has_plugins {
+            self.admission.mutate(write, new).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the type, defaults and managed fields to a new object.
+    fn defaulted(&mut self, kind: &Kind, input: Value, ownership: Ownership) -> Value {
+        if let Some(last) = &self.last_created
+            && (&last.kind, last.ownership, &last.input) == (kind, ownership, &input)
+        {
+            return last.output.clone();
+        }
+        let mut output = input.clone();
+        output["apiVersion"] = kind.api_version().into();
+        output["kind"] = kind.kind().into();
+        kind.default(&mut output);
+        let now = self.registry.timestamp();
+        let writer = Writer::new(kind, self.actor.field_manager(), &now);
+        match ownership {
+            Ownership::AllFields => writer.update(None, &mut output),
+            Ownership::Label(label) => {
+                let mut owned =
+                    json!({"metadata": {"labels": {label: output["metadata"]["labels"][label]}}});
+                writer.update(None, &mut owned);
+                output["metadata"]["managedFields"] = owned["metadata"]["managedFields"].take();
+            }
+        }
+        self.last_created = Some(Defaulted {
+            kind: kind.clone(),
+            ownership,
+            input,
+            output: output.clone(),
+        });
+        output
+    }
+}
+
+fn attributes<'a>(
+    actor: &'a Actor,
+    operation: Operation,
+    kind: &'a Kind,
+    subresource: Option<Subresource>,
+    key: &'a Key,
+) -> Attributes<'a> {
+    Attributes {
+        actor,
+        operation,
+        kind,
+        subresource,
+        namespace: &key.namespace,
+        name: &key.name,
+        old: None,
+    }
+}

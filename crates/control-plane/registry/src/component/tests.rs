@@ -1,0 +1,167 @@
+//! Validation of components' writes, and of updates to objects that are stored although they are invalid.
+
+use kontiki_base::status::Reason;
+use kontiki_kinds::core::{namespace, pod};
+use kontiki_state::{Command, OpResult, Proposal, State};
+
+use super::*;
+use crate::testing::{component, create_op, ready};
+
+struct Cluster(State);
+
+impl Cluster {
+    /// A store with the namespace `default` and one pod, which is not validated.
+    fn with_pod(mut pod: Value) -> Self {
+        pod::KIND.default(&mut pod);
+        Writer::new(&pod::KIND, "kubectl", "2026-01-01T00:00:00Z").update(None, &mut pod);
+        let mut cluster = Self(State::new());
+        cluster.apply(vec![
+            create_op(&namespace::KIND, json!({"metadata": {"name": "default"}})),
+            create_op(&pod::KIND, pod),
+        ]);
+        cluster
+    }
+
+    fn apply(&mut self, ops: Vec<Op>) {
+        assert!(!ops.is_empty());
+        let proposals = vec![Proposal::transaction(ops)];
+        let applied = self.0.apply(
+            self.0.snapshot().index() + 1,
+            1,
+            &Command::Batch { proposals },
+        );
+        assert!(applied.results[0].iter().all(OpResult::is_done));
+    }
+
+    fn agent(&self) -> Component {
+        component(&self.0.snapshot(), 0, 1, Actor::Node("n1".into()))
+    }
+
+    fn pod(&self) -> Arc<Object> {
+        self.0.snapshot().find("pods", "default", "web").unwrap()
+    }
+
+    fn update(&self, edit: impl FnOnce(&mut Value)) -> Result<Vec<Op>, Status> {
+        let mut new = self.pod().value();
+        edit(&mut new);
+        ready(self.agent().update(&pod::KIND, &self.pod(), new, None))
+    }
+
+    fn report(&self, status: Value) -> Result<Vec<Op>, Status> {
+        ready(
+            self.agent()
+                .update_pod_status(&self.pod(), |_| Some(status)),
+        )
+    }
+}
+
+fn valid_pod() -> Value {
+    json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": "web", "namespace": "default", "uid": "u", "labels": {"a": "1"}, "finalizers": ["example.com/x"]},
+        "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i", "args": ["\"spec\":{"]}]},
+        "status": {"phase": "Pending"}})
+}
+
+/// A pod with a label that is too long, and a request above its limit.
+fn invalid_pod() -> Value {
+    let mut pod = valid_pod();
+    pod["metadata"]["labels"]["a"] = "x".repeat(64).into();
+    pod["spec"]["containers"][0]["resources"] =
+        json!({"requests": {"cpu": "2"}, "limits": {"cpu": "1"}});
+    pod
+}
+
+#[test]
+fn invalid_creates_updates_and_statuses_are_rejected() {
+    let cluster = Cluster::with_pod(valid_pod());
+    let create = ready(
+        cluster
+            .agent()
+            .create(&pod::KIND, invalid_pod(), Ownership::AllFields),
+    );
+    let update = cluster.update(|pod| pod["spec"]["hostNetwork"] = true.into());
+    let update_of_status = cluster.update(|pod| pod["status"]["podIPs"] = json!([{"ip": "x"}]));
+    let report = cluster.report(json!({"podIPs": [{"ip": "x"}]}));
+    for (result, field) in [
+        (create, "resources.requests"),
+        (update, "spec"),
+        (update_of_status, "status.podIPs"),
+        (report, "status.podIPs"),
+    ] {
+        let error = result.unwrap_err();
+        assert!(
+            error.reason == Reason::Invalid && error.message.contains(field),
+            "{error:?}"
+        );
+    }
+}
+
+#[test]
+fn stored_invalid_pod_can_be_updated_and_deleted() {
+    let mut cluster = Cluster::with_pod(invalid_pod());
+    cluster.apply(cluster.report(json!({"phase": "Running"})).unwrap());
+    cluster.apply(
+        cluster
+            .update(|pod| pod["metadata"]["labels"]["b"] = "2".into())
+            .unwrap(),
+    );
+
+    let old = cluster.pod().value();
+    let mut new = old.clone();
+    new["spec"]["containers"][0]["image"] = "other".into();
+    let registry = cluster.agent().registry;
+    registry
+        .validate_update(&pod::KIND, None, new.clone(), &old)
+        .unwrap();
+    new["metadata"]["labels"]["a"] = "y".repeat(64).into();
+    let error = registry
+        .validate_update(&pod::KIND, None, new, &old)
+        .unwrap_err();
+    assert!(
+        error.message.contains("yyy") && !error.message.contains("requests"),
+        "{error:?}"
+    );
+
+    cluster.apply(
+        ready(
+            cluster
+                .agent()
+                .delete(&pod::KIND, &cluster.pod(), None, None, |_| ()),
+        )
+        .unwrap(),
+    );
+    cluster.apply(ready(cluster.agent().finish_pod_deletion(&cluster.pod())).unwrap());
+    cluster.apply(
+        cluster
+            .update(|pod| pod["metadata"]["finalizers"] = json!([]))
+            .unwrap(),
+    );
+    assert_eq!(cluster.0.snapshot().count("pods"), 0);
+}
+
+#[test]
+fn partial_status_update_equals_a_full_one() {
+    let cluster = Cluster::with_pod(valid_pod());
+    let status = json!({"phase": "Running", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]});
+    let mut new = cluster.pod().value();
+    new["status"] = status.clone();
+    let full = ready(cluster.agent().update(
+        &pod::KIND,
+        &cluster.pod(),
+        new,
+        Some(Subresource::Status),
+    ));
+    assert_eq!(cluster.report(status).unwrap(), full.unwrap());
+}
+
+#[test]
+fn container_restart_is_validated_against_the_restart_policy() {
+    let status = |state: Value| json!({"containerStatuses": [{"name": "c", "state": state}]});
+    for (policy, is_valid) in [("Always", true), ("Never", false)] {
+        let mut pod = valid_pod();
+        pod["spec"]["restartPolicy"] = policy.into();
+        pod["status"] = status(json!({"terminated": {"exitCode": 1}}));
+        let result = Cluster::with_pod(pod).report(status(json!({"running": {}})));
+        assert_eq!(result.is_ok(), is_valid, "{policy}: {result:?}");
+    }
+}

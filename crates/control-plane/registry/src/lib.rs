@@ -1,0 +1,34 @@
+//! The write path: the only code that turns an API object into operations on the store.
+//!
+//! ```text
+//! default ▸ managed fields ▸ mutating admission ▸ name and uid ▸ prepare ▸ allocate ▸ validate ▸ validating admission ▸ encode
+//! ```
+//!
+//! [`Registry`] implements the steps. Operations can only be made from a [`Validated`] object, so no caller can skip
+//! validation. The API server calls the steps one by one for a client, because it adds authorization, version conversion and
+//! dry runs in between. Controllers, the scheduler and agents write through [`Component`], which runs them all.
+//!
+//! Not here: the admission plugins (`kontiki-apiserver`, behind [`Admission`]), proposing the operations, I/O, clocks.
+
+mod admission;
+mod binding;
+mod component;
+mod deletion;
+mod encoding;
+mod errors;
+mod names;
+mod registry;
+mod services;
+pub mod testing;
+mod validation;
+
+pub use admission::{Actor, Admission, AdmitAll, Attributes, Operation};
+pub use binding::{copy_topology_labels, set_pod_condition, validate_binding};
+pub use component::{Component, Ownership};
+pub use deletion::Deletion;
+pub use encoding::{Encoded, header_of, key_of, render};
+pub use errors::{MODIFIED, conflict, forbidden};
+pub use names::{NAME_ALPHABET, generate_name};
+pub use registry::Registry;
+pub use services::{ServiceRanges, is_service};
+pub use validation::Validated;
