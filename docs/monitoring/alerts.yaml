@@ -1,4 +1,4 @@
-# Alerts for Prometheus (rule_files). They take the job of replicas and gateways to be called "kontiki".
+# Alerts for Prometheus (rule_files). They assume that the scrape job of replicas and gateways is called "kontiki".
 # tests/clients/alerts.yaml shows when each of them fires, and what it says.
 groups:
   - name: kontiki

@@ -1,8 +1,8 @@
-//! The life of an object over Kontiki's gRPC API: list, create, watch and resume, conflict, delete.
+//! An object's lifecycle through Kontiki's gRPC API: list, create, watch and resume, conflict, delete.
 //!
 //! `cargo run -p kontiki-proto --example objects -- 127.0.0.1:6443 CA_FILE TOKEN_FILE`
 //!
-//! Another project generates the client from `proto/` with tonic-prost-build. What the calls mean stands in docs/grpc.md.
+//! Other projects can generate the client from `proto/` with tonic-prost-build. docs/grpc.md describes the calls.
 
 use std::error::Error;
 
@@ -26,7 +26,7 @@ const NAME: &str = "grpc-rust";
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 type Objects = ObjectServiceClient<InterceptedService<Channel, Bearer>>;
 
-/// Puts the token on every call.
+/// Adds the bearer token to every call.
 #[derive(Clone)]
 pub struct Bearer(MetadataValue<Ascii>);
 
@@ -38,7 +38,7 @@ impl Interceptor for Bearer {
     }
 }
 
-/// Names a ConfigMap or, without a name, all of them in the namespace.
+/// Refers to a ConfigMap or, with an empty name, to all ConfigMaps in the namespace.
 fn config_map(name: &str) -> Option<ObjectRef> {
     Some(ObjectRef {
         version: "v1".into(),
@@ -57,7 +57,7 @@ async fn connect(server: &str, ca_pem: &str, token: &str) -> Result<Objects> {
     Ok(ObjectServiceClient::with_interceptor(channel, bearer))
 }
 
-/// All names of a collection, a page at a time.
+/// Lists the names of all ConfigMaps, page by page.
 async fn names(objects: &mut Objects) -> Result<Vec<String>> {
     let (mut names, mut page_token) = (Vec::new(), String::new());
     loop {
@@ -77,7 +77,7 @@ async fn names(objects: &mut Objects) -> Result<Vec<String>> {
     }
 }
 
-/// Follows the collection until all that is there was told; answers with the token that resumes after it.
+/// Watches until all existing objects have been sent, and returns the resume token at that point.
 async fn present(objects: &mut Objects) -> Result<String> {
     let request = WatchRequest {
         r#ref: config_map(""),
@@ -92,7 +92,7 @@ async fn present(objects: &mut Objects) -> Result<String> {
     Err("the watch ended early".into())
 }
 
-/// The first event of the object after a token: nothing in between is lost, whichever replica answers.
+/// Returns the object's first event after a resume token. No event is skipped, on any replica.
 async fn next_change(objects: &mut Objects, resume_token: String) -> Result<WatchResponse> {
     let request = WatchRequest {
         r#ref: config_map(""),
@@ -109,7 +109,7 @@ async fn next_change(objects: &mut Objects, resume_token: String) -> Result<Watc
     Err("the watch ended early".into())
 }
 
-/// A failure's code, its reason and the name that it is about: what a program can read of it.
+/// Returns an error's status code, its reason, and the name of the object that it concerns.
 fn why(status: &Status) -> (Code, String, String) {
     let Some(info) = status.get_details_error_info() else {
         return (status.code(), String::new(), String::new());
@@ -142,7 +142,7 @@ pub async fn run(server: &str, ca_pem: &str, token: &str) -> Result<()> {
     assert_eq!(event.r#type(), Type::Added);
     println!("the watch resumed and saw it at {}", event.resume_token);
 
-    // Whoever writes says which revision he read, so that nobody's change is lost.
+    // The update carries the resourceVersion that was read, so it cannot overwrite a concurrent change.
     let mut changed: Value = serde_json::from_slice(&created.json)?;
     changed["data"]["key"] = "two".into();
     let update = UpdateRequest {
