@@ -1,9 +1,17 @@
-//! The hostile inputs that every server meets sooner or later, one row each: the answer that each gets, and that the
-//! server lives on with its memory in bounds. The numbers are those of the list that the project keeps of them.
+//! Malicious and malformed input, one table case each. A case checks the response, that the server stays healthy, and that
+//! its memory stays bounded. `KONTIKI_HOSTILE_ROW=N` runs only the cases numbered N.
 //!
-//! One server for the whole table, so that what one row leaves behind would show in the next.
+//! All cases share one server, so that damage from one case shows in the next.
+
+/// Builds a `Case` from an `async fn(&TestServer) -> Result<()>`.
+macro_rules! case {
+    ($number:literal, $description:literal, $check:ident) => {
+        Case::new($number, $description, |server| Box::pin($check(server)))
+    };
+}
 
 mod admission;
+mod auth;
 mod bodies;
 mod connections;
 mod extensions;
@@ -15,8 +23,7 @@ mod lists;
 mod nodes;
 mod patches;
 mod redirects;
-mod rights;
-mod streams;
+mod upgrades;
 
 use std::panic::AssertUnwindSafe;
 
@@ -24,38 +31,37 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::world::World;
+use crate::server::TestServer;
 
 const MIB: u64 = 1 << 20;
 
-/// One hostile input.
-pub struct Row {
-    /// Its number in the list.
+/// One kind of hostile input.
+pub struct Case {
+    /// Related cases share a number.
     pub number: u8,
-    /// What it is.
-    pub what: &'static str,
-    /// By how much the server's resident memory may grow meanwhile.
+    pub description: &'static str,
+    /// How much the server's resident memory may grow during the case.
     pub memory_bytes: u64,
-    /// Sends it and checks the answer.
-    pub check: for<'a> fn(&'a World) -> BoxFuture<'a, Result<()>>,
+    /// Sends the input and checks the response.
+    pub check: for<'a> fn(&'a TestServer) -> BoxFuture<'a, Result<()>>,
 }
 
-impl Row {
-    /// A row that takes no more memory than any request may.
+impl Case {
+    /// A case with the default memory allowance, which is enough for any single request.
     const fn new(
         number: u8,
-        what: &'static str,
-        check: for<'a> fn(&'a World) -> BoxFuture<'a, Result<()>>,
+        description: &'static str,
+        check: for<'a> fn(&'a TestServer) -> BoxFuture<'a, Result<()>>,
     ) -> Self {
         Self {
             number,
-            what,
+            description,
             memory_bytes: 96 * MIB,
             check,
         }
     }
 
-    /// A row whose many connections and streams take memory each.
+    /// Raises the memory allowance, for cases that open many connections or streams.
     const fn with_memory(self, memory_bytes: u64) -> Self {
         Self {
             memory_bytes,
@@ -64,53 +70,56 @@ impl Row {
     }
 }
 
-const TABLE: &[&[Row]] = &[
-    bodies::ROWS,
-    patches::ROWS,
-    lists::ROWS,
-    floods::ROWS,
-    connections::ROWS,
-    grpc::ROWS,
-    nodes::ROWS,
-    redirects::ROWS,
-    join::ROWS,
-    rights::ROWS,
-    streams::ROWS,
-    admission::ROWS,
-    extensions::ROWS,
-    leaks::ROWS,
+const ALL_CASES: &[&[Case]] = &[
+    bodies::CASES,
+    patches::CASES,
+    lists::CASES,
+    floods::CASES,
+    connections::CASES,
+    grpc::CASES,
+    nodes::CASES,
+    redirects::CASES,
+    join::CASES,
+    auth::CASES,
+    upgrades::CASES,
+    admission::CASES,
+    extensions::CASES,
+    leaks::CASES,
 ];
 
-async fn run(row: &Row, world: &World) -> Result<()> {
-    let before = world.mark_memory()?;
-    (row.check)(world).await?;
-    let grown = world.peak_bytes()?.saturating_sub(before);
+async fn run(case: &Case, server: &TestServer) -> Result<()> {
+    let before = server.reset_peak_memory()?;
+    (case.check)(server).await?;
+    let grown = server.peak_bytes()?.saturating_sub(before);
     ensure!(
-        grown <= row.memory_bytes,
+        grown <= case.memory_bytes,
         "memory grew by {} MiB, more than {} MiB",
         grown / MIB,
-        row.memory_bytes / MIB
+        case.memory_bytes / MIB
     );
-    world.lives().await.context("afterwards")
+    server
+        .check_health()
+        .await
+        .context("health check after the case")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hostile_input_gets_its_answer_and_the_server_lives_on() {
-    let world = World::start(|config| config.allow_loopback_extensions = true).await;
+async fn server_survives_hostile_input() {
+    let server = TestServer::start(|config| config.allow_loopback_extensions = true).await;
     let only = std::env::var("KONTIKI_HOSTILE_ROW").ok();
     let mut failures = Vec::new();
-    for row in TABLE.iter().copied().flatten() {
-        let name = format!("{}: {}", row.number, row.what);
+    for case in ALL_CASES.iter().copied().flatten() {
+        let name = format!("{}: {}", case.number, case.description);
         if only
             .as_ref()
-            .is_some_and(|only| *only != row.number.to_string())
+            .is_some_and(|only| *only != case.number.to_string())
         {
             continue;
         }
-        eprintln!("row {name}");
-        // A wait in vain panics: the rows behind it are run all the same.
-        let outcome = AssertUnwindSafe(run(row, &world)).catch_unwind().await;
-        let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("it panicked, see above")));
+        eprintln!("case {name}");
+        // `eventually` panics on timeout. Catch that, so that the remaining cases still run.
+        let outcome = AssertUnwindSafe(run(case, &server)).catch_unwind().await;
+        let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("panicked, see above")));
         if let Err(error) = outcome {
             failures.push(format!("{name}: {error:#}"));
         }

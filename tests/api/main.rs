@@ -1,7 +1,7 @@
-//! The API's faces against what people and programs send them: tables of cases against a live server.
+//! Table-driven tests of the REST and gRPC APIs against a real server process.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod client;
 mod hostile;
-mod wire;
-mod world;
+mod server;

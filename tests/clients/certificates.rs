@@ -1,4 +1,4 @@
-//! A user's certificate by way of the API: asked for, approved by kubectl, signed by the leader, used.
+//! The CertificateSigningRequest flow: a user requests a certificate, kubectl approves it, the leader signs it, and it works.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,10 +7,10 @@ use kontiki::pki::Pair;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
-/// Asks for a certificate of `ann` in the groups `dev` and `ops`, both in one part of the name as Go writes them.
+/// A CSR for user `ann` in the groups `dev` and `ops`. Both groups are in one multi-valued RDN, as Go encodes them.
 const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIak1JR0tBZ0VBTUNneEdEQUtCZ05WQkFvTUEyUmxkakFLQmdOVkJBb01BMjl3Y3pFTU1Bb0dBMVVFQXd3RApZVzV1TUZrd0V3WUhLb1pJemowQ0FRWUlLb1pJemowREFRY0RRZ0FFOGx0MGdXcENoZEhIdG5sbGs4ZyszS05oClZjSCtVVFQrQi8rbUZTNjJqdEJCamo3UnN3T2JKeWpIMFpxUjJFcGFDSE41NTh2VTltNEUwT1BpVVNMMEdLQUEKTUFvR0NDcUdTTTQ5QkFNQ0EwZ0FNRVVDSUFtMHZ2OWxVNENhOEFNakNxYURrbTAzQzdrdjllTlFTdFRjZnpoNgo2TG5SQWlFQWw3TUlaNzlQckpIbHplL3RtWTVRRXlOQktsNDFVMzVmUTdNd0kvVlZlU0U9Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=";
 
-/// The key that it is for.
+/// The private key of `REQUEST`.
 const KEY: &str = "-----BEGIN PRIVATE KEY-----
 MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQg4mQBuGcxOVMn9/wJ
 jWT0h6Q9C29OZu64g+FaW7mgUlChRANCAATyW3SBakKF0ce2eWWTyD7co2FVwf5R
@@ -34,7 +34,7 @@ fn manifest(name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_kubectl_approves_opens_the_api() {
+async fn approved_csr_yields_a_working_client_certificate() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();
     for name in ["ann", "eve"] {
@@ -67,15 +67,15 @@ async fn a_certificate_that_kubectl_approves_opens_the_api() {
     let path = cluster.scratch().join("ann.kubeconfig");
     kubeconfig::write(&path, &access.server, &access.ca_pem, &identity).unwrap();
     let review = json!({"kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1"});
-    let answer = Kubectl::new(path)
+    let response = Kubectl::new(path)
         .run_with(
             &["create", "--validate=false", "-o", "json", "-f", "-"],
             &review.to_string(),
         )
         .await
         .unwrap();
-    let answer: Value = serde_json::from_str(&answer).unwrap();
-    let user = &answer["status"]["userInfo"];
+    let response: Value = serde_json::from_str(&response).unwrap();
+    let user = &response["status"]["userInfo"];
     assert_eq!(user["username"], "ann");
     assert_eq!(
         user["groups"],

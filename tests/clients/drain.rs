@@ -1,5 +1,5 @@
-//! What `kubectl drain` sends, against a disruption budget: what the budget holds stays, until it may go. An older kubectl
-//! would send it by an API version that is served no more.
+//! Evictions, as `kubectl drain` sends them, respect a PodDisruptionBudget. The test posts them itself, because an older
+//! kubectl uses an API version that is no longer served.
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::json;
@@ -26,7 +26,7 @@ spec:
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_waits_for_the_budget() {
+async fn eviction_respects_the_disruption_budget() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     kubectl.apply(WEB).await.unwrap();
@@ -35,7 +35,7 @@ async fn a_drain_waits_for_the_budget() {
         (budget["status"]["disruptionsAllowed"] == 1).then_some(())
     })
     .await;
-    // The node takes no replacement: the second pod is the last one.
+    // No replacement can start on the cordoned node, so after one eviction only one pod is left.
     kubectl.run(&["cordon", "node-1"]).await.unwrap();
     let pods = kubectl.json(&["get", "pods"]).await.unwrap();
     let name = |idx: usize| pods["items"][idx]["metadata"]["name"].as_str().unwrap();
@@ -48,12 +48,12 @@ async fn a_drain_waits_for_the_budget() {
         connection.send("POST", &path, body).await.unwrap()
     };
     assert_eq!(evict(name(0)).await.code, 201);
-    let refused = evict(name(1)).await;
-    let told = String::from_utf8_lossy(&refused.body);
+    let rejected = evict(name(1)).await;
+    let output = String::from_utf8_lossy(&rejected.body);
     assert!(
-        refused.code == 429
-            && told.contains("Cannot evict pod as it would violate the pod's disruption budget."),
-        "{refused:?}"
+        rejected.code == 429
+            && output.contains("Cannot evict pod as it would violate the pod's disruption budget."),
+        "{rejected:?}"
     );
 
     kubectl.run(&["delete", "pdb", "web"]).await.unwrap();

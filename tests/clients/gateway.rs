@@ -1,5 +1,5 @@
-//! A gateway of its own process in front of a live cluster: kubectl sees no difference, watchers are one upstream watch and
-//! outlive a leader, and nobody is believed to be a gateway who is none.
+//! A standalone gateway process in front of a live cluster: its watchers share one upstream watch and survive a leader
+//! failover, and replicas accept forwarded identities only from real gateways.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use kontiki::pki::Pair;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::forward_request::Content;
 use kontiki_proto::api::gateway_service_client::GatewayServiceClient;
-use kontiki_tests::{Gateway, LocalCluster, eventually};
-use nix::sys::signal::Signal;
+use kontiki_tests::{CONFIG_MAPS, Gateway, LocalCluster, eventually};
 use serde_json::{Value, json};
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Watchers of one kind.
-const N_WATCHERS: usize = 200;
-/// A watch ends when nothing comes for so long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WATCHERS: usize = 200;
+/// Longest wait for the next watch event.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn write(client: &Client, name: &str) {
+async fn create(client: &Client, name: &str) {
     let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     let body = Bytes::from(body.to_string());
-    eventually("the write is there", || async {
+    eventually("the ConfigMap is created", || async {
         let mut connection = client.connect().await.ok()?;
-        let sent = connection.send("POST", MAPS, body.clone()).await.ok()?;
-        // After an unknown outcome the name may be taken: by this very write.
+        let sent = connection
+            .send("POST", CONFIG_MAPS, body.clone())
+            .await
+            .ok()?;
+        // 409 means that an earlier attempt with an unknown outcome succeeded.
         matches!(sent.code, 201 | 409).then_some(())
     })
     .await;
@@ -38,15 +38,15 @@ async fn write(client: &Client, name: &str) {
 async fn watch(client: &Client, query: &str) -> Lines {
     let mut connection = client.connect().await.unwrap();
     connection
-        .stream(&format!("{MAPS}?watch=1&{query}"))
+        .stream(&format!("{CONFIG_MAPS}?watch=1&{query}"))
         .await
         .unwrap()
 }
 
 /// Type and name of the next event.
 async fn next(lines: &mut Lines) -> (String, String) {
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await;
-    let line = line.unwrap().unwrap().expect("the watch goes on");
+    let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await;
+    let line = line.unwrap().unwrap().expect("the watch ended");
     let event: Value = serde_json::from_slice(&line).unwrap();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     (
@@ -59,10 +59,10 @@ fn added(name: &str) -> (String, String) {
     ("ADDED".to_owned(), name.to_owned())
 }
 
-/// The newest revision of the collection, once the cluster has written its own map there.
+/// The collection's resource version, once the cluster has published `kube-root-ca.crt` in it.
 async fn revision(client: &Client) -> String {
-    eventually("the authority's certificate is published", || async {
-        let list = client.get(&format!("{MAPS}?limit=1")).await.ok()?;
+    eventually("the CA certificate is published", || async {
+        let list = client.get(&format!("{CONFIG_MAPS}?limit=1")).await.ok()?;
         let list = list.json().ok()?;
         list["items"].get(0)?;
         Some(list["metadata"]["resourceVersion"].as_str()?.to_owned())
@@ -70,17 +70,17 @@ async fn revision(client: &Client) -> String {
     .await
 }
 
-/// A gauge of a process.
+/// Reads a gauge from `/metrics`.
 async fn gauge(client: &Client, name: &str) -> u64 {
-    let answer = client.get("/metrics").await.unwrap();
-    let text = String::from_utf8(answer.body.to_vec()).unwrap();
+    let response = client.get("/metrics").await.unwrap();
+    let text = String::from_utf8(response.body.to_vec()).unwrap();
     let mut lines = text.lines();
     let value = lines.find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.unwrap_or_else(|| panic!("no {name}"))
+    value.unwrap_or_else(|| panic!("missing metric {name}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_watchers_are_one_upstream_watch_and_outlive_a_leader() {
+async fn watchers_share_one_upstream_watch_and_survive_failover() {
     let cluster = LocalCluster::up(3, 0);
     let gateway = Gateway::join(&cluster).await;
     let client = gateway.client();
@@ -88,24 +88,22 @@ async fn many_watchers_are_one_upstream_watch_and_outlive_a_leader() {
     let watches = async || {
         let mut sum = 0;
         for server in 1..=3 {
-            sum += gauge(&cluster.client_of(server), "kontiki_watches ").await;
+            sum += gauge(&cluster.client_for(server), "kontiki_watches ").await;
         }
         sum
     };
     let before = watches().await;
     let mut watchers = Vec::new();
-    for _ in 0..N_WATCHERS {
+    for _ in 0..WATCHERS {
         watchers.push(watch(&client, &format!("resourceVersion={from}")).await);
     }
-    assert_eq!(gauge(&client, "kontiki_watches ").await, N_WATCHERS as u64);
+    assert_eq!(gauge(&client, "kontiki_watches ").await, WATCHERS as u64);
     assert_eq!(watches().await, before + 1);
 
-    write(&client, "before").await;
+    create(&client, "before").await;
     let leader = cluster.leader().await;
-    cluster
-        .signal(&format!("server-{leader}"), Signal::SIGKILL)
-        .await;
-    write(&client, "after").await;
+    cluster.kill_server(leader).await;
+    create(&client, "after").await;
     for watcher in &mut watchers {
         assert_eq!(next(watcher).await, added("before"));
         assert_eq!(next(watcher).await, added("after"));
@@ -114,8 +112,8 @@ async fn many_watchers_are_one_upstream_watch_and_outlive_a_leader() {
     assert_eq!(next(&mut fresh).await.0, "ADDED");
 }
 
-/// A connection to a replica under an identity.
-async fn as_gateway(access: &Access, identity: Option<&Pair>) -> GatewayServiceClient<Channel> {
+/// Connects to a replica's gateway service with the given client certificate.
+async fn connect(access: &Access, identity: Option<&Pair>) -> GatewayServiceClient<Channel> {
     let mut tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(&access.ca_pem))
         .domain_name("kubernetes");
@@ -127,34 +125,34 @@ async fn as_gateway(access: &Access, identity: Option<&Pair>) -> GatewayServiceC
     GatewayServiceClient::new(channel.unwrap())
 }
 
-/// Asks a replica to serve a request of whom a certificate names; its code when it refuses.
+/// Forwards a request on behalf of the holder of `certificate`. Returns the gRPC code if the replica rejects it.
 async fn forward(
     client: &mut GatewayServiceClient<Channel>,
     certificate: Vec<u8>,
 ) -> Result<(), Code> {
-    let named = proto::ForwardedClient {
+    let forwarded = proto::ForwardedClient {
         certificate: certificate.into(),
         ..proto::ForwardedClient::default()
     };
     let request = "GET /api/v1/secrets HTTP/1.1\r\nhost: x\r\n\r\n";
     let messages = [
-        Content::Client(named),
+        Content::Client(forwarded),
         Content::Data(request.as_bytes().into()),
     ];
     let messages = messages.map(|content| proto::ForwardRequest {
         content: Some(content),
     });
-    // As a gateway does, which ends its side when it has the answer.
+    // Like a real gateway, keep the request stream open until the response arrives.
     let messages = futures::stream::iter(messages).chain(futures::stream::pending());
-    let answered = client.forward(messages).await;
-    let mut answer = answered.map_err(|status| status.code())?.into_inner();
-    let first = answer.message().await.unwrap().unwrap().data;
+    let result = client.forward(messages).await;
+    let mut response = result.map_err(|status| status.code())?.into_inner();
+    let first = response.message().await.unwrap().unwrap().data;
     assert!(first.starts_with(b"HTTP/1.1 200"), "{first:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forged_identity_is_refused() {
+async fn forged_gateway_identity_is_rejected() {
     let cluster = LocalCluster::up(1, 1);
     let gateway = Gateway::join(&cluster).await;
     let access = kontiki::kubeconfig::read(&cluster.kubeconfig()).unwrap();
@@ -163,30 +161,30 @@ async fn a_forged_identity_is_refused() {
     let node = Pair::load(&cluster.layout.data("node-1").join("pki"), "node");
     let node = node.unwrap().unwrap();
 
-    // Not even an administrator is a gateway, a node is none, nobody is none.
+    // Administrators, nodes and anonymous clients cannot act as a gateway.
     for (identity, code) in [
         (Some(&admin), Code::PermissionDenied),
         (Some(&node), Code::PermissionDenied),
         (None, Code::Unauthenticated),
     ] {
-        let mut client = as_gateway(&access, identity).await;
-        let refused = forward(&mut client, admin_der.clone()).await;
-        assert_eq!(refused, Err(code));
-        let fed = client.feed(proto::FeedRequest::default()).await;
-        assert_eq!(fed.unwrap_err().code(), code);
+        let mut client = connect(&access, identity).await;
+        let rejected = forward(&mut client, admin_der.clone()).await;
+        assert_eq!(rejected, Err(code));
+        let feed = client.feed(proto::FeedRequest::default()).await;
+        assert_eq!(feed.unwrap_err().code(), code);
         let renewed = client.renew_certificate(proto::RenewCertificateRequest::default());
         assert_eq!(renewed.await.unwrap_err().code(), code);
     }
-    // A gateway repeats what it was shown, and makes up nobody.
+    // A gateway may forward a valid client certificate, but not one from another CA.
     let own = gateway.identity();
-    let mut client = as_gateway(&access, Some(&own)).await;
+    let mut client = connect(&access, Some(&own)).await;
     assert_eq!(forward(&mut client, admin_der).await, Ok(()));
-    let made_up = kontiki::pki::Authority::generate("kontiki-ca").unwrap();
-    let made_up = made_up.issue(&kontiki::pki::Subject::admin()).unwrap();
-    let made_up = kontiki::pki::first_der(&made_up.cert_pem).unwrap();
-    let refused = forward(&mut client, made_up).await;
-    assert_eq!(refused, Err(Code::Unauthenticated));
-    // As a user of the API its certificate is worth nothing.
+    let forged = kontiki::pki::Authority::generate("kontiki-ca").unwrap();
+    let forged = forged.issue(&kontiki::pki::Subject::admin()).unwrap();
+    let forged = kontiki::pki::first_der(&forged.cert_pem).unwrap();
+    let rejected = forward(&mut client, forged).await;
+    assert_eq!(rejected, Err(Code::Unauthenticated));
+    // The gateway's own certificate grants no API permissions.
     let as_user = Access {
         identity: Some(own),
         ..gateway.access()
@@ -201,7 +199,7 @@ async fn a_forged_identity_is_refused() {
             403
         );
     }
-    // Its certificate is renewed under the same name, for the same hosts.
+    // A renewed certificate keeps its name and hosts.
     let (_, csr_pem) = kontiki::pki::certificate_request().unwrap();
     let renewed = client
         .renew_certificate(proto::RenewCertificateRequest {
@@ -223,27 +221,27 @@ async fn a_forged_identity_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_replicas_a_gateway_lives_and_says_when_to_come_back() {
+async fn gateway_without_replicas_stays_live_and_returns_retry_after() {
     let cluster = LocalCluster::up(1, 0);
     let gateway = Gateway::join(&cluster).await;
     let client = gateway.client();
     let mut watcher = watch(&client, "resourceVersion=0").await;
     assert_eq!(next(&mut watcher).await.0, "ADDED");
-    cluster.signal("server-1", Signal::SIGKILL).await;
-    let refused = eventually("the replica is missed", || async {
-        let answer = client.get(MAPS).await.ok()?;
-        (answer.code == 503).then_some(answer)
+    cluster.kill_server(1).await;
+    let rejected = eventually("the gateway returns 503", || async {
+        let response = client.get(CONFIG_MAPS).await.ok()?;
+        (response.code == 503).then_some(response)
     })
     .await;
-    let status: Value = serde_json::from_slice(&refused.body).unwrap();
+    let status: Value = serde_json::from_slice(&rejected.body).unwrap();
     assert_eq!(status["details"]["retryAfterSeconds"], 1);
     assert_eq!(client.get("/livez").await.unwrap().code, 200);
-    eventually("it is not ready", || async {
-        let answer = client.get("/readyz").await.ok()?;
-        (answer.code == 500).then_some(())
+    eventually("the gateway is not ready", || async {
+        let response = client.get("/readyz").await.ok()?;
+        (response.code == 500).then_some(())
     })
     .await;
-    cluster.up_again();
-    write(&client, "later").await;
+    cluster.restart_stopped();
+    create(&client, "later").await;
     while next(&mut watcher).await != added("later") {}
 }

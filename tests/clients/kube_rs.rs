@@ -1,4 +1,4 @@
-//! kube-rs against a live cluster: its client, its watcher in both ways to start, and a controller with a finalizer.
+//! kube-rs against a live cluster: its client, its watcher (list and streaming list), and a controller with a finalizer.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -17,12 +17,11 @@ use kube::runtime::finalizer::{Event as Finalize, finalizer};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::runtime::{Controller, WatchStreamExt as _};
 use kube::{Api, Client, Config, Resource as _, ResourceExt as _};
-use nix::sys::signal::Signal;
 use serde_json::json;
 
 const NAMESPACE: &str = "default";
-/// How often a failed step of the controller is tried again.
-const AGAIN: Duration = Duration::from_millis(100);
+/// Delay before a failed reconcile is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 async fn client(cluster: &LocalCluster) -> Client {
     let kubeconfig = Kubeconfig::read_from(cluster.kubeconfig()).unwrap();
@@ -42,29 +41,29 @@ fn config_map(name: &str, value: &str) -> ConfigMap {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_reads_and_writes() {
+async fn client_reads_and_writes_objects() {
     let cluster = LocalCluster::up(1, 0);
     let client = client(&cluster).await;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
-    let made = maps
+    let created = maps
         .create(&PostParams::default(), &config_map("a", "1"))
         .await;
-    let mut made = made.unwrap();
+    let mut created = created.unwrap();
     let again = maps
         .create(&PostParams::default(), &config_map("a", "1"))
         .await;
     let kube::Error::Api(status) = again.unwrap_err() else {
-        panic!("no Status");
+        panic!("expected an API error");
     };
     assert_eq!((status.code, &*status.reason), (409, "AlreadyExists"));
-    made.data = Some(BTreeMap::from([("key".to_owned(), "2".to_owned())]));
+    created.data = Some(BTreeMap::from([("key".to_owned(), "2".to_owned())]));
     let replaced = maps
-        .replace("a", &PostParams::default(), &made)
+        .replace("a", &PostParams::default(), &created)
         .await
         .unwrap();
-    assert!(replaced.resource_version() > made.resource_version());
+    assert!(replaced.resource_version() > created.resource_version());
     let stale = maps
-        .replace("a", &PostParams::default(), &made)
+        .replace("a", &PostParams::default(), &created)
         .await
         .unwrap_err();
     assert!(matches!(stale, kube::Error::Api(status) if status.is_conflict()));
@@ -84,16 +83,16 @@ async fn the_client_reads_and_writes() {
         },
     });
     let one = PatchParams::apply("one");
-    let made = deployments
+    let created = deployments
         .patch("web", &one, &Patch::Apply(&applied))
         .await
         .unwrap();
-    assert_eq!(made.spec.unwrap().replicas, Some(2));
+    assert_eq!(created.spec.unwrap().replicas, Some(2));
     let mut other = applied.clone();
     other["spec"]["replicas"] = json!(3);
     let two = PatchParams::apply("two");
-    let taken = deployments.patch("web", &two, &Patch::Apply(&other)).await;
-    assert!(matches!(taken.unwrap_err(), kube::Error::Api(status) if status.is_conflict()));
+    let conflict = deployments.patch("web", &two, &Patch::Apply(&other)).await;
+    assert!(matches!(conflict.unwrap_err(), kube::Error::Api(status) if status.is_conflict()));
     let scale = deployments.get_scale("web").await.unwrap();
     assert_eq!(scale.spec.unwrap().replicas, Some(2));
     let merge = Patch::Merge(json!({"spec": {"replicas": 4}}));
@@ -111,14 +110,14 @@ async fn the_client_reads_and_writes() {
     assert!(matches!(gone, kube::Error::Api(status) if status.is_forbidden()));
 }
 
-/// The next event that is about an object or the end of the first list, by name.
+/// Describes the next event that concerns an object or ends the initial list.
 async fn next<S>(events: &mut S) -> String
 where
     S: Stream<Item = Result<Event<ConfigMap>, watcher::Error>> + Unpin,
 {
     loop {
-        // A replica that dies is told as an error; the watcher goes on by itself.
-        match events.next().await.expect("a watcher does not end") {
+        // A replica's death shows up as an error, from which the watcher recovers.
+        match events.next().await.expect("the watcher ended") {
             Ok(Event::Init) | Err(_) => {}
             Ok(Event::InitDone) => return "listed".to_owned(),
             Ok(Event::InitApply(map)) => return format!("has {}", map.name_any()),
@@ -129,7 +128,7 @@ where
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watchers_list_follow_and_outlive_a_leader() {
+async fn watchers_survive_leader_failover() {
     let cluster = LocalCluster::up(3, 0);
     let client = client(&cluster).await;
     let maps: Api<ConfigMap> = Api::namespaced(client, NAMESPACE);
@@ -145,19 +144,17 @@ async fn watchers_list_follow_and_outlive_a_leader() {
     let listing = watcher(maps.clone(), config.clone()).default_backoff();
     let streaming = watcher(maps.clone(), config.streaming_lists()).default_backoff();
     let (mut listing, mut streaming) = (pin!(listing), pin!(streaming));
-    for wanted in ["has first", "listed"] {
-        assert_eq!(next(&mut listing).await, wanted);
-        assert_eq!(next(&mut streaming).await, wanted);
+    for expected in ["has first", "listed"] {
+        assert_eq!(next(&mut listing).await, expected);
+        assert_eq!(next(&mut streaming).await, expected);
     }
     let leader = cluster.leader().await;
-    cluster
-        .signal(&format!("server-{leader}"), Signal::SIGKILL)
-        .await;
-    eventually("a write after the leader's death", || async {
-        let made = maps
+    cluster.kill_server(leader).await;
+    eventually("a write succeeds after the failover", || async {
+        let created = maps
             .create(&PostParams::default(), &labelled("second"))
             .await;
-        match made {
+        match created {
             Ok(_) => Some(()),
             Err(kube::Error::Api(status)) if status.is_already_exists() => Some(()),
             Err(_) => None,
@@ -167,9 +164,9 @@ async fn watchers_list_follow_and_outlive_a_leader() {
     maps.delete("first", &DeleteParams::default())
         .await
         .unwrap();
-    for wanted in ["set second", "gone first"] {
-        assert_eq!(next(&mut listing).await, wanted);
-        assert_eq!(next(&mut streaming).await, wanted);
+    for expected in ["set second", "gone first"] {
+        assert_eq!(next(&mut listing).await, expected);
+        assert_eq!(next(&mut streaming).await, expected);
     }
 }
 
@@ -181,7 +178,7 @@ fn failed(error: impl Debug) -> Failed {
     Failed(format!("{error:?}"))
 }
 
-/// Gives each ConfigMap labelled `copy` a Secret that it owns, and notes in another that it said goodbye.
+/// Copies each ConfigMap labelled `copy` to a Secret that it owns. On cleanup it creates the Secret `goodbye`.
 async fn reconcile(map: Arc<ConfigMap>, client: Arc<Client>) -> Result<Action, Failed> {
     let maps: Api<ConfigMap> = Api::namespaced((*client).clone(), NAMESPACE);
     let secrets: Api<Secret> = Api::namespaced((*client).clone(), NAMESPACE);
@@ -201,10 +198,10 @@ async fn reconcile(map: Arc<ConfigMap>, client: Arc<Client>) -> Result<Action, F
                     .map(|_| Action::await_change())
             }
             Finalize::Cleanup(_) => {
-                let note =
+                let marker =
                     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "goodbye"}});
                 secrets
-                    .patch("goodbye", &apply, &Patch::Apply(note))
+                    .patch("goodbye", &apply, &Patch::Apply(marker))
                     .await
                     .map(|_| Action::await_change())
             }
@@ -216,7 +213,7 @@ async fn reconcile(map: Arc<ConfigMap>, client: Arc<Client>) -> Result<Action, F
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_controller_converges_repairs_and_cleans_up() {
+async fn controller_converges_repairs_and_cleans_up() {
     let cluster = LocalCluster::up(1, 0);
     let client = client(&cluster).await;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
@@ -228,13 +225,13 @@ async fn a_controller_converges_repairs_and_cleans_up() {
             reconcile,
             |_, error, _| {
                 eprintln!("reconcile: {error}");
-                Action::requeue(AGAIN)
+                Action::requeue(RETRY_DELAY)
             },
             Arc::new(client),
         )
         .for_each(|_| async {});
     tokio::select! {
-        () = controller => panic!("a controller does not end"),
+        () = controller => panic!("the controller ended"),
         () = converges(&maps, &secrets) => {}
     }
 }
@@ -243,28 +240,31 @@ async fn converges(maps: &Api<ConfigMap>, secrets: &Api<Secret>) {
     let mut map = config_map("settings", "1");
     map.labels_mut().insert("copy".into(), "yes".into());
     maps.create(&PostParams::default(), &map).await.unwrap();
-    let holds = |value: &'static str| {
+    let has_value = |value: &'static str| {
         let secrets = secrets.clone();
         move || {
             let secrets = secrets.clone();
             async move {
                 let secret = secrets.get_opt("settings").await.unwrap()?;
-                let held = secret.data.as_ref()?.get("key")?.0.clone();
-                (held == value.as_bytes()).then(|| secret.uid().unwrap())
+                let actual = secret.data.as_ref()?.get("key")?.0.clone();
+                (actual == value.as_bytes()).then(|| secret.uid().unwrap())
             }
         }
     };
-    let first = eventually("the copy", holds("1")).await;
+    let first = eventually("the Secret is created", has_value("1")).await;
     let patch = Patch::Merge(json!({"data": {"key": "2"}}));
     maps.patch("settings", &PatchParams::default(), &patch)
         .await
         .unwrap();
-    assert_eq!(eventually("the new value", holds("2")).await, first);
+    assert_eq!(
+        eventually("the Secret is updated", has_value("2")).await,
+        first
+    );
     secrets
         .delete("settings", &DeleteParams::default())
         .await
         .unwrap();
-    let second = eventually("the copy again", holds("2")).await;
+    let second = eventually("the Secret is recreated", has_value("2")).await;
     assert_ne!(second, first);
 
     maps.delete("settings", &DeleteParams::default())
@@ -276,6 +276,6 @@ async fn converges(maps: &Api<ConfigMap>, secrets: &Api<Secret>) {
         gone.then_some(())
     })
     .await;
-    let note = secrets.get_opt("goodbye").await.unwrap();
-    assert!(note.is_some(), "the finalizer ran before the end");
+    let marker = secrets.get_opt("goodbye").await.unwrap();
+    assert!(marker.is_some(), "the finalizer did not run");
 }

@@ -1,11 +1,11 @@
-//! Real clients against a live cluster: what people type and what their programs send.
+//! Real clients (kubectl, kube-rs, Python, gRPC, Prometheus) against a live cluster.
 //!
-//! kubectl is the one that `KUBECTL` names, so that one run of this suite per version holds all supported versions.
+//! `KUBECTL` selects the kubectl binary, so the suite can be run once for each supported version.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod certificates;
-mod copying;
+mod cp;
 mod drain;
 mod gateway;
 mod grpc;

@@ -1,7 +1,7 @@
-//! Requests made from our own OpenAPI documents, right ones and wrong ones: no answer is a failure of the server.
+//! Schemathesis generates valid and invalid requests from our OpenAPI documents. None may cause a 5xx response.
 //!
-//! `scripts/test` installs the program and names it by `KONTIKI_SCHEMATHESIS`. The seed is fixed and the examples are few;
-//! for a longer hunt run it by hand with more.
+//! `scripts/test` installs it and sets `KONTIKI_SCHEMATHESIS`. The seed is fixed and the examples are few; run it by hand with
+//! more for a deeper search.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use kontiki::kubeconfig;
 use kontiki_tests::LocalCluster;
 use serde_json::Value;
 
-/// Documents, one a group version: kinds of every shape, and what has most rules.
+/// OpenAPI documents, one per group version, chosen for their variety of kinds and validation rules.
 const DOCUMENTS: [&str; 5] = [
     "api/v1",
     "apis/apps/v1",
@@ -17,14 +17,14 @@ const DOCUMENTS: [&str; 5] = [
     "apis/rbac.authorization.k8s.io/v1",
     "apis/apiextensions.k8s.io/v1",
 ];
-/// Requests for each operation.
+/// Requests per operation.
 const EXAMPLES: &str = "2";
 const SEED: &str = "20261125";
-/// Operations without an end of their own, and one whose collections would take what others work on.
+/// Watch paths are excluded because their responses never end.
 const EXCLUDED: &str = "watch";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_request_of_our_own_documents_is_a_server_error() {
+async fn generated_requests_cause_no_server_error() {
     let program = std::env::var("KONTIKI_SCHEMATHESIS").unwrap_or_else(|_| "schemathesis".into());
     let cluster = LocalCluster::up(1, 0);
     let access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
@@ -33,7 +33,7 @@ async fn no_request_of_our_own_documents_is_a_server_error() {
     for document in DOCUMENTS {
         let url = format!("/openapi/v3/{document}");
         let mut schema: Value = cluster.client().get(&url).await.unwrap().json().unwrap();
-        lists_only(&mut schema);
+        remove_watch_parameter(&mut schema);
         let path = cluster.scratch().join("openapi.json");
         std::fs::write(&path, schema.to_string()).unwrap();
         let output = Command::new(&program)
@@ -51,14 +51,14 @@ async fn no_request_of_our_own_documents_is_a_server_error() {
             .args(["--header", &format!("Authorization: Bearer {token}")])
             .current_dir(cluster.scratch())
             .output()
-            .expect("schemathesis starts");
-        let told = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{document}:\n{told}");
+            .expect("failed to start schemathesis");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{document}:\n{text}");
     }
 }
 
-/// Without the parameter that makes a list a watch, which has no end.
-fn lists_only(schema: &mut Value) {
+/// Removes the `watch` parameter, which would turn a list into a response that never ends.
+fn remove_watch_parameter(schema: &mut Value) {
     let paths = schema["paths"].as_object_mut().unwrap();
     let operations = paths
         .values_mut()

@@ -1,4 +1,4 @@
-//! Scheduled backups, to a folder and to S3. `scripts/test` installs `age`, and names an S3 server by `KONTIKI_MOTO_SERVER`.
+//! Scheduled backups to a directory and to S3. `scripts/test` installs `age`, and sets `KONTIKI_MOTO_SERVER` to an S3 mock.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -9,15 +9,12 @@ use kontiki::config::{BackupConfig, S3Config};
 use kontiki::https::Client;
 use kontiki::kubeconfig;
 use kontiki_base::random::{Random as _, SystemRandom};
-use kontiki_tests::{KilledAtEnd, LocalCluster, eventually, free_address};
-use nix::sys::signal::Signal;
+use kontiki_tests::{CONFIG_MAPS, KillOnDrop, LocalCluster, eventually, free_address};
 use serde_json::{Value, json};
 
 use crate::reconfigure::{log, metric, restart_with};
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-
-/// Waits until the field `backup` of the cluster's status has a value at a JSON pointer that passes a test.
+/// Waits until the value at `pointer` in the cluster's backup status satisfies `test`, and returns that status.
 async fn status(cluster: &LocalCluster, pointer: &str, test: impl Fn(&Value) -> bool) -> Value {
     eventually(pointer, || async {
         let backup = cluster.status()?["backup"].take();
@@ -37,16 +34,16 @@ fn text(path: &Path) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_takes_one_backup_per_period_across_leader_changes() {
+async fn one_backup_is_taken_per_interval_across_leader_changes() {
     let cluster = LocalCluster::up(3, 0);
     assert_eq!(cluster.status().unwrap()["backup"], Value::Null);
-    let folder = cluster.scratch().join("backups");
+    let dir = cluster.scratch().join("backups");
     let every = |interval: &str| BackupConfig {
-        to: text(&folder).to_owned(),
+        to: text(&dir).to_owned(),
         interval: interval.to_owned(),
         ..BackupConfig::default()
     };
-    let list = || cluster.must(&["snapshot", "list", text(&folder)]);
+    let list = || cluster.run_ok(&["snapshot", "list", text(&dir)]);
     let mut first = None;
     // Every replica is killed twice, so the leader changes too.
     for server in [1, 2, 3, 1, 2, 3] {
@@ -55,11 +52,11 @@ async fn the_cluster_takes_one_backup_per_period_across_leader_changes() {
         first.get_or_insert(backup["last"]["location"].clone());
     }
     assert_eq!(list().trim(), first.unwrap());
-    assert!(cluster.must(&["status"]).contains("last backup "));
-    assert!(metric(&cluster.client_of(1), "backup_last_success_seconds").await > 0);
+    assert!(cluster.run_ok(&["status"]).contains("last backup "));
+    assert!(metric(&cluster.client_for(1), "backup_last_success_seconds").await > 0);
 
-    // The replicas that are left go on, and retention spares the backups of another cluster.
-    let foreign = folder.join("kontiki-0-000001-20200101T000000Z.snapshot");
+    // The remaining replicas continue, and retention leaves another cluster's backups alone.
+    let foreign = dir.join("kontiki-0-000001-20200101T000000Z.snapshot");
     std::fs::write(&foreign, "").unwrap();
     let often = BackupConfig {
         keep: 2,
@@ -68,22 +65,22 @@ async fn the_cluster_takes_one_backup_per_period_across_leader_changes() {
     for server in [1, 2] {
         restart_with(&cluster, server, |it| it.backup = Some(often.clone())).await;
     }
-    cluster.signal("server-3", Signal::SIGKILL).await;
+    cluster.kill_server(3).await;
     eventually("the first backup has been pruned", || async {
         let list = list();
         (list.matches("-000001-").count() == 1 && list.lines().count() == 3).then_some(())
     })
     .await;
     assert!(foreign.exists());
-    let refusal = cluster.refused(&["snapshot", "status", text(&folder)]);
-    assert!(refusal.contains("several clusters"), "{refusal}");
+    let error = cluster.run_err(&["snapshot", "status", text(&dir)]);
+    assert!(error.contains("several clusters"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_encrypted_backup_in_s3_becomes_a_cluster_again() {
+async fn encrypted_s3_backup_can_be_restored() {
     let cluster = LocalCluster::up(1, 0);
     let (client, scratch) = (cluster.client(), cluster.scratch());
-    // Incompressible, and more than one part of an upload.
+    // Incompressible data, large enough for a multipart upload.
     let mut connection = client.connect().await.unwrap();
     let mut last_map = Value::Null;
     for idx in 0..24 {
@@ -111,15 +108,15 @@ async fn an_encrypted_backup_in_s3_becomes_a_cluster_again() {
         }),
     };
     restart_with(&cluster, 1, |it| it.backup = Some(config.clone())).await;
-    let says = |words| move |it: &Value| it.as_str().unwrap().contains(words);
-    status(&cluster, "/lastError/message", says("cannot connect")).await;
+    let contains = |fragment| move |it: &Value| it.as_str().unwrap().contains(fragment);
+    status(&cluster, "/lastError/message", contains("cannot connect")).await;
     let moto = std::env::var("KONTIKI_MOTO_SERVER").unwrap_or_else(|_| "moto_server".into());
     let (host, port) = address.split_once(':').unwrap();
     let mut moto = Command::new(moto);
     moto.args(["-H", host, "-p", port]).stderr(Stdio::null());
-    let _server = KilledAtEnd(moto.spawn().unwrap());
-    status(&cluster, "/lastError/message", says("NoSuchBucket")).await;
-    assert!(cluster.must(&["status"]).contains("backup failed "));
+    let _server = KillOnDrop(moto.spawn().unwrap());
+    status(&cluster, "/lastError/message", contains("NoSuchBucket")).await;
+    assert!(cluster.run_ok(&["status"]).contains("backup failed "));
     assert!(metric(&client, "backup_failures_total").await >= 2);
     let curl = |args: &[&str]| {
         let signed = [
@@ -144,7 +141,7 @@ async fn an_encrypted_backup_in_s3_becomes_a_cluster_again() {
         text(&credentials),
     ];
     let to = config.to.clone();
-    let list = || cluster.must(&[&["snapshot", "list", &to], &s3[..]].concat());
+    let list = || cluster.run_ok(&[&["snapshot", "list", &to], &s3[..]].concat());
     eventually("the first backup has been pruned", || async {
         (!list().contains(first["location"].as_str().unwrap())).then_some(())
     })
@@ -181,7 +178,7 @@ async fn an_encrypted_backup_in_s3_becomes_a_cluster_again() {
         ],
     )
     .unwrap();
-    cluster.must(&["snapshot", "status", text(&plain)]);
+    cluster.run_ok(&["snapshot", "status", text(&plain)]);
 
     let (dir, api, peer) = (scratch.join("restored"), free_address(), free_address());
     let addresses = ["--advertise", &api, "--advertise-peer", &peer];
@@ -191,8 +188,8 @@ async fn an_encrypted_backup_in_s3_becomes_a_cluster_again() {
         &addresses,
     ]
     .concat();
-    assert!(cluster.refused(&restore).contains("--identity"));
-    cluster.must(&[&restore[..], &["--identity", text(&identity)]].concat());
+    assert!(cluster.run_err(&restore).contains("--identity"));
+    cluster.run_ok(&[&restore[..], &["--identity", text(&identity)]].concat());
     let serve = [
         "--data-dir",
         text(&dir),
@@ -201,7 +198,7 @@ async fn an_encrypted_backup_in_s3_becomes_a_cluster_again() {
         "--peer-listen",
         &peer,
     ];
-    let _restored = KilledAtEnd::server(&serve, &scratch.join("restored.log"));
+    let _restored = KillOnDrop::server(&serve, &scratch.join("restored.log"));
     let map = eventually("the restored cluster has the data", || async {
         let client = Client::new(kubeconfig::read(&dir.join("kubeconfig")).ok()?).ok()?;
         client

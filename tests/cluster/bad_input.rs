@@ -1,4 +1,4 @@
-//! Bad input gets its clear error and costs nothing else. One table a face: REST, command line, files.
+//! Invalid requests, credentials, flags and files get a clear error and have no other effect.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,14 +8,12 @@ use kontiki::kubeconfig;
 use kontiki::pki::{API_CA_NAME, Authority, Subject};
 use kontiki_base::clock::SystemClock;
 use kontiki_proto::cluster::GetStatusRequest;
-use kontiki_tests::{LocalCluster, eventually};
+use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use nix::sys::signal::Signal;
 
 use crate::membership::machine::Machine;
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-
-/// Method, path, body, then the code and reason that upstream answers with, and words of the message.
+/// Method, path and body, then upstream's status code and reason, and a fragment of the message.
 type Case = (
     &'static str,
     &'static str,
@@ -74,44 +72,48 @@ fn cases() -> Vec<Case> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_gateway_answers_bad_input_with_the_right_status() {
+async fn invalid_requests_get_upstream_status_codes() {
     let cluster = LocalCluster::up(1, 0);
     let client = cluster.client();
-    for (method, path, body, code, reason, words) in cases() {
-        let shown = &body[..body.len().min(60)];
+    for (method, path, body, code, reason, fragment) in cases() {
+        let excerpt = &body[..body.len().min(60)];
         let mut connection = client.connect().await.unwrap();
-        let answer = connection
+        let response = connection
             .send(method, path, Bytes::from(body.clone()))
             .await;
-        let answer = answer.unwrap_or_else(|error| panic!("{method} {path} {shown}: {error:#}"));
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
-        assert_eq!(answer.code, code, "{method} {path} {shown}: {text}");
+        let response =
+            response.unwrap_or_else(|error| panic!("{method} {path} {excerpt}: {error:#}"));
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        assert_eq!(response.code, code, "{method} {path} {excerpt}: {text}");
         if !reason.is_empty() {
-            let status: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-            assert_eq!(status["reason"], reason, "{method} {path} {shown}: {text}");
+            let status: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+            assert_eq!(
+                status["reason"], reason,
+                "{method} {path} {excerpt}: {text}"
+            );
             assert!(
-                status["message"].as_str().unwrap().contains(words),
-                "{words}: {text}"
+                status["message"].as_str().unwrap().contains(fragment),
+                "{fragment}: {text}"
             );
         }
         assert_eq!(
             client.get("/readyz").await.unwrap().code,
             200,
-            "after {method} {path} {shown}"
+            "after {method} {path} {excerpt}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stale_revision_is_a_conflict_and_changes_nothing() {
+async fn stale_resource_version_conflicts_and_changes_nothing() {
     let cluster = LocalCluster::up(1, 0);
     let mut connection = cluster.client().connect().await.unwrap();
     let body = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"k":"1"}}"#;
-    let made = connection
+    let created = connection
         .send("POST", CONFIG_MAPS, Bytes::from(body))
         .await
         .unwrap();
-    let first = made.json().unwrap();
+    let first = created.json().unwrap();
     let path = format!("{CONFIG_MAPS}/a");
     let mut second = first.clone();
     second["data"]["k"] = "2".into();
@@ -123,11 +125,11 @@ async fn a_stale_revision_is_a_conflict_and_changes_nothing() {
         .unwrap();
     let mut stale = first;
     stale["data"]["k"] = "3".into();
-    let answer = connection
+    let response = connection
         .send("PUT", &path, stale.to_string().into())
         .await
         .unwrap();
-    assert_eq!(answer.code, 409);
+    assert_eq!(response.code, 409);
     let now = connection
         .send("GET", &path, Bytes::new())
         .await
@@ -138,7 +140,7 @@ async fn a_stale_revision_is_a_conflict_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_learn_nothing() {
+async fn invalid_credentials_are_rejected() {
     let cluster = LocalCluster::up(1, 0);
     let mut access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let admin = access.identity.take().unwrap();
@@ -170,16 +172,16 @@ async fn strangers_learn_nothing() {
     service.get_status(GetStatusRequest {}).await.unwrap();
     access.token = None;
 
-    // A foreign authority's administrator does not get through the handshake.
+    // An admin certificate from another CA fails the handshake.
     let foreign = Authority::generate("kontiki").unwrap();
     access.identity = Some(foreign.issue(&Subject::admin()).unwrap());
-    let refused = Client::new(access.clone())
+    let rejected = Client::new(access.clone())
         .unwrap()
         .get("/api/v1/pods")
         .await;
-    assert!(refused.is_err(), "{refused:?}");
+    assert!(rejected.is_err(), "{rejected:?}");
 
-    // Nor do an administrator of last month and one of next month.
+    // So do an expired certificate and one that is not valid yet.
     let pki = cluster.layout.pki();
     let own = Authority::load_or_generate(&pki, "api-ca", API_CA_NAME).unwrap();
     let now = UNIX_EPOCH + Duration::from_millis(SystemClock::shared().unix_ms());
@@ -188,49 +190,49 @@ async fn strangers_learn_nothing() {
         let identity = own.issue_between(&Subject::admin(), from, until).unwrap();
         access.identity = Some(identity);
         let client = Client::new(access.clone()).unwrap();
-        let refused = client.get("/api/v1/pods").await;
-        assert!(refused.is_err(), "{refused:?}");
+        let rejected = client.get("/api/v1/pods").await;
+        assert!(rejected.is_err(), "{rejected:?}");
     }
 
-    // A user of our own authority, without rights.
-    let nobody = Subject {
+    // A valid certificate for a user without permissions.
+    let unprivileged = Subject {
         name: "nobody".into(),
         client: true,
         ..Subject::default()
     };
-    access.identity = Some(own.issue(&nobody).unwrap());
-    let answer = Client::new(access.clone())
+    access.identity = Some(own.issue(&unprivileged).unwrap());
+    let response = Client::new(access.clone())
         .unwrap()
         .get("/api/v1/pods")
         .await
         .unwrap();
-    assert_eq!(answer.code, 403, "{answer:?}");
+    assert_eq!(response.code, 403, "{response:?}");
 
-    // Neither a node nor an administrator may speak on the Raft port.
+    // Neither a node nor an administrator may connect to the Raft port.
     let (_, peer_port) = cluster.settings().server_ports[0];
     for identity in [own.issue(&Subject::node("node-1")).unwrap(), admin] {
         access.identity = Some(identity);
         access.server = format!("https://127.0.0.1:{peer_port}");
-        let refused = Client::new(access.clone()).unwrap().get("/").await;
-        assert!(refused.is_err(), "{refused:?}");
+        let rejected = Client::new(access.clone()).unwrap().get("/").await;
+        assert!(rejected.is_err(), "{rejected:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_join_tokens_are_told() {
+async fn agent_reports_invalid_join_tokens() {
     let cluster = LocalCluster::up(1, 0);
     let endpoint = kubeconfig::read(&cluster.kubeconfig())
         .unwrap()
         .endpoint()
         .to_owned();
-    let folder = cluster.scratch().join("agent");
+    let dir = cluster.scratch().join("agent");
     let foreign = format!("K1.{}.abcdef.{}", "0".repeat(64), "0".repeat(32));
     let digest = kontiki::pki::digest_of_pem(
         &std::fs::read_to_string(cluster.layout.pki().join("api-ca.crt")).unwrap(),
     );
     let unknown = format!("K1.{}.abcdef.{}", digest.unwrap(), "0".repeat(32));
     for token in ["nonsense", &foreign, &unknown] {
-        let data_dir = folder.to_str().unwrap();
+        let data_dir = dir.to_str().unwrap();
         let args = [
             "agent",
             "--data-dir",
@@ -242,34 +244,34 @@ async fn wrong_join_tokens_are_told() {
         ];
         let output = cluster.kontiki(&args);
         assert!(!output.status.success(), "{token}");
-        let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(
-            complaint.lines().any(|line| line.starts_with("kontiki: ")),
-            "{complaint}"
+            stderr.lines().any(|line| line.starts_with("kontiki: ")),
+            "{stderr}"
         );
-        assert!(!folder.join("pki/node.crt").exists());
+        assert!(!dir.join("pki/node.crt").exists());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_config_with_an_unknown_key_is_refused_by_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("server.toml");
+async fn unknown_config_key_is_named_in_the_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("server.toml");
     std::fs::write(&path, "name = \"a\"\npeer-lisen = \"127.0.0.1:0\"\n").unwrap();
     let output = std::process::Command::new(kontiki_tests::kontiki_binary())
         .args(["server", "--config", path.to_str().unwrap()])
         .output()
         .unwrap();
     assert!(!output.status.success());
-    let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        complaint.contains("peer-lisen") && complaint.trim().lines().count() == 1,
-        "{complaint}"
+        stderr.contains("peer-lisen") && stderr.trim().lines().count() == 1,
+        "{stderr}"
     );
 }
 
 #[test]
-fn unusable_addresses_and_log_filters_are_refused_by_key() {
+fn invalid_addresses_and_log_filters_are_named_in_the_error() {
     for (command, key, value) in [
         ("server", "advertise-peer", "'127.0.0.1'"),
         ("server", "cluster-cidr", "'10.96.0.0/16'"),
@@ -279,8 +281,8 @@ fn unusable_addresses_and_log_filters_are_refused_by_key() {
         ("gateway", "hosts", "['127.0.0.1:1']"),
         ("gateway", "log", "'kontiki=loud'"),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, data) = (folder.path().join("config"), folder.path().join("data"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, data) = (dir.path().join("config"), dir.path().join("data"));
         let mut text = format!("\u{feff}data-dir = {data:?}\r\n{key} = {value}\r\n");
         if command == "server" {
             text.push_str("listen = '127.0.0.1:0'\r\npeer-listen = '127.0.0.1:0'\r\n");
@@ -303,27 +305,27 @@ fn unusable_addresses_and_log_filters_are_refused_by_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_of_an_earlier_version_starts_with_a_questionable_value() {
+async fn invalid_config_only_warns_on_data_from_before_validation() {
     let mut machine = Machine::first().await;
     machine.config.cluster_cidr = "10.244.1.0/16".into();
     machine.config.log = "verbose".into();
     let error = machine.refuses_to_start().await;
     assert!(error.contains("invalid cluster-cidr"), "{error}");
-    // Earlier versions did not write this marker.
+    // Data written before the config was validated lacks this marker.
     std::fs::remove_file(machine.config.data_dir.join("config-checked")).unwrap();
     machine.start();
-    machine.logs("invalid cluster-cidr").await;
-    machine.logs("invalid log").await;
+    machine.wait_for_log("invalid cluster-cidr").await;
+    machine.wait_for_log("invalid log").await;
     machine.write("tolerated").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_truncated_log_refuses_to_start_and_the_others_go_on() {
+async fn replica_with_truncated_log_refuses_to_start() {
     let cluster = LocalCluster::up(3, 0);
     let leader = cluster.leader().await;
     let victim = leader % 3 + 1;
     let name = format!("server-{victim}");
-    let mut connection = cluster.client_of(leader).connect().await.unwrap();
+    let mut connection = cluster.client_for(leader).connect().await.unwrap();
     for idx in 0..50 {
         let body =
             format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"w-{idx}"}}}}"#);
@@ -334,18 +336,18 @@ async fn a_truncated_log_refuses_to_start_and_the_others_go_on() {
             .json()
             .unwrap();
     }
-    eventually("the follower has a watermark beyond nothing", || async {
+    eventually("the writes are applied", || async {
         let status = cluster.status()?;
         (status["appliedIndex"].as_u64()? > 40).then_some(())
     })
     .await;
-    // Ended in good order, so that the watermark is as far as the log.
+    // A graceful shutdown advances the watermark to the end of the log.
     cluster.signal(&name, Signal::SIGTERM).await;
-    eventually("the replica has ended", || async {
+    eventually("the replica has exited", || async {
         cluster.process(&name).pid().is_none().then_some(())
     })
     .await;
-    // The log's files are emptied; the watermark beside them is not.
+    // Empty the log's files, but keep the watermark.
     let log = cluster.layout.data(&name).join("store/log");
     for entry in std::fs::read_dir(&log).unwrap().flatten() {
         if entry
@@ -361,10 +363,14 @@ async fn a_truncated_log_refuses_to_start_and_the_others_go_on() {
         !output.status.success(),
         "a replica that lost acknowledged entries must not vote"
     );
-    let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(complaint.contains(&name), "{complaint}");
-    let mut connection = cluster.client_of(leader).connect().await.unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(stderr.contains(&name), "{stderr}");
+    let mut connection = cluster.client_for(leader).connect().await.unwrap();
     let body = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"after"}}"#;
-    let made = connection.send("POST", CONFIG_MAPS, body.into()).await;
-    assert_eq!(made.unwrap().code, 201, "the others go on");
+    let created = connection.send("POST", CONFIG_MAPS, body.into()).await;
+    assert_eq!(
+        created.unwrap().code,
+        201,
+        "the other replicas must accept writes"
+    );
 }

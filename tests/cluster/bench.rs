@@ -1,13 +1,13 @@
-//! Each measurement of `kontiki bench`, on some hundred simulated nodes: it runs, and its report is complete. How good its figures
-//! are is not tested. `pod-start` needs Docker and `services` root, which these tests do without.
+//! Runs each `kontiki bench` benchmark on 200 hollow nodes and checks that its report is complete, but not how good the
+//! results are. `pod-start` (needs Docker) and `services` (needs root) are left out.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use kontiki_tests::{LocalCluster, eventually, kontiki_binary};
+use kontiki_tests::{KillOnDrop, LocalCluster, eventually, kontiki_binary};
 use serde_json::Value;
 
 const NODES: usize = 200;
-/// Measurements, each with a small count.
+/// Benchmarks, each with a small `--count`.
 const BENCHES: &[(&str, &str)] = &[
     ("create-pods", "50"),
     ("get", "50"),
@@ -18,7 +18,7 @@ const BENCHES: &[(&str, &str)] = &[
     ("memory", "20"),
     ("running", "50"),
     ("rollout", "50"),
-    // Each node is heard every ten seconds.
+    // Each node sends a heartbeat every ten seconds.
     ("heartbeat", "15"),
     ("idle", "1"),
     ("transfer", "2"),
@@ -27,45 +27,34 @@ const BENCHES: &[(&str, &str)] = &[
     ("schedule", "10"),
 ];
 
-/// Simulated nodes, which end with the test.
-struct Nodes(Child);
-
-impl Nodes {
-    async fn start(cluster: &LocalCluster) -> Self {
-        let log = std::fs::File::create(cluster.layout.logs().join("hollow.log")).unwrap();
-        let mut command = Command::new(kontiki_binary());
-        command
-            .args(["agent", "--node-name", "hollow", "--hollow"])
-            .arg(NODES.to_string())
-            .arg("--kubeconfig")
-            .arg(cluster.kubeconfig());
-        let nodes = Self(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
-        let client = cluster.client();
-        eventually("all nodes are ready", || async {
-            let found = client.get("/api/v1/nodes").await.ok()?.json().ok()?;
-            let is_ready = |node: &&Value| {
-                let mut conditions = node["status"]["conditions"]
-                    .as_array()
-                    .into_iter()
-                    .flatten();
-                conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
-            };
-            let n_ready = found["items"].as_array()?.iter().filter(is_ready).count();
-            (n_ready == NODES).then_some(())
-        })
-        .await;
-        nodes
-    }
+/// Starts an agent with hollow nodes, and waits until all of them are ready.
+async fn start_hollow_nodes(cluster: &LocalCluster) -> KillOnDrop {
+    let log = std::fs::File::create(cluster.layout.logs().join("hollow.log")).unwrap();
+    let mut command = Command::new(kontiki_binary());
+    command
+        .args(["agent", "--node-name", "hollow", "--hollow"])
+        .arg(NODES.to_string())
+        .arg("--kubeconfig")
+        .arg(cluster.kubeconfig());
+    let nodes = KillOnDrop(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+    let client = cluster.client();
+    eventually("all nodes are ready", || async {
+        let found = client.get("/api/v1/nodes").await.ok()?.json().ok()?;
+        let is_ready = |node: &&Value| {
+            let mut conditions = node["status"]["conditions"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
+        };
+        let ready = found["items"].as_array()?.iter().filter(is_ready).count();
+        (ready == NODES).then_some(())
+    })
+    .await;
+    nodes
 }
 
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Fails unless each figure is told with its spread.
+/// Asserts that every figure has a minimum, median and maximum, in that order.
 fn check_spreads(rows: &Value) {
     let rows = rows.as_object().unwrap().values();
     for (key, spread) in rows.flat_map(|row| row.as_object().unwrap()) {
@@ -78,9 +67,9 @@ fn check_spreads(rows: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_measurement_tells_its_figures_processes_and_settings() {
+async fn every_benchmark_reports_figures_processes_and_settings() {
     let cluster = LocalCluster::up(3, 0);
-    let _nodes = Nodes::start(&cluster).await;
+    let _nodes = start_hollow_nodes(&cluster).await;
     let data_dir = cluster.layout.dir().to_str().unwrap();
     let own = format!("test={}", std::process::id());
     for (name, count) in BENCHES {
@@ -101,21 +90,21 @@ async fn every_measurement_tells_its_figures_processes_and_settings() {
         ]);
         let error = String::from_utf8_lossy(&output.stderr);
         if *name == "overload" && error.contains("this run is invalid") {
-            // A busy machine has no time to offer so much.
+            // A busy machine cannot generate enough load.
             continue;
         }
         assert!(output.status.success(), "{name}: {error}");
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(report["bench"], *name);
         assert_eq!(report["settings"]["count"].to_string(), *count);
-        // Clients of an overloaded cluster may wait in vain.
+        // Requests to an overloaded cluster may time out.
         let may_fail = *name == "overload";
         assert!(may_fail || report["firstFailure"].is_null(), "{report:#}");
         let (figures, processes) = (&report["figures"], &report["processes"]);
         check_spreads(figures);
         check_spreads(processes);
         let names: Vec<&String> = processes.as_object().unwrap().keys().collect();
-        let has = |wanted: &str| names.iter().any(|name| name.ends_with(wanted));
+        let has = |suffix: &str| names.iter().any(|name| name.ends_with(suffix));
         assert!(has("client"), "{name}: {names:?}");
         if *name != "schedule" {
             assert!(has("server-1") && has("test"), "{name}: {names:?}");
@@ -125,9 +114,15 @@ async fn every_measurement_tells_its_figures_processes_and_settings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn several_runs_are_one_report_for_people_too() {
+async fn repeated_runs_are_summarized_in_one_text_report() {
     let cluster = LocalCluster::up(1, 0);
-    let told = cluster.must(&["bench", "raft", "--count", "20", "--repeat", "3"]);
-    assert!(told.contains("P50 MS") && told.contains(" to "), "{told}");
-    assert!(!told.contains("SYNCS"), "nobody named the disk: {told}");
+    let output = cluster.run_ok(&["bench", "raft", "--count", "20", "--repeat", "3"]);
+    assert!(
+        output.contains("P50 MS") && output.contains(" to "),
+        "{output}"
+    );
+    assert!(
+        !output.contains("SYNCS"),
+        "disk figures need --data-dir: {output}"
+    );
 }

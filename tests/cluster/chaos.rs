@@ -1,10 +1,10 @@
-//! Chaos: replicas, a gateway, and a node with its engine on machines of their own, which join as an operator would join them. Each
-//! fault happens in turn while clients read, write and watch, and pods come and go. What clients were told is then checked
-//! (`check.rs`), after each fault what runs (`world.rs`), and while one machine is bad, that the cluster stays available
-//! (`faults/outages.rs`).
+//! Chaos tests. Replicas, a gateway and a node with its Docker Engine run on separate machines (namespaces), and join as an
+//! operator would join them. Faults are injected in turn while clients read, write and watch, and pods are replaced. The tests
+//! check that the clients' history is linearizable (`check.rs`), that the right pods run after each fault (`testbed.rs`), and
+//! that the cluster stays available while one machine is down (`faults/outages.rs`).
 //!
-//! A run whose faults did not happen, or whose clients got little done, is invalid, not green. `scripts/chaos` runs each fault
-//! once, and goes on for as long as one likes, with three or five replicas.
+//! A run fails as invalid if a fault had no effect or the clients got too little done. `scripts/chaos` injects each fault once,
+//! then continues for a given time, with three or five replicas.
 
 mod check;
 mod clients;
@@ -20,161 +20,164 @@ mod probes;
 mod proxy;
 mod replicas;
 mod switch;
-mod world;
+mod testbed;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use check::{Found, Past};
-use clients::Load;
+use check::{Checkpoint, Stats};
+use clients::Workload;
 use faults::{FAULTS, Fault, UPGRADE, outages};
 use kontiki_base::random::{Random as _, SystemRandom};
-use kontiki_tests::{eventually, kontiki_binary, previous_binary};
+use kontiki_tests::{env_or, eventually, kontiki_binary, previous_binary};
+use testbed::Testbed;
 use tokio::time::Instant;
-use world::World;
 
-/// Fewer answered operations than this a second, faults included, and a run says nothing.
-const LEAST_PER_SECOND: u64 = 10;
-/// Answers that show that the cluster goes on after a fault.
-const ANSWERS_AFTER: u64 = 30;
+/// A run is invalid below this rate of completed operations, averaged over its faults too.
+const MIN_OPS_PER_SECOND: u64 = 10;
+/// Completed operations that show that the cluster has recovered from a fault.
+const RECOVERY_OPS: u64 = 30;
 
-fn asked(name: &str, default: u64) -> u64 {
-    let value = std::env::var(name);
-    value.map_or(default, |text| text.parse().unwrap())
-}
-
-/// For how long, and what came of it.
+/// The faults, duration and results of a run.
 struct Run {
     faults: Vec<&'static Fault>,
-    begun: Instant,
-    length: Duration,
-    /// How often each fault happened.
-    happened: BTreeMap<&'static str, u64>,
-    found: Found,
+    started: Instant,
+    duration: Duration,
+    /// How often each fault was injected.
+    injected: BTreeMap<&'static str, u64>,
+    stats: Stats,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_fault_in_turn_loses_nothing_and_shows_nothing_stale() {
-    let n_replicas = asked("KONTIKI_CHAOS_REPLICAS", 3);
-    let length = Duration::from_secs(asked("KONTIKI_CHAOS_SECONDS", 0));
-    // Part of their names, to look at some alone.
-    let words = std::env::var("KONTIKI_CHAOS_FAULTS").unwrap_or_default();
-    let faults = FAULTS.iter().filter(|fault| fault.name.contains(&words));
-    let faults: Vec<_> = faults.collect();
+async fn every_fault_preserves_linearizability() {
+    let replica_count = env_or("KONTIKI_CHAOS_REPLICAS", 3);
+    let duration = Duration::from_secs(env_or("KONTIKI_CHAOS_SECONDS", 0));
+    // Selects the faults whose name contains this text.
+    let name_filter = std::env::var("KONTIKI_CHAOS_FAULTS").unwrap_or_default();
+    let faults: Vec<_> = FAULTS
+        .iter()
+        .filter(|fault| fault.name.contains(&name_filter))
+        .collect();
     let is_upgraded = faults.iter().any(|fault| fault.name == UPGRADE);
     let first = previous_binary().filter(|_| is_upgraded);
-    let mut world = World::start(n_replicas as usize, first.unwrap_or_else(kontiki_binary)).await;
-    let clients = world.replicas.clients();
+    let mut testbed =
+        Testbed::start(replica_count as usize, first.unwrap_or_else(kontiki_binary)).await;
+    let clients = testbed.replicas.clients();
     clients::prepare(&clients).await;
-    let mut past = Past {
-        shown: clients::shown(&clients).await,
-        open: Vec::new(),
+    let mut checkpoint = Checkpoint {
+        state: clients::state(&clients).await,
+        pending: Vec::new(),
     };
     let mut run = Run {
         faults,
-        begun: Instant::now(),
-        length,
-        happened: BTreeMap::new(),
-        found: Found::default(),
+        started: Instant::now(),
+        duration,
+        injected: BTreeMap::new(),
+        stats: Stats::default(),
     };
     for round in 0.. {
-        past = run.round(round, &mut world, past).await;
+        checkpoint = run.round(round, &mut testbed, checkpoint).await;
         println!("{run}");
         println!(
-            "longest times without a write, and without an event or end of a watch: {:#.1?}",
-            world.gaps
+            "longest gaps between writes, and between watch events: {:#.1?}",
+            testbed.gaps
         );
         if run.is_over() {
             break;
         }
     }
-    let is_left_out = |fault: &&&Fault| !run.happened.contains_key(fault.name);
-    let left_out = run.faults.iter().filter(is_left_out);
-    let left_out: Vec<_> = left_out.map(|fault| fault.name).collect();
-    println!("{n_replicas} replicas, not possible there: {left_out:?}");
+    let is_skipped = |fault: &&&Fault| !run.injected.contains_key(fault.name);
+    let skipped = run.faults.iter().filter(is_skipped);
+    let skipped: Vec<_> = skipped.map(|fault| fault.name).collect();
+    println!("faults skipped with {replica_count} replicas: {skipped:?}");
 }
 
-/// The two outages that no closed connection gives away. `scripts/chaos` has the others.
+/// Covers the two outages in which no connection is closed. `scripts/chaos` runs the others.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_stays_available_while_a_replica_is_paused_or_cut_off() {
-    let mut world = World::start(3, kontiki_binary()).await;
-    outages::pause(&mut world).await.unwrap();
-    outages::cut_off_from_peers(&mut world).await.unwrap();
-    world.at_rest().await;
+async fn cluster_stays_available_while_a_replica_is_paused_or_partitioned() {
+    let mut testbed = Testbed::start(3, kontiki_binary()).await;
+    outages::pause(&mut testbed).await.unwrap();
+    outages::cut_off_from_peers(&mut testbed).await.unwrap();
+    testbed.settle().await;
 }
 
 impl Run {
     fn is_over(&self) -> bool {
-        self.begun.elapsed() >= self.length
+        self.started.elapsed() >= self.duration
     }
 
-    /// Makes each fault once, then checks what clients were told meanwhile. The first round is in order and whole, later ones are as
-    /// chance has it, until the time is over.
-    async fn round(&mut self, number: usize, world: &mut World, past: Past) -> Past {
+    /// Injects each fault once, then checks the clients' history. The first round runs all faults in order; later rounds
+    /// shuffle them and stop when the time is up.
+    async fn round(
+        &mut self,
+        round_number: usize,
+        testbed: &mut Testbed,
+        checkpoint: Checkpoint,
+    ) -> Checkpoint {
         let mut faults = self.faults.clone();
-        if number > 0 {
+        if round_number > 0 {
             faults.sort_by_cached_key(|_| SystemRandom.bits());
         }
-        let load = Load::start(number, &world.replicas.known);
-        let begun = Instant::now();
+        let workload = Workload::start(round_number, &testbed.replicas.shared_clients);
+        let started = Instant::now();
         for fault in faults {
-            if number > 0 && self.is_over() {
+            if round_number > 0 && self.is_over() {
                 break;
             }
-            if (fault.is_possible)(world) {
-                self.strike(fault, world, &load).await;
+            if (fault.is_possible)(testbed) {
+                self.inject(fault, testbed, &workload).await;
             }
         }
-        goes_on(&load).await;
-        let history = load.end().await;
-        let seconds = begun.elapsed().as_secs();
-        let shown = clients::shown(&world.replicas.clients()).await;
-        let before = self.found.clone();
-        let past = check::check(past, history, shown, &mut self.found);
-        let n_answers = self.found.answered - before.answered;
+        wait_for_progress(&workload).await;
+        let history = workload.end().await;
+        let seconds = started.elapsed().as_secs();
+        let state = clients::state(&testbed.replicas.clients()).await;
+        let before = self.stats.clone();
+        let checkpoint = check::check(checkpoint, history, state, &mut self.stats);
+        let completed = self.stats.completed - before.completed;
         assert!(
-            n_answers >= LEAST_PER_SECOND * seconds,
-            "invalid run: only {n_answers} answers in {seconds} s"
+            completed >= MIN_OPS_PER_SECOND * seconds,
+            "invalid run: only {completed} operations completed in {seconds} s"
         );
-        let n_watched = self.found.watched - before.watched;
-        assert!(n_watched > 0, "invalid run: no watch saw anything");
-        world.replicas.logs.forget();
-        // The log has to tell where the node has its session.
-        world.node.replace_agent(&world.replicas.program);
-        past
+        let events = self.stats.watched - before.watched;
+        assert!(events > 0, "invalid run: no watch received an event");
+        testbed.replicas.logs.truncate();
+        // Restart the agent, so that the truncated log again shows which replica has its session.
+        testbed.node.replace_agent(&testbed.replicas.program);
+        checkpoint
     }
 
-    /// One fault, and what must hold after it.
-    async fn strike(&mut self, fault: &Fault, world: &mut World, load: &Load) {
-        goes_on(load).await;
-        let seconds = self.begun.elapsed().as_secs_f64();
+    /// Injects one fault and checks the pods afterwards.
+    async fn inject(&mut self, fault: &Fault, testbed: &mut Testbed, workload: &Workload) {
+        wait_for_progress(workload).await;
+        let seconds = self.started.elapsed().as_secs_f64();
         eprintln!("{seconds:>7.1} s  {}", fault.name);
-        world.stir().await;
-        if let Err(why) = (fault.run)(world).await {
-            panic!("invalid run: {} did not happen: {why}", fault.name);
+        testbed.churn().await;
+        if let Err(reason) = (fault.run)(testbed).await {
+            panic!("invalid run: {} did not happen: {reason}", fault.name);
         }
-        world.at_rest().await;
-        *self.happened.entry(fault.name).or_insert(0) += 1;
+        testbed.settle().await;
+        *self.injected.entry(fault.name).or_insert(0) += 1;
     }
 }
 
-/// Waits until clients get answers again.
-async fn goes_on(load: &Load) {
-    let before = load.n_answered();
-    eventually("clients get answers", || async {
-        (load.n_answered() >= before + ANSWERS_AFTER).then_some(())
+/// Waits until the clients' operations succeed again.
+async fn wait_for_progress(workload: &Workload) {
+    let before = workload.completed();
+    eventually("client operations succeed", || async {
+        (workload.completed() >= before + RECOVERY_OPS).then_some(())
     })
     .await;
 }
 
 impl fmt::Display for Run {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.begun.elapsed().as_secs();
+        let seconds = self.started.elapsed().as_secs();
         writeln!(out, "after {seconds} s, by type of fault:")?;
-        for (name, times) in &self.happened {
+        for (name, times) in &self.injected {
             writeln!(out, "{times:>5}  {name}")?;
         }
-        write!(out, "{:#?}", self.found)
+        write!(out, "{:#?}", self.stats)
     }
 }

@@ -1,4 +1,4 @@
-//! An acknowledged write is on a quorum's disk: it survives any kill.
+//! Acknowledged writes survive killing any replica, or all of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,40 +7,40 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use kontiki::https::Client;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_tests::{LocalCluster, eventually};
-use nix::sys::signal::Signal;
+use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use serde_json::json;
+
+use crate::operations::load::names;
 
 const WRITERS: usize = 4;
 const KILLS_OF_EACH: usize = 10;
 const KILLS_OF_ALL: usize = 3;
-/// Writes between two faults, so that each fault meets load.
+/// Writes between two faults, so that each fault happens under load.
 const WRITES_BETWEEN: usize = 20;
-const PATH: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Names that the API acknowledged with 201.
 type Acknowledged = Arc<std::sync::Mutex<BTreeSet<String>>>;
 
-/// Writes until told to stop, over a new connection after each failure; a failed write counts for nothing.
+/// Writes until stopped, and reconnects after each failure. Failed writes are not recorded.
 async fn write(client: Client, writer: usize, acknowledged: Acknowledged, stop: Arc<AtomicBool>) {
-    let mut n_written = 0;
+    let mut attempts = 0;
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut connection) = client.connect().await else {
             tokio::task::yield_now().await;
             continue;
         };
         while !stop.load(Ordering::Relaxed) {
-            let name = format!("write-{writer}-{n_written}");
-            n_written += 1;
+            let name = format!("write-{writer}-{attempts}");
+            attempts += 1;
             let body = json!({
                 "apiVersion": "v1", "kind": "ConfigMap",
                 "metadata": { "name": name }, "data": { "value": name },
             });
             match connection
-                .send("POST", PATH, Bytes::from(body.to_string()))
+                .send("POST", CONFIG_MAPS, Bytes::from(body.to_string()))
                 .await
             {
-                Ok(answer) if answer.code == 201 => {
+                Ok(response) if response.code == 201 => {
                     acknowledged.lock().unwrap().insert(name);
                 }
                 Ok(_) => {}
@@ -52,7 +52,7 @@ async fn write(client: Client, writer: usize, acknowledged: Acknowledged, stop: 
 
 async fn more_writes(acknowledged: &Acknowledged) {
     let before = acknowledged.lock().unwrap().len();
-    eventually("writes go on", || async {
+    eventually("more writes are acknowledged", || async {
         (acknowledged.lock().unwrap().len() >= before + WRITES_BETWEEN).then_some(())
     })
     .await;
@@ -72,11 +72,9 @@ async fn no_acknowledged_write_is_lost() {
     for round in 0..KILLS_OF_EACH {
         for server in 1..=3 {
             more_writes(&acknowledged).await;
-            cluster
-                .signal(&format!("server-{server}"), Signal::SIGKILL)
-                .await;
+            cluster.kill_server(server).await;
             more_writes(&acknowledged).await;
-            cluster.up_again();
+            cluster.restart_stopped();
         }
         eprintln!(
             "round {round}: {} acknowledged",
@@ -86,11 +84,9 @@ async fn no_acknowledged_write_is_lost() {
     for _ in 0..KILLS_OF_ALL {
         more_writes(&acknowledged).await;
         for server in 1..=3 {
-            cluster
-                .signal(&format!("server-{server}"), Signal::SIGKILL)
-                .await;
+            cluster.kill_server(server).await;
         }
-        cluster.up_again();
+        cluster.restart_stopped();
     }
     more_writes(&acknowledged).await;
     stop.store(true, Ordering::Relaxed);
@@ -99,7 +95,7 @@ async fn no_acknowledged_write_is_lost() {
     }
     let acknowledged = acknowledged.lock().unwrap().clone();
     for server in 1..=3 {
-        let stored = names(&cluster.client_of(server)).await;
+        let stored = names(&cluster.client_for(server)).await;
         let lost: Vec<_> = acknowledged.difference(&stored).collect();
         assert!(
             lost.is_empty(),
@@ -107,13 +103,4 @@ async fn no_acknowledged_write_is_lost() {
             acknowledged.len()
         );
     }
-}
-
-async fn names(client: &Client) -> BTreeSet<String> {
-    let list = client.get(PATH).await.unwrap().json().unwrap();
-    let items = list["items"].as_array().unwrap();
-    items
-        .iter()
-        .map(|item| item["metadata"]["name"].as_str().unwrap().to_owned())
-        .collect()
 }

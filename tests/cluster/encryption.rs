@@ -1,5 +1,5 @@
-//! Secrets at rest: nowhere to be read, through a rotation under writes and kills, by a replica that joins, and in a
-//! restored archive.
+//! Encryption at rest: no file holds a Secret in plaintext, during a key rotation with writes and kills, on a replica that
+//! joins, or in a restored snapshot.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,14 +14,13 @@ use kontiki::kubeconfig;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_tests::{
-    KilledAtEnd, LocalCluster, eventually, eventually_within, free_address, kontiki_binary,
+    KillOnDrop, LocalCluster, eventually, eventually_within, free_address, kontiki_binary,
 };
-use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 const PATH: &str = "/api/v1/namespaces/default/secrets";
 
-/// What must be nowhere: random, so that no compression hides it.
+/// A secret value that no file may contain. It is random, so that compression cannot hide it.
 struct Canary(String);
 
 impl Canary {
@@ -42,39 +41,31 @@ impl Canary {
     }
 
     fn is_in(&self, bytes: &[u8]) -> bool {
-        // Without the end, which depends on what follows.
+        // Ignore the last base64 group, which depends on the bytes that follow.
         let encoded = self.encoded();
         [self.0.as_bytes(), &encoded.as_bytes()[..encoded.len() - 4]]
             .iter()
             .any(|canary| bytes.windows(canary.len()).any(|window| window == *canary))
     }
 
-    /// Files below a folder that it is in.
-    fn found_below(&self, folder: &Path) -> Vec<PathBuf> {
-        let Ok(entries) = std::fs::read_dir(folder) else {
+    /// The files under `dir` that contain the canary.
+    fn find_in(&self, dir: &Path) -> Vec<PathBuf> {
+        let Ok(entries) = std::fs::read_dir(dir) else {
             return Vec::new();
         };
         let paths = entries.flatten().map(|entry| entry.path());
         paths
-            .flat_map(|path| match path.is_dir() {
-                true => self.found_below(&path),
-                // Databases remove files meanwhile.
-                false if std::fs::read(&path).is_ok_and(|bytes| self.is_in(&bytes)) => vec![path],
-                false => Vec::new(),
+            .flat_map(|path| {
+                if path.is_dir() {
+                    self.find_in(&path)
+                } else {
+                    // The database may delete a file before it is read.
+                    let leaks = std::fs::read(&path).is_ok_and(|bytes| self.is_in(&bytes));
+                    if leaks { vec![path] } else { Vec::new() }
+                }
             })
             .collect()
     }
-}
-
-fn run(cluster: &LocalCluster, args: &[&str]) -> String {
-    let output = cluster.kontiki(args);
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(
-        output.status.success(),
-        "{args:?}: {}",
-        text(&output.stderr)
-    );
-    text(&output.stdout)
 }
 
 fn encryption(cluster: &LocalCluster) -> Option<Vec<Value>> {
@@ -83,8 +74,8 @@ fn encryption(cluster: &LocalCluster) -> Option<Vec<Value>> {
     status["replicas"].as_array().cloned()
 }
 
-/// Waits until all replicas have settled on a rotation; their keys' ids.
-async fn settled(cluster: &LocalCluster, n_replicas: usize, rotation: u64) -> Vec<String> {
+/// Waits until all replicas have finished `rotation`, and returns their key ids.
+async fn settled(cluster: &LocalCluster, replica_count: usize, rotation: u64) -> Vec<String> {
     eventually("every replica has settled", || async {
         let replicas = encryption(cluster)?;
         let done = |replica: &&Value| {
@@ -94,30 +85,31 @@ async fn settled(cluster: &LocalCluster, n_replicas: usize, rotation: u64) -> Ve
                     .as_array()
                     .is_some_and(|keys| keys.len() == 1)
         };
-        let keys = replicas.iter().filter(done);
-        let keys: Vec<_> = keys
+        let keys: Vec<_> = replicas
+            .iter()
+            .filter(done)
             .filter_map(|r| Some(r["keys"][0]["id"].as_str()?.to_owned()))
             .collect();
-        (keys.len() == n_replicas).then_some(keys)
+        (keys.len() == replica_count).then_some(keys)
     })
     .await
 }
 
-async fn reads(client: &Client, name: &str, canary: &Canary) -> bool {
-    let Ok(answer) = client.get(&format!("{PATH}/{name}")).await else {
+async fn can_read(client: &Client, name: &str, canary: &Canary) -> bool {
+    let Ok(response) = client.get(&format!("{PATH}/{name}")).await else {
         return false;
     };
-    answer.code == 200
-        && answer
+    response.code == 200
+        && response
             .json()
             .is_ok_and(|secret| secret["data"]["password"] == canary.encoded().as_str())
 }
 
-/// Writes Secrets until told to stop, over a new connection after each failure.
+/// Creates Secrets until stopped, and reconnects after each failure.
 async fn write(
     client: Client,
     canary: Arc<Canary>,
-    n_written: Arc<AtomicU64>,
+    written: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
 ) {
     while !stop.load(Ordering::Relaxed) {
@@ -126,15 +118,12 @@ async fn write(
             continue;
         };
         while !stop.load(Ordering::Relaxed) {
-            let name = format!("written-{}", n_written.load(Ordering::Relaxed));
+            let name = format!("written-{}", written.load(Ordering::Relaxed));
             let body = Bytes::from(canary.secret(&name).to_string());
             match connection.send("POST", PATH, body).await {
-                Ok(answer) if answer.code == 201 => {
-                    n_written.fetch_add(1, Ordering::Relaxed);
-                }
-                // Its own retry, whose first answer was lost.
-                Ok(answer) if answer.code == 409 => {
-                    n_written.fetch_add(1, Ordering::Relaxed);
+                // 409 means that an earlier attempt succeeded but its response was lost.
+                Ok(response) if matches!(response.code, 201 | 409) => {
+                    written.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok(_) => {}
                 Err(_) => break,
@@ -143,30 +132,30 @@ async fn write(
     }
 }
 
-async fn more(n_written: &AtomicU64) {
-    let before = n_written.load(Ordering::Relaxed);
-    eventually("writes go on", || async {
-        (n_written.load(Ordering::Relaxed) >= before + 20).then_some(())
+async fn more_writes(written: &AtomicU64) {
+    let before = written.load(Ordering::Relaxed);
+    eventually("more writes are acknowledged", || async {
+        (written.load(Ordering::Relaxed) >= before + 20).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secret_is_nowhere_to_be_read_and_survives_a_rotation_with_kills() {
+async fn secrets_stay_encrypted_through_key_rotation_and_kills() {
     let cluster = LocalCluster::up(3, 0);
     let canary = Arc::new(Canary::new());
-    let (n_written, stop) = (
+    let (written, stop) = (
         Arc::new(AtomicU64::new(0)),
         Arc::new(AtomicBool::new(false)),
     );
     let writing = write(
         cluster.client(),
         canary.clone(),
-        n_written.clone(),
+        written.clone(),
         stop.clone(),
     );
     let writing = spawn(TaskKind::Command, writing);
-    more(&n_written).await;
+    more_writes(&written).await;
     let before = settled(&cluster, 3, 0).await;
 
     let rotating = Command::new(kontiki_binary())
@@ -174,25 +163,20 @@ async fn a_secret_is_nowhere_to_be_read_and_survives_a_rotation_with_kills() {
         .env("KUBECONFIG", cluster.kubeconfig())
         .stdout(Stdio::piped())
         .spawn();
-    let mut rotating = KilledAtEnd(rotating.unwrap());
-    eventually("the rotation is asked for", || async {
+    let mut rotating = KillOnDrop(rotating.unwrap());
+    eventually("the rotation has started", || async {
         let output = cluster.kontiki(&["encryption", "status", "--json"]);
         let status: Value = serde_json::from_slice(&output.stdout).ok()?;
         (status["rotation"] == 1).then_some(())
     })
     .await;
     let victim = cluster.leader().await % 3 + 1;
-    cluster
-        .signal(&format!("server-{victim}"), Signal::SIGKILL)
-        .await;
-    more(&n_written).await;
-    cluster.up_again();
-    more(&n_written).await;
+    cluster.kill_server(victim).await;
+    more_writes(&written).await;
+    cluster.restart_stopped();
+    more_writes(&written).await;
     let done = tokio::task::spawn_blocking(move || rotating.0.wait().unwrap().success());
-    assert!(
-        done.await.unwrap(),
-        "the command waited until all were done"
-    );
+    assert!(done.await.unwrap(), "kontiki encryption rotate failed");
     let after = settled(&cluster, 3, 1).await;
     assert!(
         before.iter().all(|key| !after.contains(key)),
@@ -201,28 +185,26 @@ async fn a_secret_is_nowhere_to_be_read_and_survives_a_rotation_with_kills() {
     stop.store(true, Ordering::Relaxed);
     writing.await.unwrap();
 
-    // All from their disks.
+    // Restart all replicas, so that they read from disk.
     for server in 1..=3 {
-        cluster
-            .signal(&format!("server-{server}"), Signal::SIGKILL)
-            .await;
+        cluster.kill_server(server).await;
     }
-    cluster.up_again();
-    let last = format!("written-{}", n_written.load(Ordering::Relaxed) - 1);
+    cluster.restart_stopped();
+    let last = format!("written-{}", written.load(Ordering::Relaxed) - 1);
     for server in 1..=3 {
-        let client = cluster.client_of(server);
+        let client = cluster.client_for(server);
         eventually("the last Secret is read from each replica", || async {
-            reads(&client, &last, &canary).await.then_some(())
+            can_read(&client, &last, &canary).await.then_some(())
         })
         .await;
     }
     let file = cluster.scratch().join("cluster.snapshot");
-    run(&cluster, &["snapshot", "save", file.to_str().unwrap()]);
-    assert_eq!(canary.found_below(cluster.scratch()), Vec::<PathBuf>::new());
+    cluster.run_ok(&["snapshot", "save", file.to_str().unwrap()]);
+    assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_joins_and_one_of_an_archive_read_secrets_with_keys_of_their_own() {
+async fn joining_replica_encrypts_secrets_with_its_own_key() {
     let cluster = LocalCluster::up(1, 0);
     let canary = Canary::new();
     let mut connection = cluster.client().connect().await.unwrap();
@@ -231,8 +213,7 @@ async fn a_replica_that_joins_and_one_of_an_archive_read_secrets_with_keys_of_th
     let first = settled(&cluster, 1, 0).await;
 
     let (api, _) = cluster.settings().server_ports[0];
-    let token = run(&cluster, &["token", "create", "--role", "server", "--json"]);
-    let token: Value = serde_json::from_str(&token).unwrap();
+    let token = cluster.join_token("server");
     let joined = cluster.scratch().join("joined");
     let (listen, peer) = (free_address(), free_address());
     let join = format!("127.0.0.1:{api}");
@@ -253,13 +234,13 @@ async fn a_replica_that_joins_and_one_of_an_archive_read_secrets_with_keys_of_th
         "--join",
         &join,
         "--token",
-        token["token"].as_str().unwrap(),
+        &token,
     ];
-    let server = KilledAtEnd::server(&args, &cluster.scratch().join("joined.log"));
+    let server = KillOnDrop::server(&args, &cluster.scratch().join("joined.log"));
     eventually("the new replica reads the Secret", || async {
         let access = kubeconfig::read(&joined.join("kubeconfig")).ok()?;
         let client = Client::new(access).ok()?;
-        reads(&client, "kept", &canary).await.then_some(())
+        can_read(&client, "kept", &canary).await.then_some(())
     })
     .await;
     let both = settled(&cluster, 2, 0).await;
@@ -267,23 +248,22 @@ async fn a_replica_that_joins_and_one_of_an_archive_read_secrets_with_keys_of_th
         both.contains(&first[0]) && both[0] != both[1],
         "{first:?} {both:?}"
     );
-    eventually(
-        "it notes its vote, so as not to ask for it again",
-        || async { joined.join("had-vote").exists().then_some(()) },
-    )
+    eventually("the new replica records that it is a voter", || async {
+        joined.join("had-vote").exists().then_some(())
+    })
     .await;
     drop(server);
-    assert_eq!(canary.found_below(cluster.scratch()), Vec::<PathBuf>::new());
+    assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_archive_restores_its_secrets_and_a_replica_without_its_keys_does_not_start() {
+async fn restored_snapshot_decrypts_secrets_only_with_its_keyring() {
     let cluster = LocalCluster::up(1, 0);
     let canary = Canary::new();
     let mut connection = cluster.client().connect().await.unwrap();
     let body = Bytes::from(canary.secret("kept").to_string());
     assert_eq!(connection.send("POST", PATH, body).await.unwrap().code, 201);
-    // What is wrong with a Secret is told without the Secret.
+    // Validation errors do not reveal the Secret's data.
     for data in [
         json!({ "password": format!("{}!", canary.0) }),
         json!({ "password": { "deep": canary.encoded() } }),
@@ -294,28 +274,25 @@ async fn an_archive_restores_its_secrets_and_a_replica_without_its_keys_does_not
             "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "wrong" }, "data": data,
         });
         let body = Bytes::from(secret.to_string());
-        let answer = connection.send("POST", PATH, body).await.unwrap();
-        assert!(matches!(answer.code, 400 | 422), "{}", answer.code);
+        let response = connection.send("POST", PATH, body).await.unwrap();
+        assert!(matches!(response.code, 400 | 422), "{}", response.code);
         assert!(
-            !canary.is_in(&answer.body),
+            !canary.is_in(&response.body),
             "{}",
-            String::from_utf8_lossy(&answer.body)
+            String::from_utf8_lossy(&response.body)
         );
     }
     let file = cluster.scratch().join("cluster.snapshot");
     let (file, restored) = (file.to_str().unwrap(), cluster.scratch().join("restored"));
-    run(&cluster, &["snapshot", "save", file]);
-    run(
-        &cluster,
-        &[
-            "snapshot",
-            "restore",
-            file,
-            "--to",
-            restored.to_str().unwrap(),
-        ],
-    );
-    assert_eq!(canary.found_below(cluster.scratch()), Vec::<PathBuf>::new());
+    cluster.run_ok(&["snapshot", "save", file]);
+    cluster.run_ok(&[
+        "snapshot",
+        "restore",
+        file,
+        "--to",
+        restored.to_str().unwrap(),
+    ]);
+    assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
 
     let keyring = restored.join("pki").join(kontiki::server::KEYRING);
     let aside = cluster.scratch().join("keyring-aside");
@@ -330,11 +307,11 @@ async fn an_archive_restores_its_secrets_and_a_replica_without_its_keys_does_not
         &peer,
     ];
     let log = cluster.scratch().join("restored.log");
-    let mut refused = KilledAtEnd::server(&args, &log);
-    let status = tokio::task::spawn_blocking(move || refused.0.wait().unwrap());
+    let mut rejected = KillOnDrop::server(&args, &log);
+    let status = tokio::task::spawn_blocking(move || rejected.0.wait().unwrap());
     assert!(!status.await.unwrap().success());
-    let complaint = std::fs::read_to_string(&log).unwrap();
-    let complaint = complaint.lines().last().unwrap();
+    let stderr = std::fs::read_to_string(&log).unwrap();
+    let stderr = stderr.lines().last().unwrap();
     let ring = std::fs::read_to_string(&aside).unwrap();
     let key = ring
         .lines()
@@ -342,21 +319,21 @@ async fn an_archive_restores_its_secrets_and_a_replica_without_its_keys_does_not
         .unwrap();
     let (id, secret) = key.split_once(' ').unwrap();
     assert!(
-        complaint.contains(id) && complaint.contains(keyring.to_str().unwrap()),
-        "{complaint}"
+        stderr.contains(id) && stderr.contains(keyring.to_str().unwrap()),
+        "{stderr}"
     );
-    assert!(!complaint.contains(&secret[..64]), "{complaint}");
+    assert!(!stderr.contains(&secret[..64]), "{stderr}");
 
     std::fs::rename(&aside, &keyring).unwrap();
-    let _server = KilledAtEnd::server(&args, &log);
+    let _server = KillOnDrop::server(&args, &log);
     let mut access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     access.server = format!("https://{listen}");
     let client = Client::new(access).unwrap();
     eventually_within(
         std::time::Duration::from_secs(60),
         "the restored replica reads it",
-        || async { reads(&client, "kept", &canary).await.then_some(()) },
+        || async { can_read(&client, "kept", &canary).await.then_some(()) },
     )
     .await;
-    assert_eq!(canary.found_below(cluster.scratch()), Vec::<PathBuf>::new());
+    assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
 }

@@ -1,54 +1,55 @@
-//! A disk that fills up: writes are refused while there is still room to refuse them, reads go on, nothing
-//! acknowledged is lost, and room brings the writes back.
+//! A full disk: writes are rejected before space runs out, reads continue, no acknowledged write is lost, and writes resume
+//! once space is freed.
 
 use std::path::Path;
 
 use bytes::Bytes;
 use kontiki::https::{Answer, Client};
-use kontiki_tests::{LocalCluster, eventually};
+use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sys::signal::Signal;
+use nix::sys::statvfs::statvfs;
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::membership::machine::Machine;
 
-const PATH: &str = "/api/v1/namespaces/default/configmaps";
-/// Room on the disk, above the reserve under which a leader refuses writes.
+/// The disk size, well above the reserve below which a leader rejects writes.
 const DISK: &str = "size=640m";
-/// What is left once the disk is as good as full: less than that reserve.
+/// Free space on a nearly full disk: less than that reserve.
 const LEFT_BYTES: u64 = 48 << 20;
 
-/// A file system of its own, gone with the test.
+/// A tmpfs that is unmounted on drop.
 struct SmallDisk(TempDir);
 
 impl SmallDisk {
     fn new() -> Self {
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("kontiki-disk-")
             .tempdir()
             .unwrap();
         let tmpfs = Some("tmpfs");
-        mount(tmpfs, folder.path(), tmpfs, MsFlags::empty(), Some(DISK)).unwrap();
-        Self(folder)
+        mount(tmpfs, dir.path(), tmpfs, MsFlags::empty(), Some(DISK)).unwrap();
+        Self(dir)
     }
 
     fn path(&self) -> &Path {
         self.0.path()
     }
+}
 
-    fn fill(&self) {
-        let stat = nix::sys::statvfs::statvfs(self.path()).unwrap();
-        let free = stat.blocks_available() as u64 * stat.fragment_size() as u64;
-        let filler = std::fs::File::create(self.path().join("filler")).unwrap();
-        let n_bytes = i64::try_from(free - LEFT_BYTES).unwrap();
-        let mode = nix::fcntl::FallocateFlags::empty();
-        nix::fcntl::fallocate(&filler, mode, 0, n_bytes).unwrap();
-    }
+/// Fills the file system of `dir` until only `LEFT_BYTES` are free.
+pub fn fill(dir: &Path) {
+    let stat = statvfs(dir).unwrap();
+    let free = stat.blocks_available() as u64 * stat.fragment_size() as u64;
+    let len = i64::try_from(free.saturating_sub(LEFT_BYTES)).unwrap();
+    let filler = std::fs::File::create(dir.join("filler")).unwrap();
+    fallocate(filler, FallocateFlags::empty(), 0, len).unwrap();
+}
 
-    fn make_room(&self) {
-        std::fs::remove_file(self.path().join("filler")).unwrap();
-    }
+/// Undoes `fill`.
+pub fn free(dir: &Path) {
+    std::fs::remove_file(dir.join("filler")).unwrap();
 }
 
 impl Drop for SmallDisk {
@@ -61,57 +62,57 @@ async fn create(client: &Client, name: &str) -> Option<Answer> {
     let body = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name } });
     let mut connection = client.connect().await.ok()?;
     let body = Bytes::from(body.to_string());
-    connection.send("POST", PATH, body).await.ok()
+    connection.send("POST", CONFIG_MAPS, body).await.ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_writes_and_loses_nothing() {
+async fn full_disk_rejects_writes_and_loses_nothing() {
     let disk = SmallDisk::new();
     let cluster = LocalCluster::up_in(disk.path(), 1, 0);
     let client = cluster.client();
     assert_eq!(create(&client, "before").await.unwrap().code, 201);
 
-    disk.fill();
-    let mut n_written = 0;
-    let refused = eventually("a write is refused", || {
-        n_written += 1;
-        let (client, name) = (&client, format!("filling-{n_written}"));
+    fill(disk.path());
+    let mut written = 0;
+    let rejected = eventually("a write is rejected", || {
+        written += 1;
+        let (client, name) = (&client, format!("filling-{written}"));
         async move {
             create(client, &name)
                 .await
-                .filter(|answer| answer.code != 201)
+                .filter(|response| response.code != 201)
         }
     })
     .await;
-    let status: serde_json::Value = serde_json::from_slice(&refused.body).unwrap();
+    let status: serde_json::Value = serde_json::from_slice(&rejected.body).unwrap();
     assert_eq!(
-        (refused.code, &status["reason"]),
+        (rejected.code, &status["reason"]),
         (503, &json!("ServiceUnavailable"))
     );
     let message = status["message"].as_str().unwrap();
     assert!(message.contains("disk is nearly full"), "{message}");
-    let read = client.get(&format!("{PATH}/before")).await.unwrap();
-    assert_eq!(read.code, 200, "reads go on");
+    let read = client.get(&format!("{CONFIG_MAPS}/before")).await.unwrap();
+    assert_eq!(read.code, 200, "reads must still succeed");
 
-    disk.make_room();
-    eventually("writes are taken again", || async {
-        let answer = create(&client, "after").await?;
-        (answer.code == 201).then_some(())
+    free(disk.path());
+    eventually("writes are accepted again", || async {
+        let response = create(&client, "after").await?;
+        (response.code == 201).then_some(())
     })
     .await;
-    cluster.signal("server-1", Signal::SIGKILL).await;
-    cluster.up_again();
-    let expected = (1..n_written)
+    cluster.kill_server(1).await;
+    cluster.restart_stopped();
+    let expected = (1..written)
         .map(|n| format!("filling-{n}"))
         .chain(["before".into(), "after".into()]);
     for name in expected {
-        let read = client.get(&format!("{PATH}/{name}")).await.unwrap();
+        let read = client.get(&format!("{CONFIG_MAPS}/{name}")).await.unwrap();
         assert_eq!(read.code, 200, "{name}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
+async fn leader_with_a_full_disk_transfers_leadership() {
     let disk = SmallDisk::new();
     let mut first = Machine::new_in(disk.path());
     first.start();
@@ -124,7 +125,7 @@ async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
             .success()
     );
 
-    disk.fill();
+    fill(disk.path());
     eventually("another replica leads", || async {
         let members = second.members()?;
         let free = members[0]["freeBytes"].as_u64()?;
@@ -142,24 +143,24 @@ async fn a_leader_with_a_full_disk_hands_over_and_the_others_go_on() {
     let metrics = first.client().unwrap().get("/metrics").await.unwrap().body;
     let metrics = String::from_utf8_lossy(&metrics);
     let mut lines = metrics.lines();
-    let free = lines.find_map(|line| line.strip_prefix("kontiki_disk_free_bytes "));
-    assert!((1..2 * LEFT_BYTES).contains(&free.unwrap().parse().unwrap()));
+    let free_bytes = lines.find_map(|line| line.strip_prefix("kontiki_disk_free_bytes "));
+    assert!((1..2 * LEFT_BYTES).contains(&free_bytes.unwrap().parse().unwrap()));
 
-    // The log's file has space reserved, so it takes some writes until one fails and ends the replica.
+    // The log file is preallocated, so it takes several writes until one fails and the replica exits.
     let mut rest = std::fs::File::create(disk.path().join("rest")).unwrap();
     std::io::copy(&mut std::io::repeat(0), &mut rest).unwrap_err();
-    let mut n_written = 0;
+    let mut written = 0;
     while first.is_running() {
-        n_written += 1;
-        assert!(n_written < 200, "the full disk was never noticed");
+        written += 1;
+        assert!(written < 200, "the full disk was never noticed");
         second
-            .write_sized(&format!("full-{n_written}"), 500_000)
+            .write_sized(&format!("full-{written}"), 500_000)
             .await;
     }
     second.write("without-the-first").await;
 
-    disk.make_room();
+    free(disk.path());
     first.start();
-    second.sees_voters(3).await;
+    second.wait_for_voters(3).await;
     first.write("back").await;
 }

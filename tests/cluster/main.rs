@@ -1,6 +1,6 @@
-//! Real control planes of real processes: killed, paused, restarted, restored. No nodes and no containers but in `chaos`.
+//! Control planes of real processes that are killed, paused, restarted and restored. Only `chaos` runs containers.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod backups;
 mod bad_input;
@@ -9,12 +9,12 @@ mod chaos;
 mod durability;
 mod encryption;
 mod failover;
-mod first_steps;
-mod foresight;
 mod full_disk;
+mod getting_started;
 mod membership;
 mod oidc;
 mod operations;
+mod plan_and_explain;
 mod reconfigure;
 mod safe_output;
 mod snapshot;

@@ -1,4 +1,4 @@
-//! Replicas come and go while the cluster serves.
+//! Membership changes and leadership transfers while the cluster serves.
 
 pub mod machine;
 
@@ -12,16 +12,11 @@ fn members(cluster: &LocalCluster) -> Option<Vec<Value>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_moves_on_request() {
+async fn member_transfer_moves_leadership() {
     let cluster = LocalCluster::up(3, 0);
     let leader = cluster.leader().await;
     let next = leader % 3 + 1;
-    let output = cluster.kontiki(&["member", "transfer", &next.to_string()]);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    cluster.run_ok(&["member", "transfer", &next.to_string()]);
     eventually("the chosen replica leads", || async {
         (cluster.status()?["leaderId"].as_u64()? == u64::from(next)).then_some(())
     })
@@ -29,53 +24,49 @@ async fn leadership_moves_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_replica_no_longer_counts() {
+async fn member_remove_shrinks_the_cluster() {
     let cluster = LocalCluster::up(3, 0);
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
-    let output = cluster.kontiki(&["member", "remove", &removed.to_string()]);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    cluster.run_ok(&["member", "remove", &removed.to_string()]);
     eventually("two members are left", || async {
         (members(&cluster)?.len() == 2).then_some(())
     })
     .await;
     let output = cluster.kontiki(&["member", "remove", "99"]);
     assert!(!output.status.success());
-    let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        complaint.contains("99") && complaint.trim().lines().count() == 1,
-        "{complaint}"
+        stderr.contains("99") && stderr.trim().lines().count() == 1,
+        "{stderr}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_tells_who_is_away_and_that_the_quorum_is_lost() {
+async fn status_reports_unreachable_replicas_and_lost_quorum() {
     let cluster = LocalCluster::up(3, 0);
     let leader = cluster.leader().await;
-    for (n_away, gone, said) in [
+    for (unreachable, victim, expected) in [
         (1, leader % 3 + 1, "none may fail"),
         (2, leader, "no quorum"),
     ] {
-        let name = format!("server-{gone}");
+        let name = format!("server-{victim}");
         cluster.signal(&name, Signal::SIGKILL).await;
-        eventually("the status tells it", || async {
-            let told = cluster.must(&["status"]);
-            (told.matches("away").count() == n_away && told.contains(said)).then_some(())
+        eventually("the status reports the failure", || async {
+            let output = cluster.run_ok(&["status"]);
+            (output.matches("away").count() == unreachable && output.contains(expected))
+                .then_some(())
         })
         .await;
     }
-    let survivor = cluster.client_of((leader + 1) % 3 + 1);
+    let survivor = cluster.client_for((leader + 1) % 3 + 1);
     for (path, code) in [("/readyz", 500), ("/livez", 200)] {
         assert_eq!(survivor.get(path).await.unwrap().code, code, "{path}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joiner_that_cannot_be_reached_gets_no_vote_and_names_its_port() {
+async fn unreachable_joiner_is_not_added_and_logs_its_port() {
     let first = Machine::first().await;
     // Like a firewall that drops packets, it never answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -83,7 +74,9 @@ async fn a_joiner_that_cannot_be_reached_gets_no_vote_and_names_its_port() {
     let mut joiner = first.joiner();
     joiner.config.advertise_peer = closed.to_string();
     joiner.start();
-    joiner.logs(&format!("port {}/tcp", closed.port())).await;
+    joiner
+        .wait_for_log(&format!("port {}/tcp", closed.port()))
+        .await;
     let (peer, api) = (closed.to_string(), joiner.config.listen.to_string());
     let add = ["member", "add", "2", "--name", "second"];
     let endpoints = ["--peer-endpoint", &peer, "--api-endpoint", &api];
@@ -95,25 +88,25 @@ async fn a_joiner_that_cannot_be_reached_gets_no_vote_and_names_its_port() {
 
     joiner.config.advertise_peer.clear();
     joiner.start();
-    first.sees_voters(2).await;
+    first.wait_for_voters(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_restarts_at_another_address_returns_by_itself() {
+async fn replica_rejoins_after_restarting_at_a_new_address() {
     let mut first = Machine::first().await;
     let move_and_write = async |machine: &mut Machine, name: &str| {
         machine.config.listen = free_address().parse().unwrap();
         machine.config.peer_listen = free_address().parse().unwrap();
         machine.start();
         machine
-            .logs("has recorded this replica's new address")
+            .wait_for_log("has recorded this replica's new address")
             .await;
         machine.write(name).await;
     };
     move_and_write(&mut first, "alone").await;
     let [second, _third] = first.grow().await;
     move_and_write(&mut first, "one-of-three").await;
-    second.sees_voters(3).await;
+    second.wait_for_voters(3).await;
     eventually("the others list the new address", || async {
         let moved = &second.members()?[0];
         let is_new = moved["apiEndpoint"] == first.config.listen.to_string()
@@ -124,7 +117,7 @@ async fn a_replica_that_restarts_at_another_address_returns_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reinstalled_first_machine_does_not_found_a_second_cluster() {
+async fn reinstalled_first_replica_does_not_bootstrap_a_second_cluster() {
     let mut first = Machine::first().await;
     let [second, _third] = first.grow().await;
     first.kill();
@@ -138,9 +131,9 @@ async fn a_reinstalled_first_machine_does_not_found_a_second_cluster() {
     let error = first.refuses_to_start().await;
     assert!(
         error.contains("refusing to found"),
-        "also once nobody calls: {error}"
+        "it must refuse even when no peer contacts it: {error}"
     );
     first.config.join = second.joiner().config.join.clone();
     first.start();
-    second.sees_voters(3).await;
+    second.wait_for_voters(3).await;
 }

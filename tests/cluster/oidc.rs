@@ -1,14 +1,14 @@
-//! Logging in at a real OpenID Connect provider. `scripts/test` installs it and names its folder by `KONTIKI_OIDC_PROVIDER`.
+//! Authentication with a real OpenID Connect provider. `scripts/test` installs it and sets `KONTIKI_OIDC_PROVIDER`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kontiki::https::Client;
-use kontiki_tests::{Gateway, KilledAtEnd, LocalCluster, eventually, free_address};
+use kontiki_tests::{Gateway, KillOnDrop, LocalCluster, eventually, free_address, run_checked};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::reconfigure::{log, logged, restart_with, user_of};
+use crate::reconfigure::{log, restart_with, user_of, wait_for_log};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/oidc_provider.mjs");
 
@@ -35,20 +35,17 @@ impl Provider {
         command
     }
 
-    async fn start(&self, algorithm: &str) -> KilledAtEnd {
+    async fn start(&self, algorithm: &str) -> KillOnDrop {
         let mut serve = self.command("serve");
         serve.arg(algorithm).args([&self.cert, &self.key]);
-        let process = KilledAtEnd(serve.spawn().unwrap());
+        let process = KillOnDrop(serve.spawn().unwrap());
         let connect = || async { TcpStream::connect(&self.address).await.ok() };
         eventually("the provider listens", connect).await;
         process
     }
 
     fn login(&self, client: &str, user: &str) -> String {
-        let output = self.command("login").args([client, user]).output().unwrap();
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{errors}");
-        String::from_utf8(output.stdout).unwrap()
+        run_checked(self.command("login").args([client, user]))
     }
 
     fn configuration(&self) -> Value {
@@ -77,7 +74,7 @@ async fn review(client: &Client, token: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_log_in_by_oidc_through_outages_key_rotations_and_reloads() {
+async fn oidc_login_survives_provider_outage_key_rotation_and_reload() {
     let cluster = LocalCluster::up(1, 0);
     let (client, provider) = (cluster.client(), Provider::new(cluster.scratch()));
     let file = cluster.scratch().join("authentication.yaml");
@@ -89,7 +86,7 @@ async fn people_log_in_by_oidc_through_outages_key_rotations_and_reloads() {
         it.authentication_config = Some(file.clone())
     })
     .await;
-    logged(&cluster, "cannot fetch the OIDC provider's keys").await;
+    wait_for_log(&cluster, "cannot fetch the OIDC provider's keys").await;
     let running = provider.start("RS256").await;
     let first = provider.login("kontiki", "anna");
     let anna = eventually("the token is accepted", || user_of(&first, &client)).await;
@@ -121,16 +118,16 @@ async fn people_log_in_by_oidc_through_outages_key_rotations_and_reloads() {
     eventually("the new key is accepted", || user_of(&anna, &client)).await;
     assert_eq!(user_of(&first, &client).await, None);
 
-    // The keys outlast the provider, also across reloads.
+    // The keys stay cached while the provider is down, also across reloads.
     drop(running);
     configuration["jwt"][0]["userValidationRules"] =
         json!([{"expression": "!user.username.startsWith('anna@')"}]);
     write(&file, &configuration);
-    logged(&cluster, "reloaded authentication-config").await;
+    wait_for_log(&cluster, "reloaded authentication-config").await;
     assert_eq!(user_of(&anna, &client).await, None);
     configuration["jwt"][0]["issuer"]["egressSelectorType"] = "cluster".into();
     write(&file, &configuration);
-    logged(&cluster, "jwt[0].issuer.egressSelectorType: not supported").await;
+    wait_for_log(&cluster, "jwt[0].issuer.egressSelectorType: not supported").await;
     assert!(user_of(&ben, &client).await.is_some());
     assert!(!log(&cluster).contains("eyJ"), "the log holds a token");
 }

@@ -1,18 +1,18 @@
-//! The tasks of `docs/operations.md`, each drilled with the commands that are written there, while somebody writes.
+//! The procedures of `docs/operations.md`, run with the documented commands while a client writes.
 
-mod bundle;
 mod certificates;
-mod load;
-mod loss;
+mod debug_bundle;
+pub mod load;
+mod recovery;
 mod restore;
 mod upgrade;
 
 use kontiki::https::Client;
-use load::MAPS;
+use kontiki_tests::CONFIG_MAPS;
 
 /// The revision of the whole store.
 async fn revision(client: &Client) -> u64 {
-    let list = client.get(MAPS).await.unwrap().json().unwrap();
+    let list = client.get(CONFIG_MAPS).await.unwrap().json().unwrap();
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
     revision.parse().unwrap()
 }

@@ -3,7 +3,7 @@
 use kontiki::config::{self, ServerConfig};
 use kontiki::https::Client;
 use kontiki::kubeconfig::Access;
-use kontiki_tests::{LocalCluster, eventually};
+use kontiki_tests::{LocalCluster, eventually, wait_for_readyz};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -16,15 +16,11 @@ pub async fn restart_with(cluster: &LocalCluster, server: u32, change: impl Fn(&
     config::save(&path, &settings).unwrap();
     cluster.signal(&name, Signal::SIGKILL).await;
     cluster.start_server(&name);
-    let client = cluster.client_of(server);
-    eventually("the replica is ready", || async {
-        (client.get("/readyz").await.ok()?.code == 200).then_some(())
-    })
-    .await;
+    wait_for_readyz(&cluster.client_for(server)).await;
 }
 
 /// Waits until the first replica's log contains a text.
-pub async fn logged(cluster: &LocalCluster, text: &str) {
+pub async fn wait_for_log(cluster: &LocalCluster, text: &str) {
     eventually(text, || async { log(cluster).contains(text).then_some(()) }).await;
 }
 
@@ -42,11 +38,11 @@ pub async fn metric(client: &Client, name: &str) -> u64 {
 }
 
 /// The user of a bearer token at a replica or gateway, or `None` if the token is refused.
-pub async fn user_of(token: &str, at: &Client) -> Option<Value> {
+pub async fn user_of(token: &str, client: &Client) -> Option<Value> {
     let access = Access {
         identity: None,
         token: Some(token.to_owned()),
-        ..at.access().clone()
+        ..client.access().clone()
     };
     let mut connection = Client::new(access).unwrap().connect().await.unwrap();
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});

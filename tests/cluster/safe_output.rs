@@ -1,15 +1,15 @@
-//! Commands print no values of Secrets, and neither they nor logs print control characters.
+//! Commands never print Secret values, and neither commands nor logs print control characters.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_tests::LocalCluster;
 use serde_json::{Value, json};
 
-use crate::reconfigure::{log, logged};
+use crate::reconfigure::{log, wait_for_log};
 
 const VALUES: [&str; 3] = ["old-canary", "new-canary", "4711471147"];
 
-/// Both outputs of a command, whether it succeeds or not.
+/// The stdout and stderr of a command, whether or not it succeeds.
 fn output(cluster: &LocalCluster, args: &[&str]) -> String {
     let output = cluster.kontiki(args);
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
@@ -22,7 +22,7 @@ fn secret(namespace: &str, field: &str, value: Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_command_prints_the_value_of_a_secret() {
+async fn commands_never_print_secret_values() {
     let cluster = LocalCluster::up(1, 0);
     let check = |args: &[&str], expected: &str| {
         let text = output(&cluster, args);
@@ -56,8 +56,8 @@ async fn no_command_prints_the_value_of_a_secret() {
     check(&["history", "secret/db"], "data.password");
     check(&["history", "secret/db", "--json"], "password");
     check(&["undo", "secret/db"], "as it was");
-    let asked = cluster.must(&["history", "secret/db", "--json", "--show-secrets"]);
-    assert!(asked.contains(&STANDARD.encode(VALUES[1])), "{asked}");
+    let revealed = cluster.run_ok(&["history", "secret/db", "--json", "--show-secrets"]);
+    assert!(revealed.contains(&STANDARD.encode(VALUES[1])), "{revealed}");
 
     std::fs::write(&path, format!("token: {}\nb: c: d\n", VALUES[1])).unwrap();
     check(&["status", "--kubeconfig", file], "line 2");
@@ -68,7 +68,7 @@ async fn no_command_prints_the_value_of_a_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_characters_reach_neither_output_nor_logs() {
+async fn control_characters_are_escaped_in_output_and_logs() {
     let cluster = LocalCluster::up(1, 0);
     let is_plain = |text: &str| !text.contains(|c: char| c.is_control() && c != '\n');
     let hostile = "a\u{1b}]0;title\u{7}\r";
@@ -78,8 +78,8 @@ async fn control_characters_reach_neither_output_nor_logs() {
     let file = path.to_str().unwrap();
     let map = |data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": data});
     std::fs::write(&path, map(json!({"a": hostile})).to_string()).unwrap();
-    cluster.must(&["apply", "-f", file]);
-    // The server's refusal quotes the invalid key.
+    cluster.run_ok(&["apply", "-f", file]);
+    // The server's error quotes the invalid key.
     std::fs::write(&path, map(json!({hostile: ""})).to_string()).unwrap();
     for args in [
         &["history", "configmap/m", "--json"][..],
@@ -94,12 +94,12 @@ async fn control_characters_reach_neither_output_nor_logs() {
         );
     }
 
-    // A replica applies the files of this folder, and logs why it cannot.
-    let folder = cluster.layout.data("server-1").join("manifests");
-    std::fs::create_dir_all(&folder).unwrap();
+    // A replica applies the manifests in this directory, and logs its failures.
+    let dir = cluster.layout.data("server-1").join("manifests");
+    std::fs::create_dir_all(&dir).unwrap();
     let unknown = json!({"apiVersion": "v1", "kind": format!("{hostile}\nforged")});
-    std::fs::write(folder.join("a.json"), unknown.to_string()).unwrap();
-    logged(&cluster, "forged").await;
+    std::fs::write(dir.join("a.json"), unknown.to_string()).unwrap();
+    wait_for_log(&cluster, "forged").await;
     let log = log(&cluster);
     assert!(is_plain(&log) && !log.contains("\nforged"), "{log:?}");
 }

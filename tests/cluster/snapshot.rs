@@ -1,4 +1,4 @@
-//! Snapshots: saved with the cluster's keys, inspected, restored into a new cluster; a flipped bit is found.
+//! `kontiki snapshot`: saving with the cluster's keys, inspecting, restoring, detecting corruption, and retention.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -7,7 +7,7 @@ use kontiki::server::KEYRING;
 use kontiki_tests::LocalCluster;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_restores_and_a_damaged_one_is_refused() {
+async fn snapshot_restores_unless_it_is_corrupt() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();
     kubectl
@@ -16,12 +16,7 @@ async fn a_snapshot_restores_and_a_damaged_one_is_refused() {
         .unwrap();
     let file = cluster.scratch().join("cluster.snapshot");
     let path = file.to_str().unwrap();
-    let output = cluster.kontiki(&["snapshot", "save", path]);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    cluster.run_ok(&["snapshot", "save", path]);
     let output = cluster.kontiki(&["snapshot", "status", path, "--json"]);
     let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(status["revision"].as_u64().unwrap() > 0, "{status}");
@@ -30,27 +25,22 @@ async fn a_snapshot_restores_and_a_damaged_one_is_refused() {
     keys.sort_unstable();
     assert_eq!(status["keys"], serde_json::json!(keys));
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "it holds keys and Secrets");
+    assert_eq!(mode & 0o777, 0o600, "a snapshot holds keys and Secrets");
 
     let restored = cluster.scratch().join("restored");
-    let folder = restored.to_str().unwrap();
-    let output = cluster.kontiki(&["snapshot", "restore", path, "--to", folder]);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let dir = restored.to_str().unwrap();
+    cluster.run_ok(&["snapshot", "restore", path, "--to", dir]);
     for name in keys {
         let key = std::fs::metadata(restored.join("pki").join(name)).unwrap();
         assert_eq!(key.permissions().mode() & 0o777, 0o600, "{name}");
     }
-    let output = cluster.kontiki(&["snapshot", "restore", path, "--to", folder]);
+    let output = cluster.kontiki(&["snapshot", "restore", path, "--to", dir]);
     assert!(
         !output.status.success(),
-        "a folder that holds data is refused"
+        "restored into a non-empty directory"
     );
-    let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(complaint.contains("is not empty"), "{complaint}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(stderr.contains("is not empty"), "{stderr}");
 
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
@@ -66,15 +56,18 @@ async fn a_snapshot_restores_and_a_damaged_one_is_refused() {
         other.to_str().unwrap(),
     ];
     let output = cluster.kontiki(&args);
-    assert!(!output.status.success(), "a flipped bit is refused");
-    let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(complaint.trim().lines().count(), 1, "{complaint}");
-    assert!(!other.exists(), "nothing is left of a refused restore");
+    assert!(
+        !output.status.success(),
+        "restored a snapshot with a flipped bit"
+    );
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(stderr.trim().lines().count(), 1, "{stderr}");
+    assert!(!other.exists(), "the failed restore left files behind");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_only_removes_the_clusters_own_snapshots() {
-    let (ours, theirs) = (LocalCluster::up(1, 0), LocalCluster::up(1, 0));
+    let (cluster, other_cluster) = (LocalCluster::up(1, 0), LocalCluster::up(1, 0));
     let dir = tempfile::tempdir().unwrap();
     let files = || {
         let entries = std::fs::read_dir(&dir).unwrap();
@@ -87,11 +80,11 @@ async fn keep_only_removes_the_clusters_own_snapshots() {
         "--keep",
         "2",
     ];
-    theirs.must(&save);
+    other_cluster.run_ok(&save);
     std::fs::write(dir.path().join("kontiki-20200101T000000Z.snapshot"), "?").unwrap();
     let foreign = files();
     for _ in 0..4 {
-        ours.must(&save);
+        cluster.run_ok(&save);
     }
     assert!(foreign.iter().all(|file| file.exists()));
     assert_eq!(files().len(), foreign.len() + 2, "{:?}", files());

@@ -1,12 +1,12 @@
-//! `token-auth-file` is followed while a replica runs, and SIGHUP ends no process.
+//! A replica reloads `token-auth-file` while it runs, and SIGHUP terminates no process.
 
 use kontiki_tests::{Gateway, LocalCluster, eventually};
 use nix::sys::signal::Signal;
 
-use crate::reconfigure::{log, logged, metric, user_of};
+use crate::reconfigure::{log, metric, user_of, wait_for_log};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_token_file_is_reloaded_and_a_broken_one_is_reported() {
+async fn token_file_is_reloaded_and_errors_are_reported() {
     let cluster = LocalCluster::up(1, 0);
     let (client, file) = (cluster.client(), cluster.layout.pki().join("tokens.csv"));
     std::fs::write(&file, "\u{feff}token-a,anna,1,\"dev,ops\"\r\n").unwrap();
@@ -14,7 +14,7 @@ async fn the_token_file_is_reloaded_and_a_broken_one_is_reported() {
     assert_eq!(anna["groups"][1], "ops");
 
     std::fs::write(&file, "token-b,ben,2\ntoken-c,cy,3,\"de").unwrap();
-    logged(&cluster, "token list, line 2").await;
+    wait_for_log(&cluster, "token list, line 2").await;
     assert!(!log(&cluster).contains("token-c"));
     assert!(user_of("token-a", &client).await.is_some());
     assert_eq!(metric(&client, "authentication_file_errors").await, 1);
@@ -25,7 +25,7 @@ async fn the_token_file_is_reloaded_and_a_broken_one_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sighup_ends_neither_a_replica_nor_a_gateway() {
+async fn sighup_does_not_stop_replica_or_gateway() {
     let cluster = LocalCluster::up(1, 0);
     let gateway = Gateway::join(&cluster).await;
     cluster.signal("server-1", Signal::SIGHUP).await;

@@ -1,5 +1,5 @@
-//! Parsers behind the REST face, with all that comes after them: a router over a server in memory gets every input, and
-//! answers it with no failure of its own, in a size that bears a proportion to what it was sent.
+//! Fuzzes REST requests end to end, against a router with an in-memory API server. No input may cause a 5xx response, or a
+//! response that is out of proportion to the request.
 
 use axum::Router;
 use axum::body::Body;
@@ -14,8 +14,8 @@ use crate::driver::{Verdict, fuzz};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const ROUNDS: u64 = 1500;
-/// What an answer may have beyond the objects that are stored and several times the input.
-const ANSWER_BYTES: usize = 64 * 1024;
+/// Allowance for a response (such as the stored objects), on top of eight times the request's size.
+const RESPONSE_SLACK_BYTES: usize = 64 * 1024;
 
 /// A server with one pod, `a`.
 struct Server {
@@ -46,11 +46,11 @@ impl Server {
             .header("authorization", format!("Bearer {ADMIN_TOKEN}"))
             .header("content-type", content_type)
             .body(Body::from(body.to_vec()));
-        // What is no URL never comes to the server.
+        // An input that is not a valid URL never reaches the server.
         let Ok(request) = request else {
             return Ok(());
         };
-        let answering = async {
+        let exchange = async {
             let response = self.router.clone().oneshot(request).await;
             let (parts, body) = response.unwrap().into_parts();
             (
@@ -58,20 +58,20 @@ impl Server {
                 body.collect().await.unwrap().to_bytes(),
             )
         };
-        let (code, answer) = self.runtime.block_on(answering);
-        let shown = String::from_utf8_lossy(&answer[..answer.len().min(2000)]).into_owned();
-        // Upstream's own answer to a configuration that does not fit the schema.
-        if code >= 500 && !shown.contains("failed to create typed patch object") {
-            return Err(format!("{code}: {shown}"));
+        let (code, reply) = self.runtime.block_on(exchange);
+        let excerpt = String::from_utf8_lossy(&reply[..reply.len().min(2000)]).into_owned();
+        // Upstream also returns this 500 for an apply configuration that does not match the schema.
+        if code >= 500 && !excerpt.contains("failed to create typed patch object") {
+            return Err(format!("{code}: {excerpt}"));
         }
-        if answer.len() > ANSWER_BYTES + 8 * (body.len() + path.len()) {
-            return Err(format!("{} bytes: {shown}", answer.len()));
+        if reply.len() > RESPONSE_SLACK_BYTES + 8 * (body.len() + path.len()) {
+            return Err(format!("{} bytes: {excerpt}", reply.len()));
         }
         Ok(())
     }
 }
 
-fn bodies(name: &str, method: &str, path: &str, content_type: &str) {
+fn fuzz_bodies(name: &str, method: &str, path: &str, content_type: &str) {
     let server = Server::new();
     fuzz(name, ROUNDS, |input| {
         server.send(method, path, content_type, input)
@@ -80,7 +80,7 @@ fn bodies(name: &str, method: &str, path: &str, content_type: &str) {
 
 #[test]
 fn json_creates() {
-    bodies(
+    fuzz_bodies(
         "object",
         "POST",
         &format!("{PODS}?dryRun=All"),
@@ -91,19 +91,19 @@ fn json_creates() {
 #[test]
 fn yaml_creates() {
     let path = format!("{PODS}?dryRun=All&fieldValidation=Strict");
-    bodies("yaml", "POST", &path, "application/yaml");
+    fuzz_bodies("yaml", "POST", &path, "application/yaml");
 }
 
 #[test]
 fn json_patches() {
     let path = format!("{PODS}/a?dryRun=All");
-    bodies("json-patch", "PATCH", &path, "application/json-patch+json");
+    fuzz_bodies("json-patch", "PATCH", &path, "application/json-patch+json");
 }
 
 #[test]
 fn merge_patches() {
     let path = format!("{PODS}/a?dryRun=All&fieldValidation=Warn");
-    bodies(
+    fuzz_bodies(
         "merge-patch",
         "PATCH",
         &path,
@@ -115,20 +115,20 @@ fn merge_patches() {
 fn strategic_merge_patches() {
     let path = format!("{PODS}/a?dryRun=All");
     let content_type = "application/strategic-merge-patch+json";
-    bodies("strategic-merge-patch", "PATCH", &path, content_type);
+    fuzz_bodies("strategic-merge-patch", "PATCH", &path, content_type);
 }
 
 #[test]
-fn applies() {
+fn server_side_applies() {
     let path = format!("{PODS}/a?dryRun=All&fieldManager=m&force=true");
-    bodies("apply", "PATCH", &path, "application/apply-patch+yaml");
+    fuzz_bodies("apply", "PATCH", &path, "application/apply-patch+yaml");
 }
 
-/// Field paths come in as what an object says of its managers.
+/// Fuzzes the field paths in `metadata.managedFields`.
 #[test]
 fn managed_fields() {
     let path = format!("{PODS}/a?dryRun=All");
-    bodies(
+    fuzz_bodies(
         "managed-fields",
         "PATCH",
         &path,
@@ -140,15 +140,15 @@ fn managed_fields() {
 fn queries() {
     let server = Server::new();
     fuzz("query", ROUNDS, |input| {
-        let query: String = input.iter().map(|byte| escaped(*byte)).collect();
+        let query: String = input.iter().map(|byte| percent_encode(*byte)).collect();
         server.send("GET", &format!("{PODS}?{query}"), "", b"")
     });
 }
 
-/// As a client writes it: what may stand in a query stands, the rest is escaped.
-fn escaped(byte: u8) -> String {
-    let stands = byte.is_ascii_alphanumeric() || b"=&%-._~+".contains(&byte);
-    if stands {
+/// Percent-encodes a byte, but keeps the query syntax (`=`, `&`, `%`, `+`) so that the fuzzer can reach it.
+fn percent_encode(byte: u8) -> String {
+    let is_literal = byte.is_ascii_alphanumeric() || b"=&%-._~+".contains(&byte);
+    if is_literal {
         char::from(byte).to_string()
     } else {
         format!("%{byte:02x}")
@@ -159,7 +159,7 @@ fn escaped(byte: u8) -> String {
 fn continue_tokens() {
     let server = Server::new();
     fuzz("continue-token", ROUNDS, |input| {
-        let token: String = input.iter().map(|byte| escaped(*byte)).collect();
+        let token: String = input.iter().map(|byte| percent_encode(*byte)).collect();
         server.send("GET", &format!("{PODS}?limit=1&continue={token}"), "", b"")
     });
 }

@@ -1,4 +1,4 @@
-//! The driver: takes an input of the corpus, mutates it, tries it; what fails is written to a file.
+//! A small mutation fuzzer. It mutates inputs from a corpus, runs a target on them, and saves a failing input to a file.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,18 +6,17 @@ use std::path::{Path, PathBuf};
 
 use tokio::runtime::{Builder, Runtime};
 
-/// What is wrong with how a target took an input.
+/// A target's result for one input. The error describes the violated property.
 pub type Verdict = Result<(), String>;
 
-/// Longest input.
-const INPUT_BYTES: usize = 8 * 1024;
-/// Mutations of one input.
+const MAX_INPUT_BYTES: usize = 8 * 1024;
+/// Most mutations applied to one input.
 const MUTATIONS: u64 = 8;
 
-/// A quarter of the stack that a thread of the server has.
+/// A quarter of the stack size of the server's threads.
 const SMALL_STACK_BYTES: usize = 512 * 1024;
 
-/// Pieces that parsers look for, put where they are not expected.
+/// Syntax fragments that mutations insert at random positions.
 const TOKENS: &[&str] = &[
     "{",
     "}",
@@ -98,7 +97,7 @@ const TOKENS: &[&str] = &[
     "@",
 ];
 
-/// Random numbers of a seed (splitmix64): the same on every machine.
+/// A seeded generator (splitmix64), which gives the same numbers on every machine.
 pub struct Random(u64);
 
 impl Random {
@@ -109,17 +108,17 @@ impl Random {
         word ^ (word >> 31)
     }
 
-    /// A number below `bound`; 0 for 0.
+    /// A number below `bound`, or 0 if `bound` is 0.
     fn below(&mut self, bound: usize) -> usize {
         (self.bits() % bound.max(1) as u64) as usize
     }
 }
 
-/// Runs a target over the corpus of its name, then over so many mutations.
+/// Runs `target` on the corpus `name`, then on `rounds` mutated inputs.
 pub fn fuzz(name: &str, rounds: u64, target: impl Fn(&[u8]) -> Verdict) {
     if let Ok(path) = std::env::var("KONTIKI_FUZZ_INPUT") {
         let input = fs::read(&path).unwrap();
-        return judge(&target, &input).unwrap_or_else(|why| panic!("{path}: {why}"));
+        return run_target(&target, &input).unwrap_or_else(|reason| panic!("{path}: {reason}"));
     }
     let rounds = match std::env::var("KONTIKI_FUZZ_ROUNDS") {
         Ok(rounds) => rounds.parse().unwrap(),
@@ -137,7 +136,7 @@ pub fn fuzz(name: &str, rounds: u64, target: impl Fn(&[u8]) -> Verdict) {
         }
         try_input(name, &target, &input);
     }
-    let _ = fs::remove_file(kept(name));
+    let _ = fs::remove_file(input_file(name));
 }
 
 /// Reads an input as a program for a target that needs long sequences. Each three bytes are one step: its kind, an argument, and
@@ -162,41 +161,44 @@ pub fn on_small_stack(test: impl FnOnce(&Runtime) + Send + 'static) {
     }
 }
 
-/// Where the input under trial is kept: in memory where the system has such a folder, as each one is written.
-fn kept(name: &str) -> PathBuf {
+/// The file that holds the current input. Every input is written, so a tmpfs is preferred.
+fn input_file(name: &str) -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
-    let folder = if memory.is_dir() {
+    let dir = if memory.is_dir() {
         memory
     } else {
         std::env::temp_dir()
     };
-    folder.join(format!("kontiki-fuzz-{name}"))
+    dir.join(format!("kontiki-fuzz-{name}"))
 }
 
 fn try_input(name: &str, target: &impl Fn(&[u8]) -> Verdict, input: &[u8]) {
-    // Before it is tried: a stack that overflows ends the process.
-    let path = kept(name);
+    // Save the input first, because a stack overflow aborts the process.
+    let path = input_file(name);
     fs::write(&path, input).unwrap();
-    if let Err(why) = judge(target, input) {
-        let shown = String::from_utf8_lossy(&input[..input.len().min(2000)]);
-        panic!("{name}: {why}\ninput, also in {}:\n{shown}", path.display());
+    if let Err(reason) = run_target(target, input) {
+        let excerpt = String::from_utf8_lossy(&input[..input.len().min(2000)]);
+        panic!(
+            "{name}: {reason}\ninput, also in {}:\n{excerpt}",
+            path.display()
+        );
     }
 }
 
-/// A panic is a verdict too.
-fn judge(target: &impl Fn(&[u8]) -> Verdict, input: &[u8]) -> Verdict {
-    let judged = catch_unwind(AssertUnwindSafe(|| target(input)));
-    judged.unwrap_or_else(|_| Err("it panicked".to_owned()))
+/// Runs the target, and turns a panic into an error.
+fn run_target(target: &impl Fn(&[u8]) -> Verdict, input: &[u8]) -> Verdict {
+    let result = catch_unwind(AssertUnwindSafe(|| target(input)));
+    result.unwrap_or_else(|_| Err("it panicked".to_owned()))
 }
 
-/// Files below `corpus/NAME`, or the lines of `corpus/NAME.txt`; in order, so that a seed means the same everywhere.
+/// Reads the lines of `corpus/NAME.txt`, or the files in `corpus/NAME`, sorted so that seeds are reproducible.
 fn corpus(name: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
-    let lines = folder.join(format!("{name}.txt"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
+    let lines = dir.join(format!("{name}.txt"));
     if let Ok(text) = fs::read_to_string(&lines) {
         return text.lines().map(|line| line.as_bytes().to_vec()).collect();
     }
-    let mut paths: Vec<PathBuf> = fs::read_dir(folder.join(name))
+    let mut paths: Vec<PathBuf> = fs::read_dir(dir.join(name))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
@@ -205,32 +207,32 @@ fn corpus(name: &str) -> Vec<Vec<u8>> {
 }
 
 fn mutate(random: &mut Random, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
-    let at = random.below(input.len() + 1);
-    let end = at + random.below(input.len() - at + 1);
+    let start = random.below(input.len() + 1);
+    let end = start + random.below(input.len() - start + 1);
     match random.below(10) {
         0 if !input.is_empty() => {
-            let at = random.below(input.len());
-            input[at] ^= 1 << random.below(8);
+            let start = random.below(input.len());
+            input[start] ^= 1 << random.below(8);
         }
         1 => {
-            input.drain(at..end);
+            input.drain(start..end);
         }
         2 => {
-            let piece = input[at..end].repeat(1 + random.below(4));
-            input.splice(at..at, piece);
+            let piece = input[start..end].repeat(1 + random.below(4));
+            input.splice(start..start, piece);
         }
         3 => {
             let other = &corpus[random.below(corpus.len())];
             let from = random.below(other.len() + 1);
-            input.splice(at..end, other[from..].iter().copied());
+            input.splice(start..end, other[from..].iter().copied());
         }
         4 => {
             let byte = random.below(256) as u8;
-            input.insert(at, byte);
+            input.insert(start, byte);
         }
         5 => {
             let opening = ["{\"a\":", "[", "(", "- ", "!", "-"][random.below(6)];
-            input.splice(at..at, opening.repeat(random.below(300)).into_bytes());
+            input.splice(start..start, opening.repeat(random.below(300)).into_bytes());
         }
         6 => {
             let number = match random.below(3) {
@@ -238,26 +240,26 @@ fn mutate(random: &mut Random, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
                 1 => format!("-{}", random.bits()),
                 _ => "9".repeat(random.below(400)),
             };
-            input.splice(at..end.min(at + 4), number.into_bytes());
+            input.splice(start..end.min(start + 4), number.into_bytes());
         }
         _ => {
             let token = TOKENS[random.below(TOKENS.len())];
-            input.splice(at..at, token.bytes());
+            input.splice(start..start, token.bytes());
         }
     }
-    input.truncate(INPUT_BYTES);
+    input.truncate(MAX_INPUT_BYTES);
 }
 
 #[test]
-fn a_planted_fault_is_found_and_its_input_kept() {
+fn planted_bug_is_found_and_its_input_saved() {
     let planted = |input: &[u8]| match std::str::from_utf8(input) {
         Ok(text) if text.contains("Ki") && text.contains("@every") => Err("planted".to_owned()),
         _ => Ok(()),
     };
     let found = catch_unwind(|| fuzz("planted", 100_000, planted)).unwrap_err();
-    let words = found.downcast_ref::<String>().unwrap();
-    assert!(words.starts_with("planted: planted"), "{words}");
-    let path = kept("planted");
+    let message = found.downcast_ref::<String>().unwrap();
+    assert!(message.starts_with("planted: planted"), "{message}");
+    let path = input_file("planted");
     let input = fs::read(&path).unwrap();
     let _ = fs::remove_file(path);
     assert!(planted(&input).is_err());

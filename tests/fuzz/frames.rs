@@ -28,7 +28,7 @@ const DEADLINE: Duration = Duration::from_secs(600);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const EXEC: &str = "/a/exec?command=sh&stdin=true&stdout=true&tty=true";
 
-/// A node that discards its input and never answers.
+/// A node that discards its input and never responds.
 struct SilentNode;
 
 impl NodeTunnel for SilentNode {
@@ -136,11 +136,11 @@ fn spdy_frames(input: &[u8]) -> Vec<u8> {
 }
 
 /// Switches protocols, sends the frames, and reads until the server has closed the connection.
-async fn converse(router: &Router, request: &str, frames: &[u8]) -> Verdict {
+async fn exchange(router: &Router, request: &str, frames: &[u8]) -> Verdict {
     let (mut client, server) = tokio::io::duplex(SENT_BYTES);
     let service = TowerToHyperService::new(router.clone());
     let connection = http1::Builder::new().serve_connection(TokioIo::new(server), service);
-    let talk = async {
+    let run_client = async {
         client.write_all(request.as_bytes()).await.unwrap();
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
@@ -155,9 +155,11 @@ async fn converse(router: &Router, request: &str, frames: &[u8]) -> Verdict {
         client.read_to_end(&mut Vec::new()).await.unwrap();
         Ok(())
     };
-    let both = futures::future::join(connection.with_upgrades(), talk);
+    let both = futures::future::join(connection.with_upgrades(), run_client);
     let ended = tokio::time::timeout(DEADLINE, both).await;
-    ended.map_err(|_| "the connection stays open".to_owned())?.1
+    ended
+        .map_err(|_| "the server did not close the connection".to_owned())?
+        .1
 }
 
 fn fuzz_endpoint(corpus: &'static str, path: &str, upgrade: &str, frames: fn(&[u8]) -> Vec<u8>) {
@@ -168,13 +170,13 @@ fn fuzz_endpoint(corpus: &'static str, path: &str, upgrade: &str, frames: fn(&[u
     on_small_stack(move |runtime| {
         let router = runtime.block_on(gateway());
         fuzz(corpus, ROUNDS, |input| {
-            runtime.block_on(converse(&router, &request, &frames(input)))
+            runtime.block_on(exchange(&router, &request, &frames(input)))
         });
     });
 }
 
 #[test]
-fn sequences_of_websocket_frames_end() {
+fn websocket_frame_sequences_terminate() {
     let tunnelled_spdy = |input: &[u8]| {
         let frames = spdy_frames(input);
         let messages = frames
@@ -209,7 +211,7 @@ fn sequences_of_websocket_frames_end() {
 }
 
 #[test]
-fn sequences_of_spdy_frames_end() {
+fn spdy_frame_sequences_terminate() {
     for (path, protocol) in [
         (EXEC, "v4.channel.k8s.io"),
         ("/a/portforward", "portforward.k8s.io"),

@@ -1,12 +1,12 @@
-//! Every parser under inputs that nobody would write: mutations of a small corpus, from fixed seeds, so many and no more.
+//! Fuzz tests for every parser: a fixed number of mutations of a small corpus, from fixed seeds.
 //!
-//! A failing input is kept and named; `KONTIKI_FUZZ_INPUT=FILE` runs a target on that one alone, and
-//! `KONTIKI_FUZZ_ROUNDS=N` goes on for longer. No coverage guides the mutations, since that takes a nightly compiler.
+//! A failure prints the file that holds its input. `KONTIKI_FUZZ_INPUT=FILE` runs a target on only that input, and
+//! `KONTIKI_FUZZ_ROUNDS=N` runs longer. Mutations are not coverage-guided, because that needs a nightly compiler.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod api;
 mod driver;
 mod frames;
+mod parsers;
 mod patch_sequences;
-mod texts;

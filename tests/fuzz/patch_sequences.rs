@@ -82,7 +82,7 @@ async fn object(server: &ApiServer) -> Target {
 }
 
 #[test]
-fn sequences_of_patch_operations_stay_within_the_limits() {
+fn patch_sequences_stay_within_the_limits() {
     on_small_stack(|runtime| {
         let server = runtime.block_on(testing::server());
         let target = runtime.block_on(object(&server));
@@ -120,7 +120,11 @@ fn sequences_of_patch_operations_stay_within_the_limits() {
             Ok(())
         });
         if std::env::var_os("KONTIKI_FUZZ_INPUT").is_none() {
-            assert_eq!(deepest.get(), NESTING_DEPTH, "the corpus reaches the limit");
+            assert_eq!(
+                deepest.get(),
+                NESTING_DEPTH,
+                "the corpus must reach the limit"
+            );
         }
     });
 }

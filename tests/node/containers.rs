@@ -1,9 +1,9 @@
-//! What a container gets and how its end is told.
+//! Container environment, termination and waiting reasons, and `emptyDir` and image volumes.
 
 use kontiki_tests::{LocalCluster, eventually};
-use serde_json::Value;
 
-use crate::names::{IMAGE, load_busybox};
+use crate::busybox::{IMAGE, load_busybox};
+use crate::workload::pod;
 
 const PODS: &str = r#"
 apiVersion: v1
@@ -54,18 +54,14 @@ spec:
   - {name: main, image: "kontiki-sample:v1", resources: {requests: {memory: 900Ti}}}
 "#;
 
-async fn pod(cluster: &LocalCluster, name: &str) -> Option<Value> {
-    cluster.kubectl().json(&["get", "pod", name]).await.ok()
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_get_their_environment_and_tell_their_end() {
+async fn container_status_reports_completion_and_waiting_reasons() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     kubectl.apply(PODS).await.unwrap();
 
     let done = eventually("the pod has run", || async {
-        pod(&cluster, "env")
+        pod(&kubectl, "env")
             .await
             .filter(|pod| pod["status"]["phase"] == "Succeeded")
     })
@@ -78,15 +74,15 @@ async fn containers_get_their_environment_and_tell_their_end() {
     let log = kubectl.run(&["logs", "env"]).await.unwrap();
     assert!(log.contains("env"), "the log names the pod: {log:?}");
 
-    eventually("the missing image is told", || async {
-        let pod = pod(&cluster, "missing-image").await?;
+    eventually("the missing image is reported", || async {
+        let pod = pod(&kubectl, "missing-image").await?;
         let waiting = &pod["status"]["containerStatuses"][0]["state"]["waiting"];
         (waiting["reason"] == "ErrImageNeverPull").then_some(())
     })
     .await;
 
-    let crashed = eventually("the crash is told and backed off", || async {
-        let pod = pod(&cluster, "crashing").await?;
+    let crashed = eventually("the container is in CrashLoopBackOff", || async {
+        let pod = pod(&kubectl, "crashing").await?;
         let status = &pod["status"]["containerStatuses"][0];
         (status["state"]["waiting"]["reason"] == "CrashLoopBackOff").then(|| status.clone())
     })
@@ -103,13 +99,13 @@ async fn containers_get_their_environment_and_tell_their_end() {
             ])
             .await
             .ok()?;
-        let told = events["items"].as_array()?.iter().any(|event| {
+        let reported = events["items"].as_array()?.iter().any(|event| {
             event["reason"] == "FailedScheduling"
                 && event["message"]
                     .as_str()
                     .is_some_and(|text| text.contains("Insufficient memory"))
         });
-        told.then_some(())
+        reported.then_some(())
     })
     .await;
 }
@@ -131,21 +127,21 @@ spec:
 /// File systems that are mounted for volumes of this name.
 fn mounted(name: &str) -> Vec<String> {
     let table = std::fs::read_to_string("/proc/self/mounts").unwrap();
-    let ends = format!("/volumes/{name} ");
-    let lines = table.lines().filter(|line| line.contains(&ends));
+    let suffix = format!("/volumes/{name} ");
+    let lines = table.lines().filter(|line| line.contains(&suffix));
     lines.map(str::to_owned).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_in_memory_has_its_size_and_goes_with_its_pod() {
+async fn memory_empty_dir_is_size_limited_and_unmounted_with_its_pod() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
-    // A name of this run's own: other tests' pods have volumes too.
+    // A unique name, because other tests' pods have volumes too.
     let name = format!("scratch-{}", std::process::id());
     let manifest = IN_MEMORY.replace("scratch", &name);
     kubectl.apply(&manifest).await.unwrap();
     eventually("the pod runs", || async {
-        let pod = pod(&cluster, "in-memory").await?;
+        let pod = pod(&kubectl, "in-memory").await?;
         (pod["status"]["phase"] == "Running").then_some(())
     })
     .await;
@@ -160,8 +156,8 @@ async fn a_volume_in_memory_has_its_size_and_goes_with_its_pod() {
     .await;
 }
 
-/// It ends well when it sees the image whole and a folder of it, and can change neither.
-const OF_IMAGE: &str = r#"
+/// Succeeds if the image volume and a `subPath` of it are both mounted read-only.
+const IMAGE_VOLUME: &str = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: of-image}
@@ -185,16 +181,16 @@ spec:
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_shows_an_image_and_a_folder_of_it() {
+async fn image_volume_mounts_read_only_with_sub_path() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);
-    let manifest = OF_IMAGE.replace("IMAGE", IMAGE);
+    let manifest = IMAGE_VOLUME.replace("IMAGE", IMAGE);
     cluster.kubectl().apply(&manifest).await.unwrap();
-    let ended = eventually("the pod has looked", || async {
-        let pod = pod(&cluster, "of-image").await?;
+    let ended = eventually("the pod has finished", || async {
+        let pod = pod(&cluster.kubectl(), "of-image").await?;
         let status = &pod["status"];
-        let is_over = ["Succeeded", "Failed"].contains(&status["phase"].as_str()?);
-        is_over.then(|| status.clone())
+        let is_terminal = ["Succeeded", "Failed"].contains(&status["phase"].as_str()?);
+        is_terminal.then(|| status.clone())
     })
     .await;
     assert_eq!(ended["phase"], "Succeeded", "{ended}");

@@ -1,4 +1,4 @@
-//! A CronJob of every minute runs its Job to the end.
+//! A CronJob that is scheduled every minute runs a Job to completion.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ spec:
           containers: [{name: once, image: "kontiki-sample:v1", args: ["--once"]}]
 "#;
 /// The next full minute is at most one away; the rest is for a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cron_job_runs_on_the_minute() {
+async fn cron_job_runs_on_schedule() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     kubectl.apply(CRON_JOB).await.unwrap();
-    let job = eventually_within(PATIENCE, "a job completes", || async {
+    let job = eventually_within(TIMEOUT, "a job completes", || async {
         let jobs = kubectl.json(&["get", "jobs"]).await.ok()?;
         let jobs = jobs["items"].as_array()?.clone();
         jobs.into_iter().find(|job| job["status"]["succeeded"] == 1)

@@ -1,4 +1,4 @@
-//! A volume of a CSI driver without sidecars, from its claim to its end: made, attached, mounted, grown, and all of it undone.
+//! The lifecycle of a CSI volume without sidecars: provision, attach, mount, expand, and the reverse.
 
 mod driver;
 
@@ -6,7 +6,7 @@ use driver::Driver;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::Value;
 
-use crate::workload::pid;
+use crate::workload::{container_id, pid};
 
 fn manifest(driver: &str) -> String {
     format!(
@@ -42,8 +42,8 @@ spec:
     )
 }
 
-/// Whoever may make claims and pods names the volume of somebody else.
-fn thief(volume: &str) -> String {
+/// A claim and a pod that try to use a volume that is bound to another claim.
+fn foreign_claim(volume: &str) -> String {
     format!(
         "apiVersion: v1
 kind: PersistentVolumeClaim
@@ -71,15 +71,15 @@ async fn get(kubectl: &Kubectl, kind: &str, name: &str) -> Option<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_of_a_driver_is_made_attached_mounted_grown_and_undone() {
+async fn csi_volume_is_provisioned_mounted_expanded_and_deleted() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     let driver = Driver::start(cluster.scratch()).await;
-    eventually("the node tells of the driver", || async {
+    eventually("the CSINode lists the driver", || async {
         let node = get(&kubectl, "csinode", "node-1").await?;
         let drivers = node["spec"]["drivers"].as_array()?.clone();
-        let mut own = drivers.iter().filter(|it| it["name"] == *driver.name);
-        (own.next()?["nodeID"] == driver::NODE_ID).then_some(())
+        let mut registered = drivers.iter().filter(|it| it["name"] == *driver.name);
+        (registered.next()?["nodeID"] == driver::NODE_ID).then_some(())
     })
     .await;
     kubectl.apply(&manifest(&driver.name)).await.unwrap();
@@ -88,18 +88,17 @@ async fn a_volume_of_a_driver_is_made_attached_mounted_grown_and_undone() {
         (pod["status"]["phase"] == "Running").then_some(pod)
     })
     .await;
-    let id = pod["status"]["containerStatuses"][0]["containerID"].as_str();
-    let container = id.unwrap().trim_start_matches("docker://");
-    let file = format!("/proc/{}/root/data/file", pid(container));
+    let container = container_id(&pod, 0);
+    let file = format!("/proc/{}/root/data/file", pid(&container));
     std::fs::write(&file, "kept").unwrap();
     let claim = get(&kubectl, "pvc", "data").await.unwrap();
     let volume = claim["spec"]["volumeName"].as_str().unwrap();
-    let kept = driver.folder(volume).join("file");
+    let kept = driver.dir(volume).join("file");
     assert_eq!(std::fs::read_to_string(&kept).unwrap(), "kept");
     let group = std::os::unix::fs::MetadataExt::gid(&std::fs::metadata(&kept).unwrap());
-    assert_eq!(group, 4321, "what is made within is the group's");
-    grown(&kubectl).await;
-    kept_from_others(&kubectl, volume).await;
+    assert_eq!(group, 4321, "new files must belong to the fsGroup");
+    check_expansion(&kubectl).await;
+    check_foreign_claim_is_rejected(&kubectl, volume).await;
 
     kubectl.run(&["delete", "pod", "user"]).await.unwrap();
     kubectl.run(&["delete", "pvc", "data"]).await.unwrap();
@@ -107,9 +106,12 @@ async fn a_volume_of_a_driver_is_made_attached_mounted_grown_and_undone() {
         get(&kubectl, "pv", volume).await.is_none().then_some(())
     })
     .await;
-    assert!(!driver.folder(volume).exists());
+    assert!(!driver.dir(volume).exists());
     let pods = std::path::Path::new("/var/lib/kubelet/pods");
-    assert!(pods.exists(), "drivers have it mounted");
+    assert!(
+        pods.exists(),
+        "drivers mount this directory, so it must stay"
+    );
     let all = kubectl.json(&["get", "volumeattachments"]).await.unwrap();
     assert_eq!(all["items"].as_array().unwrap().len(), 0, "{all}");
     let calls = [
@@ -127,27 +129,31 @@ async fn a_volume_of_a_driver_is_made_attached_mounted_grown_and_undone() {
     assert_eq!(driver.calls(), calls);
 }
 
-async fn kept_from_others(kubectl: &Kubectl, volume: &str) {
-    kubectl.apply(&thief(volume)).await.unwrap();
-    let of_thief = "involvedObject.name=thief,reason=FailedMount";
-    eventually("the volume is refused to another claim", || async {
-        let events = ["get", "events", "--field-selector", of_thief];
+async fn check_foreign_claim_is_rejected(kubectl: &Kubectl, volume: &str) {
+    kubectl.apply(&foreign_claim(volume)).await.unwrap();
+    let selector = "involvedObject.name=thief,reason=FailedMount";
+    eventually("the other claim fails to mount", || async {
+        let events = ["get", "events", "--field-selector", selector];
         let events = kubectl.json(&events).await.ok()?;
         let mut events = events["items"].as_array()?.iter();
-        let why = "is not bound to persistentvolumeclaim \"thief\"";
-        let told = events.any(|it| it["message"].as_str().is_some_and(|it| it.contains(why)));
-        told.then_some(())
+        let expected = "is not bound to persistentvolumeclaim \"thief\"";
+        let reported = events.any(|it| {
+            it["message"]
+                .as_str()
+                .is_some_and(|it| it.contains(expected))
+        });
+        reported.then_some(())
     })
     .await;
     let both = ["delete", "pod/thief", "pvc/thief"];
     kubectl.run(&both).await.unwrap();
 }
 
-async fn grown(kubectl: &Kubectl) {
-    let wish = r#"{"spec":{"resources":{"requests":{"storage":"2Gi"}}}}"#;
-    let patch = ["patch", "pvc", "data", "-p", wish];
+async fn check_expansion(kubectl: &Kubectl) {
+    let request = r#"{"spec":{"resources":{"requests":{"storage":"2Gi"}}}}"#;
+    let patch = ["patch", "pvc", "data", "-p", request];
     kubectl.run(&patch).await.unwrap();
-    eventually("the claim has what it asked for", || async {
+    eventually("the claim has the new capacity", || async {
         let claim = get(kubectl, "pvc", "data").await?;
         (claim["status"]["capacity"]["storage"] == "2Gi").then_some(())
     })

@@ -1,11 +1,11 @@
-//! Pods and Services with addresses of both families, on two nodes.
+//! Dual-stack pods and Services on two nodes.
 
 use std::process::Command;
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::Value;
 
-use crate::names::{IMAGE, load_busybox, page_at, run_in};
+use crate::busybox::{IMAGE, load_busybox, page_at, run_in};
 
 fn manifest() -> String {
     let pod = |name: &str| {
@@ -45,21 +45,21 @@ spec:
   - to: [{podSelector: {matchLabels: {app: client}}}]
 ";
 
-/// Lets neighbours ask for one another again: what they have learnt would hide for a while that they cannot.
-fn forget_neighbours() {
+/// Flushes the IPv6 neighbour cache, whose entries would hide a policy that blocks neighbour discovery.
+fn flush_neighbours() {
     let mut flush = Command::new("ip");
     let flushed = flush.args(["-6", "neigh", "flush", "all"]).status();
     assert!(flushed.unwrap().success());
 }
 
-fn texts(list: &Value) -> Vec<String> {
+fn addresses(list: &Value) -> Vec<String> {
     let list = list.as_array().unwrap().iter();
     let text = |it: &Value| it.as_str().or(it["ip"].as_str()).unwrap().to_owned();
     list.map(text).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_families_lead_to_pods_and_services() {
+async fn pods_and_services_are_reachable_over_ipv4_and_ipv6() {
     load_busybox();
     let cluster = LocalCluster::up_with(1, 2, Vec::new(), &["--ipv6"]);
     let kubectl = cluster.kubectl();
@@ -70,12 +70,12 @@ async fn both_families_lead_to_pods_and_services() {
     }
     let web = kubectl.json(&["get", "pod", "web"]).await.unwrap();
     let service = kubectl.json(&["get", "service", "web"]).await.unwrap();
-    let pod_ips = texts(&web["status"]["podIPs"]);
-    let service_ips = texts(&service["spec"]["clusterIPs"]);
+    let pod_ips = addresses(&web["status"]["podIPs"]);
+    let service_ips = addresses(&service["spec"]["clusterIPs"]);
     assert!(pod_ips[1].contains(':') && service_ips[1].contains(':'));
     for (ips, port) in [(&pod_ips, 8080), (&service_ips, 80)] {
         for ip in ips {
-            eventually(&format!("the page at {ip}"), || async {
+            eventually(&format!("the page at {ip} is served"), || async {
                 let page = page_at(&kubectl, "client", ip, port).await?;
                 (page == "web").then_some(())
             })
@@ -83,16 +83,16 @@ async fn both_families_lead_to_pods_and_services() {
         }
     }
     let name = "web.default.svc.cluster.local";
-    let asked = run_in(&kubectl, "client", &["nslookup", "-type=aaaa", name]).await;
-    assert!(asked.unwrap().contains(&service_ips[1]));
+    let lookup = run_in(&kubectl, "client", &["nslookup", "-type=aaaa", name]).await;
+    assert!(lookup.unwrap().contains(&service_ips[1]));
 
     kubectl.apply(POLICY).await.unwrap();
-    eventually("strangers are kept out", || async {
+    eventually("the policy blocks other pods", || async {
         let page = page_at(&kubectl, "stranger", &service_ips[1], 80).await;
         page?.is_empty().then_some(())
     })
     .await;
-    forget_neighbours();
+    flush_neighbours();
     let seen = page_at(&kubectl, "client", &service_ips[1], 80).await;
     assert_eq!(seen.as_deref(), Some("web"));
 }

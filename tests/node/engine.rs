@@ -1,27 +1,27 @@
-//! A Docker Engine that is killed and comes back: its pods come back as their policies say, and nothing is left over.
+//! After a Docker Engine crash, pods are restarted according to their restart policy, and no container is left over.
 //!
-//! The engine is the test's own. `KONTIKI_ENGINE_KILLS` says how often it is killed (once by default).
+//! The tests start their own engine. `KONTIKI_ENGINE_KILLS` sets how often it is killed (once by default).
 
-mod troubles;
+mod faults;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use kontiki_tests::{Kubectl, LocalCluster, eventually_within, kontiki_binary};
+use kontiki_tests::{Kubectl, LocalCluster, env_or, eventually_within, kontiki_binary};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// An engine takes a while to start, and to tidy up after its death.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// So often a pod is started again before others take its place: each time it waits twice as long as the last.
+/// An engine is slow to start, especially when it cleans up after a crash.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Restarts after which the pods are recreated, because the restart backoff doubles each time.
 const RESTARTS: u64 = 2;
 
-/// The engine's own: without one it would take the bridge of the machine's engine away.
+/// The test engine's bridge. Without its own, it would remove the bridge of the host's engine.
 const BRIDGE: &str = "ktkengine";
 
 const PODS: &str = "
@@ -48,15 +48,15 @@ spec:
   containers: [{name: main, image: 'kontiki-sample:v1', args: ['--exit', '3']}]
 ";
 
-/// A runtime beside the engine's usual one. It refuses to work where controllers of cgroups are in a second hierarchy, which some
-/// machines have: there it is not shown that one.
+/// Wraps `crun`, a second OCI runtime. It refuses to run with hybrid cgroups, which some machines have, so the wrapper hides
+/// the unified hierarchy.
 const CRUN: &str = r#"#!/bin/sh
 exec unshare --mount sh -c 'umount /sys/fs/cgroup/unified 2>/dev/null; exec crun "$@"' crun "$@"
 "#;
 
-/// A Docker Engine beside the machine's own, with the sample's images and a second runtime, `crun`.
+/// A second Docker Engine on this machine, with the sample images and the additional runtime `crun`.
 pub struct Engine {
-    folder: TempDir,
+    dir: TempDir,
     process: Child,
 }
 
@@ -65,20 +65,20 @@ fn ip(args: &[&str]) -> bool {
     output.unwrap().status.success()
 }
 
-fn start(folder: &Path) -> Child {
-    let at = |name: &str| folder.join(name);
+fn start(dir: &Path) -> Child {
+    let path = |name: &str| dir.join(name);
     let log = std::fs::File::options();
-    let log = log.clone().append(true).create(true).open(at("log"));
+    let log = log.clone().append(true).create(true).open(path("log"));
     Command::new("dockerd")
         .arg("--data-root")
-        .arg(at("data"))
+        .arg(path("data"))
         .arg("--exec-root")
-        .arg(at("exec"))
+        .arg(path("exec"))
         .arg("--pidfile")
-        .arg(at("pid"))
+        .arg(path("pid"))
         .args(["--bridge", BRIDGE, "--iptables=false", "--ip6tables=false"])
-        .arg(format!("--add-runtime=crun={}", at("crun").display()))
-        .arg(format!("--host=unix://{}", at("socket").display()))
+        .arg(format!("--add-runtime=crun={}", path("crun").display()))
+        .arg(format!("--host=unix://{}", path("socket").display()))
         .stdin(Stdio::null())
         .stderr(log.unwrap())
         .spawn()
@@ -90,27 +90,27 @@ impl Engine {
         Self::start_with_disk(None).await
     }
 
-    /// With a size, such as `64m`, its images and containers are on a file system of their own.
+    /// With a size, such as `64m`, the images and containers are stored on a tmpfs of that size.
     async fn start_with_disk(size: Option<&str>) -> Self {
-        let mut folder = tempfile::Builder::new();
-        let folder = folder.prefix("kontiki-engine-").tempdir().unwrap();
+        let mut dir = tempfile::Builder::new();
+        let dir = dir.prefix("kontiki-engine-").tempdir().unwrap();
         if let Some(size) = size {
-            let (data, options) = (folder.path().join("data"), format!("size={size}"));
+            let (data, options) = (dir.path().join("data"), format!("size={size}"));
             std::fs::create_dir(&data).unwrap();
             let tmpfs = Some("tmpfs");
             mount(tmpfs, &data, tmpfs, MsFlags::empty(), Some(&*options)).unwrap();
         }
-        let crun = folder.path().join("crun");
+        let crun = dir.path().join("crun");
         std::fs::write(&crun, CRUN).unwrap();
         std::fs::set_permissions(&crun, std::fs::Permissions::from_mode(0o755)).unwrap();
-        // One of a test that was killed.
+        // A killed test may have left the bridge behind.
         let _ = ip(&["link", "delete", BRIDGE]);
         assert!(ip(&["link", "add", BRIDGE, "type", "bridge"]));
         assert!(ip(&["address", "add", "198.51.100.1/24", "dev", BRIDGE]));
         assert!(ip(&["link", "set", BRIDGE, "up"]));
-        let process = start(folder.path());
-        let engine = Self { folder, process };
-        engine.answers().await;
+        let process = start(dir.path());
+        let engine = Self { dir, process };
+        engine.wait_until_ready().await;
         let mut load = Command::new(kontiki_binary());
         let load = load
             .args(["image", "sample"])
@@ -120,7 +120,7 @@ impl Engine {
     }
 
     pub fn host(&self) -> String {
-        format!("unix://{}", self.folder.path().join("socket").display())
+        format!("unix://{}", self.dir.path().join("socket").display())
     }
 
     pub fn docker(&self, args: &[&str]) -> Option<String> {
@@ -130,19 +130,19 @@ impl Engine {
         output.status.success().then_some(text)
     }
 
-    async fn answers(&self) {
-        let asked = || async { self.docker(&["info"]).map(drop) };
-        eventually_within(PATIENCE, "the engine answers", asked).await;
+    async fn wait_until_ready(&self) {
+        let probe = || async { self.docker(&["info"]).map(drop) };
+        eventually_within(TIMEOUT, "the engine responds", probe).await;
     }
 
-    /// As by a crash: what the engine started goes on until it is back.
+    /// Kills the engine, which leaves its containers running, and starts it again.
     async fn crash(&mut self) {
         self.process.kill().unwrap();
         self.process.wait().unwrap();
-        // It may fail at first over what it finds, and is started again then, as by a service manager.
-        eventually_within(PATIENCE, "the engine is back", || {
+        // It may exit on state left by the crash, so restart it as systemd would.
+        eventually_within(TIMEOUT, "the engine is back", || {
             if self.process.try_wait().unwrap().is_some() {
-                self.process = start(self.folder.path());
+                self.process = start(self.dir.path());
             }
             std::future::ready(self.docker(&["info"]).map(drop))
         })
@@ -155,71 +155,70 @@ impl Engine {
     }
 
     fn containerd(&self) -> PathBuf {
-        self.folder.path().join("exec/containerd/containerd.pid")
+        self.dir.path().join("exec/containerd/containerd.pid")
     }
 }
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // In good order: it takes its containerd along.
+        // A graceful shutdown also stops its containerd.
         self.signal(Signal::SIGTERM);
         self.signal(Signal::SIGCONT);
         let _ = self.process.wait();
-        // One that an engine before left behind.
-        let left = std::fs::read_to_string(self.containerd()).unwrap_or_default();
-        if let Ok(pid) = left.trim().parse() {
+        // A killed engine may have left its containerd running.
+        let stale_pid = std::fs::read_to_string(self.containerd()).unwrap_or_default();
+        if let Ok(pid) = stale_pid.trim().parse() {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         ip(&["link", "delete", BRIDGE]);
-        // Each engine mounts its folder over itself, and one that is killed leaves that so.
-        let data = self.folder.path().join("data");
+        // Each engine bind-mounts its data directory over itself, and a killed one leaves that mount behind.
+        let data = self.dir.path().join("data");
         let _ = Command::new("umount").arg(data).output();
     }
 }
 
-/// What is told of a pod's only container, once the pod is in one of these phases.
-pub async fn told(kubectl: &Kubectl, name: &str, phases: &[&str], n_restarts: u64) -> Value {
-    let what = format!("{name} is {phases:?} after {n_restarts} restarts");
-    eventually_within(PATIENCE, &what, || async {
+/// Waits until a pod is in one of `phases` with `restarts` restarts, and returns the state of its only container.
+pub async fn wait_for_pod(kubectl: &Kubectl, name: &str, phases: &[&str], restarts: u64) -> Value {
+    let what = format!("{name} is {phases:?} after {restarts} restarts");
+    eventually_within(TIMEOUT, &what, || async {
         let pod = kubectl.json(&["get", "pod", name]).await.ok()?;
-        let own = &pod["status"]["containerStatuses"][0];
+        let container = &pod["status"]["containerStatuses"][0];
         let phase = pod["status"]["phase"].as_str()?;
-        let is_so = phases.contains(&phase) && own["restartCount"] == n_restarts;
-        let is_ready = phase != "Running" || own["ready"] == true;
-        (is_so && is_ready).then(|| own["state"].clone())
+        let matches = phases.contains(&phase) && container["restartCount"] == restarts;
+        let is_ready = phase != "Running" || container["ready"] == true;
+        (matches && is_ready).then(|| container["state"].clone())
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_come_back_as_they_should_after_their_engine() {
-    let kills = std::env::var("KONTIKI_ENGINE_KILLS").ok();
-    let kills: u64 = kills.map_or(1, |text| text.parse().unwrap());
+async fn pods_follow_their_restart_policy_after_an_engine_crash() {
+    let kills = env_or("KONTIKI_ENGINE_KILLS", 1);
     let mut engine = Engine::start().await;
     let cluster = LocalCluster::up_with(1, 1, vec![("DOCKER_HOST", engine.host())], &[]);
     let kubectl = cluster.kubectl();
-    for n_kills in 1..=kills {
-        let n_restarts = (n_kills - 1) % RESTARTS + 1;
-        if n_restarts == 1 {
+    for round in 1..=kills {
+        let restarts = (round - 1) % RESTARTS + 1;
+        if restarts == 1 {
             let delete = ["delete", "pod", "--all", "--now"];
             kubectl.run(&delete).await.unwrap();
             kubectl.apply(PODS).await.unwrap();
-            told(&kubectl, "always", &["Running"], 0).await;
-            told(&kubectl, "once", &["Running"], 0).await;
-            told(&kubectl, "done", &["Failed"], 0).await;
+            wait_for_pod(&kubectl, "always", &["Running"], 0).await;
+            wait_for_pod(&kubectl, "once", &["Running"], 0).await;
+            wait_for_pod(&kubectl, "done", &["Failed"], 0).await;
         }
         engine.crash().await;
-        told(&kubectl, "always", &["Running"], n_restarts).await;
-        // It may have had the time to end well.
-        told(&kubectl, "once", &["Succeeded", "Failed"], 0).await;
-        let done = told(&kubectl, "done", &["Failed"], 0).await;
+        wait_for_pod(&kubectl, "always", &["Running"], restarts).await;
+        // It may have had time to exit cleanly.
+        wait_for_pod(&kubectl, "once", &["Succeeded", "Failed"], 0).await;
+        let done = wait_for_pod(&kubectl, "done", &["Failed"], 0).await;
         assert_eq!(done["terminated"]["exitCode"], 3);
-        eventually_within(PATIENCE, "only one pod runs", || async {
+        eventually_within(TIMEOUT, "only one pod runs", || async {
             let running = engine.docker(&["ps", "-q"])?;
-            // With its pause container.
+            // The pod's container and its pause container.
             (running.lines().count() == 2).then_some(())
         })
         .await;
-        eprintln!("{n_kills} kills, all as it should be");
+        eprintln!("{round} kills passed");
     }
 }

@@ -1,18 +1,18 @@
-//! What a cluster takes while nobody asks anything of it: memory of its own, and entries of the log. Processor time and the
-//! pages of the binary depend on how it was built: `kontiki bench idle` shows them.
+//! The footprint of an idle cluster: its anonymous memory and its Raft log writes. CPU time and the binary's pages depend on
+//! the build profile, so they are left to `kontiki bench idle`.
 
 use std::time::Duration;
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually_within};
 
-/// Memory that a replica allocates, half of what it may take in all.
+/// Limit on a replica's anonymous memory: half of its total budget.
 const REPLICA_BYTES: u64 = 30_000_000;
-/// The same of an agent.
+/// The same limit for an agent.
 const AGENT_BYTES: u64 = 15_000_000;
 /// Heartbeats come every ten seconds; the rest is for a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The moment of a node's last heartbeat, as its Lease tells it on a replica that has heard it.
+/// The time of the node's last heartbeat, from its Lease.
 async fn heartbeat(kubectl: &Kubectl) -> Option<String> {
     let lease = ["get", "lease", "node-1", "--namespace", "kube-node-lease"];
     let lease = kubectl.json(&lease).await.ok()?;
@@ -20,16 +20,16 @@ async fn heartbeat(kubectl: &Kubectl) -> Option<String> {
 }
 
 async fn next_heartbeat(kubectl: &Kubectl) {
-    let seen = eventually_within(PATIENCE, "a heartbeat", || heartbeat(kubectl)).await;
-    eventually_within(PATIENCE, "the next heartbeat", || async {
+    let seen =
+        eventually_within(TIMEOUT, "the node sends a heartbeat", || heartbeat(kubectl)).await;
+    eventually_within(TIMEOUT, "the node sends another heartbeat", || async {
         (heartbeat(kubectl).await? > seen).then_some(())
     })
     .await;
 }
 
-/// What a process has of its own. Pages that it has changed in files that are mapped are its binary's, whose tables are adapted to
-/// where it is loaded.
-fn allocated_bytes(cluster: &LocalCluster, process: &str) -> u64 {
+/// The anonymous memory of a process. Modified pages of mapped files are not counted: they are the binary's relocations.
+fn anonymous_bytes(cluster: &LocalCluster, process: &str) -> u64 {
     let pid = cluster.process(process).pid().unwrap();
     let maps = std::fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
     let (mut is_file, mut kib) = (false, 0);
@@ -37,30 +37,26 @@ fn allocated_bytes(cluster: &LocalCluster, process: &str) -> u64 {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             ["Anonymous:", amount, _] if !is_file => kib += amount.parse::<u64>().unwrap(),
-            // Addresses, rights, offset, device and inode begin a mapping.
+            // A mapping starts with a line of address range, permissions, offset, device and inode.
             [_, _, _, _, inode, ..] if !words[0].ends_with(':') => is_file = inode != "0",
             _ => {}
         }
     }
-    assert!(kib > 0, "{process} has no memory of its own");
+    assert!(kib > 0, "{process} has no anonymous memory");
     kib * 1024
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_cluster_writes_nothing_and_holds_little() {
+async fn idle_cluster_writes_nothing_and_uses_little_memory() {
     let cluster = LocalCluster::up(3, 2);
     let kubectl = cluster.kubectl();
-    eventually_within(
-        PATIENCE,
-        "heartbeats that nothing is written for",
-        || async {
-            let before = cluster.status()?["lastLogIndex"].as_u64()?;
-            next_heartbeat(&kubectl).await;
-            next_heartbeat(&kubectl).await;
-            let after = cluster.status()?["lastLogIndex"].as_u64()?;
-            (before == after).then_some(())
-        },
-    )
+    eventually_within(TIMEOUT, "heartbeats pass without log writes", || async {
+        let before = cluster.status()?["lastLogIndex"].as_u64()?;
+        next_heartbeat(&kubectl).await;
+        next_heartbeat(&kubectl).await;
+        let after = cluster.status()?["lastLogIndex"].as_u64()?;
+        (before == after).then_some(())
+    })
     .await;
     for (names, limit) in [
         (
@@ -70,8 +66,8 @@ async fn an_idle_cluster_writes_nothing_and_holds_little() {
         (["node-1", "node-2"].as_slice(), AGENT_BYTES),
     ] {
         for name in names {
-            let held = allocated_bytes(&cluster, name);
-            assert!(held <= limit, "{name} holds {held} bytes");
+            let used = anonymous_bytes(&cluster, name);
+            assert!(used <= limit, "{name} holds {used} bytes");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Requests from outside by way of Ingresses and Gateways, on the port that a node's proxy has for them.
+//! External requests through Ingresses and Gateways, on the ports of the nodes' ingress proxy.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::workload::{manifest, wait_ready};
 
 const HOST: &str = "web.example.com";
 const PACE: Duration = Duration::from_millis(50);
-const LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate for the host, and its Secret.
 fn certificate() -> (CertificateDer<'static>, String) {
@@ -42,7 +42,7 @@ data: {{tls.crt: {chain}, tls.key: {key}}}
     (certificate.der().clone(), secret)
 }
 
-/// Two hosts: one is served by pods, the other by this process.
+/// An Ingress with two hosts: one is served by pods, the other by the test's echo server.
 fn ingress(echo: SocketAddr) -> String {
     let (ip, port) = (echo.ip(), echo.port());
     format!(
@@ -92,29 +92,32 @@ spec:
   - filters: [{type: RequestRedirect, requestRedirect: {scheme: https, statusCode: 301}}]
 ";
 
-/// The head and body of the answer to one GET.
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str) -> Option<String> {
+/// Sends one GET, and returns the raw response.
+async fn send_get(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str) -> Option<String> {
     let request = async {
         let request = format!("GET {head}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        std::io::Result::Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        std::io::Result::Ok(response)
     };
-    tokio::time::timeout(LIMIT, request).await.ok()?.ok()
+    tokio::time::timeout(REQUEST_TIMEOUT, request)
+        .await
+        .ok()?
+        .ok()
 }
 
 async fn get(port: SocketAddr, head: &str) -> Option<String> {
-    ask(TcpStream::connect(port).await.ok()?, head).await
+    send_get(TcpStream::connect(port).await.ok()?, head).await
 }
 
-async fn get_secure(port: SocketAddr, tls: &TlsConnector) -> Option<String> {
+async fn get_https(port: SocketAddr, tls: &TlsConnector) -> Option<String> {
     let stream = TcpStream::connect(port).await.ok()?;
     let stream = tls
         .connect(ServerName::try_from(HOST).unwrap(), stream)
         .await
         .ok()?;
-    ask(stream, &format!("/ HTTP/1.1\r\nHost: {HOST}")).await
+    send_get(stream, &format!("/ HTTP/1.1\r\nHost: {HOST}")).await
 }
 
 fn trusting(certificates: &[&CertificateDer<'static>]) -> TlsConnector {
@@ -126,7 +129,7 @@ fn trusting(certificates: &[&CertificateDer<'static>]) -> TlsConnector {
     TlsConnector::from(Arc::new(config.with_no_client_auth()))
 }
 
-/// Takes upgrades and echoes, for as long as the test runs.
+/// Starts a server that accepts any upgrade and then echoes its input.
 async fn echo() -> SocketAddr {
     let listener = TcpListener::bind((kontiki::config::primary_address(), 0))
         .await
@@ -137,8 +140,8 @@ async fn echo() -> SocketAddr {
             spawn(TaskKind::Connection, async move {
                 let mut head = [0; 4096];
                 assert!(stream.read(&mut head).await.unwrap() > 0);
-                let answer = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
-                stream.write_all(answer).await.unwrap();
+                let response = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+                stream.write_all(response).await.unwrap();
                 let (mut reader, mut writer) = stream.split();
                 drop(tokio::io::copy(&mut reader, &mut writer).await);
             });
@@ -147,24 +150,24 @@ async fn echo() -> SocketAddr {
     address
 }
 
-/// Requests of one sort until told to stop: how many were sent and how many failed.
+/// The stop flag and request counters that all clients share.
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
-    n_sent: AtomicUsize,
-    n_failed: AtomicUsize,
+    sent: AtomicUsize,
+    failed: AtomicUsize,
 }
 
 impl Load {
-    /// Waits for the next request's time; false when there is none.
-    async fn goes_on(&self, tick: &mut Interval) -> bool {
+    /// Waits for the next tick, and returns false once the load is stopped.
+    async fn next_tick(&self, tick: &mut Interval) -> bool {
         tick.tick().await;
         !self.stop.load(Ordering::Relaxed)
     }
 
     fn count(&self, is_served: bool) {
-        self.n_sent.fetch_add(1, Ordering::Relaxed);
-        self.n_failed
+        self.sent.fetch_add(1, Ordering::Relaxed);
+        self.failed
             .fetch_add(usize::from(!is_served), Ordering::Relaxed);
     }
 }
@@ -174,14 +177,14 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     let cluster = LocalCluster::up(3, 2);
     let kubectl = cluster.kubectl();
     let (http, https) = cluster.settings().ingress_ports;
-    let at = |port| SocketAddr::from((kontiki::config::primary_address(), port));
-    let (http, https) = (at(http), at(https));
+    let address = |port| SocketAddr::from((kontiki::config::primary_address(), port));
+    let (http, https) = (address(http), address(https));
     let (old, secret) = certificate();
     for manifest in [secret, manifest("web", 4, 31090), ingress(echo().await)] {
         kubectl.apply(&manifest).await.unwrap();
     }
     wait_ready(&kubectl, "web", 4).await;
-    eventually("the Ingress says where it is served", || async {
+    eventually("the Ingress reports its address", || async {
         let ingress = kubectl.json(&["get", "ingress", "web"]).await.ok()?;
         let ip = ingress
             .pointer("/status/loadBalancer/ingress/0/ip")?
@@ -191,46 +194,46 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     .await;
     let by_host = format!("/ HTTP/1.1\r\nHost: {HOST}");
     let is_served =
-        |answer: Option<String>| answer.is_some_and(|it| it.starts_with("HTTP/1.1 200"));
-    eventually("pods answer", || async {
+        |response: Option<String>| response.is_some_and(|it| it.starts_with("HTTP/1.1 200"));
+    eventually("the pods respond", || async {
         is_served(get(http, &by_host).await).then_some(())
     })
     .await;
-    let strange = get(http, "/ HTTP/1.1\r\nHost: other.example.com")
+    let unknown_host = get(http, "/ HTTP/1.1\r\nHost: other.example.com")
         .await
         .unwrap();
-    assert!(strange.starts_with("HTTP/1.1 404"), "{strange}");
+    assert!(unknown_host.starts_with("HTTP/1.1 404"), "{unknown_host}");
 
-    // A WebSocket, plain requests and TLS, all the while.
+    // Keep a WebSocket, HTTP requests and HTTPS requests going throughout the update.
     let mut socket = TcpStream::connect(http).await.unwrap();
     let upgrade = "GET /ws HTTP/1.1\r\nHost: echo.example.com\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     socket.write_all(upgrade.as_bytes()).await.unwrap();
     let mut head = [0; 4096];
-    let n_bytes = socket.read(&mut head).await.unwrap();
-    assert!(head[..n_bytes].starts_with(b"HTTP/1.1 101"));
+    let len = socket.read(&mut head).await.unwrap();
+    assert!(head[..len].starts_with(b"HTTP/1.1 101"));
     let (new, secret) = certificate();
     let load = Arc::new(Load::default());
-    let (either, plain_load) = (trusting(&[&old, &new]), Arc::clone(&load));
+    let (trust_both, plain_load) = (trusting(&[&old, &new]), Arc::clone(&load));
     let (tls_load, socket_load) = (Arc::clone(&load), Arc::clone(&load));
     let clients = [
         spawn(TaskKind::Command, async move {
             let mut tick = interval(PACE);
-            while plain_load.goes_on(&mut tick).await {
+            while plain_load.next_tick(&mut tick).await {
                 plain_load.count(is_served(get(http, &by_host).await));
             }
         }),
         spawn(TaskKind::Command, async move {
             let mut tick = interval(PACE);
-            while tls_load.goes_on(&mut tick).await {
-                tls_load.count(is_served(get_secure(https, &either).await));
+            while tls_load.next_tick(&mut tick).await {
+                tls_load.count(is_served(get_https(https, &trust_both).await));
             }
         }),
         spawn(TaskKind::Command, async move {
             let (mut tick, mut pong) = (interval(PACE), [0; 4]);
-            while socket_load.goes_on(&mut tick).await {
+            while socket_load.next_tick(&mut tick).await {
                 let sent = socket.write_all(b"ping").await;
-                let told = sent.is_ok() && socket.read_exact(&mut pong).await.is_ok();
-                socket_load.count(told && &pong == b"ping");
+                let echoed = sent.is_ok() && socket.read_exact(&mut pong).await.is_ok();
+                socket_load.count(echoed && &pong == b"ping");
             }
         }),
     ];
@@ -240,32 +243,32 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     let rollout = ["rollout", "status", "deployment/web", "--timeout=120s"];
     kubectl.run(&rollout).await.unwrap();
     let renewed = trusting(&[&new]);
-    eventually("the new certificate is shown by the new pods", || async {
-        get_secure(https, &renewed)
-            .await?
-            .contains("v2")
-            .then_some(())
-    })
+    eventually(
+        "the new pods are served with the new certificate",
+        || async {
+            get_https(https, &renewed)
+                .await?
+                .contains("v2")
+                .then_some(())
+        },
+    )
     .await;
     load.stop.store(true, Ordering::Relaxed);
     for client in clients {
         client.await.unwrap();
     }
-    let (n_sent, n_failed) = (&load.n_sent, &load.n_failed);
-    assert!(
-        n_sent.load(Ordering::Relaxed) > 100,
-        "only {n_sent:?} requests"
-    );
+    let (sent, failed) = (&load.sent, &load.failed);
+    assert!(sent.load(Ordering::Relaxed) > 100, "only {sent:?} requests");
     assert_eq!(
-        n_failed.load(Ordering::Relaxed),
+        failed.load(Ordering::Relaxed),
         0,
-        "of {n_sent:?} requests"
+        "failures among {sent:?} requests"
     );
-    gateway(&kubectl, http).await;
+    check_gateway_api(&kubectl, http).await;
 }
 
-/// The Gateway API on the same port.
-async fn gateway(kubectl: &Kubectl, http: SocketAddr) {
+/// Checks the Gateway API on the same port.
+async fn check_gateway_api(kubectl: &Kubectl, http: SocketAddr) {
     kubectl.apply(GATEWAY).await.unwrap();
     let programmed = [
         "wait",
@@ -277,27 +280,27 @@ async fn gateway(kubectl: &Kubectl, http: SocketAddr) {
     let host = "HTTP/1.1\r\nHost: www.gate.example.com";
     let beta = format!("/shop/healthz {host}\r\nX-Beta: yes");
     eventually("the route serves", || async {
-        let answer = get(http, &beta).await?;
-        answer.ends_with("ok\n").then_some(())
+        let response = get(http, &beta).await?;
+        response.ends_with("ok\n").then_some(())
     })
     .await;
-    let elsewhere = get(http, &format!("/shop?a=b {host}")).await.unwrap();
-    assert!(elsewhere.starts_with("HTTP/1.1 301"), "{elsewhere}");
+    let redirect = get(http, &format!("/shop?a=b {host}")).await.unwrap();
+    assert!(redirect.starts_with("HTTP/1.1 301"), "{redirect}");
     assert!(
-        elsewhere.contains("location: https://www.gate.example.com/shop?a=b\r\n"),
-        "{elsewhere}"
+        redirect.contains("location: https://www.gate.example.com/shop?a=b\r\n"),
+        "{redirect}"
     );
     let route = kubectl.json(&["get", "httproute", "web"]).await.unwrap();
     let conditions = route.pointer("/status/parents/0/conditions").unwrap();
-    let holds = conditions
+    let all_true = conditions
         .as_array()
         .unwrap()
         .iter()
         .all(|it| it["status"] == "True");
-    assert!(holds, "{conditions}");
+    assert!(all_true, "{conditions}");
     let wrong = GATEWAY.replace("/shop", "shop");
-    let refused = kubectl.apply(&wrong).await.unwrap_err().to_string();
-    assert!(refused.contains("a path begins with /"), "{refused}");
+    let rejected = kubectl.apply(&wrong).await.unwrap_err().to_string();
+    assert!(rejected.contains("a path begins with /"), "{rejected}");
     let explained = kubectl
         .run(&["explain", "httproute.spec.rules.filters.urlRewrite"])
         .await

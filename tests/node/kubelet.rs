@@ -1,9 +1,9 @@
-//! What a node does with pods that ask for more than plain containers, and with those that ask for what it must not give.
-//! One cluster for all of it: the cases are pods of their own.
+//! Kubelet behaviour beyond plain containers: admission, volumes, probes, resizing, static pods, hooks and eviction.
+//! All checks share one cluster, and each uses its own pods.
 
 mod lifecycle;
-mod rights;
-mod sharing;
+mod namespaces;
+mod security;
 
 use std::path::Path;
 use std::process::Command;
@@ -11,8 +11,8 @@ use std::process::Command;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
-use crate::names::load_busybox;
-use crate::workload::{get, pid};
+use crate::busybox::load_busybox;
+use crate::workload::{container_id, docker, get, pid, pod};
 
 const PODS: &str = r#"
 apiVersion: v1
@@ -94,12 +94,8 @@ spec:
     terminationMessagePolicy: FallbackToLogsOnError
 "#;
 
-async fn pod(kubectl: &Kubectl, name: &str) -> Option<Value> {
-    kubectl.json(&["get", "pod", name]).await.ok()
-}
-
 /// Waits until a pod is in a phase.
-async fn in_phase(kubectl: &Kubectl, name: &str, phase: &str) -> Value {
+async fn wait_for_phase(kubectl: &Kubectl, name: &str, phase: &str) -> Value {
     eventually(&format!("{name} is {phase}"), || async {
         let found = pod(kubectl, name).await?;
         (found["status"]["phase"] == phase).then_some(found)
@@ -107,61 +103,54 @@ async fn in_phase(kubectl: &Kubectl, name: &str, phase: &str) -> Value {
     .await
 }
 
-fn container(pod: &Value) -> String {
-    let id = pod["status"]["containerStatuses"][0]["containerID"].as_str();
-    id.unwrap().trim_start_matches("docker://").to_owned()
-}
-
-fn docker(args: &[&str]) -> String {
-    let output = Command::new("docker").args(args).output().unwrap();
-    String::from_utf8(output.stdout).unwrap().trim().to_owned()
-}
-
 /// Waits for an event about a pod.
-async fn event(kubectl: &Kubectl, name: &str, reason: &str, words: &str) {
+async fn event(kubectl: &Kubectl, name: &str, reason: &str, fragment: &str) {
     let selector = format!("involvedObject.name={name},reason={reason}");
-    eventually(&format!("{reason} of {name} says {words:?}"), || async {
-        let events = kubectl
-            .json(&["get", "events", "--field-selector", &selector])
-            .await
-            .ok()?;
-        let events = events["items"].as_array()?.clone();
-        let says = |event: &Value| {
-            event["message"]
-                .as_str()
-                .is_some_and(|it| it.contains(words))
-        };
-        events.iter().any(says).then_some(())
-    })
+    eventually(
+        &format!("{name} has a {reason} event with {fragment:?}"),
+        || async {
+            let events = kubectl
+                .json(&["get", "events", "--field-selector", &selector])
+                .await
+                .ok()?;
+            let events = events["items"].as_array()?.clone();
+            let matches = |event: &Value| {
+                event["message"]
+                    .as_str()
+                    .is_some_and(|it| it.contains(fragment))
+            };
+            events.iter().any(matches).then_some(())
+        },
+    )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_does_what_a_kubelet_does() {
+async fn agent_behaves_like_a_kubelet() {
     load_busybox();
-    let machine = lifecycle::Machine::new();
-    let cluster = LocalCluster::up_with(1, 1, machine.environment(), &[]);
+    let systemd = lifecycle::FakeSystemd::new();
+    let cluster = LocalCluster::up_with(1, 1, systemd.environment(), &[]);
     let kubectl = cluster.kubectl();
     kubectl.apply(PODS).await.unwrap();
-    let main = in_phase(&kubectl, "main", "Running").await;
-    refused(&kubectl).await;
-    mistakes(&kubectl).await;
-    abandoned(&kubectl).await;
-    volumes(&main);
-    loopback(&main).await;
-    resized(&cluster, &kubectl, &main).await;
-    folders(&cluster, &kubectl).await;
-    images(&cluster);
-    rights::rights(&cluster, &kubectl).await;
-    lifecycle::hooks(&cluster, &kubectl).await;
-    lifecycle::gates(&cluster, &kubectl).await;
-    sharing::sharing(&cluster, &kubectl, &main).await;
-    overfull(&kubectl).await;
-    lifecycle::halt(&machine, &cluster, &kubectl).await;
+    let main = wait_for_phase(&kubectl, "main", "Running").await;
+    check_admission(&kubectl).await;
+    check_failure_reasons(&kubectl).await;
+    check_probe_timeout(&kubectl).await;
+    check_sub_paths(&main);
+    check_loopback(&main).await;
+    check_resize(&cluster, &kubectl, &main).await;
+    check_static_pods(&cluster, &kubectl).await;
+    check_image_load(&cluster);
+    security::check_security_context(&cluster, &kubectl).await;
+    lifecycle::check_hooks(&cluster, &kubectl).await;
+    lifecycle::check_readiness_gates(&cluster, &kubectl).await;
+    namespaces::check_sharing(&cluster, &kubectl, &main).await;
+    check_empty_dir_limit(&kubectl).await;
+    lifecycle::check_node_shutdown(&systemd, &cluster, &kubectl).await;
 }
 
-/// Pods that name the node are checked there.
-async fn refused(kubectl: &Kubectl) {
+/// The node rejects pods that bypass the scheduler with `nodeName` and do not fit.
+async fn check_admission(kubectl: &Kubectl) {
     let port = json!([{"containerPort": 80, "hostPort": 31970}]);
     let cpu = json!({"requests": {"cpu": "4000"}});
     for (name, reason, container, spec) in [
@@ -188,15 +177,15 @@ async fn refused(kubectl: &Kubectl) {
         pod["spec"]["containers"][0]["name"] = "main".into();
         pod["spec"]["containers"][0]["image"] = "kontiki-sample:v1".into();
         kubectl.apply(&pod.to_string()).await.unwrap();
-        let refused = in_phase(kubectl, name, "Failed").await;
-        assert_eq!(refused["status"]["reason"], reason, "{refused}");
+        let rejected = wait_for_phase(kubectl, name, "Failed").await;
+        assert_eq!(rejected["status"]["reason"], reason, "{rejected}");
         event(kubectl, name, reason, "").await;
     }
 }
 
-/// What cannot run says why, and takes nothing else along.
-async fn mistakes(kubectl: &Kubectl) {
-    let ended = eventually("a command that is not there is told", || async {
+/// Pods that cannot run report why, and do not affect others.
+async fn check_failure_reasons(kubectl: &Kubectl) {
+    let ended = eventually("the missing command is reported", || async {
         let pod = pod(kubectl, "no-command").await?;
         let last = &pod["status"]["containerStatuses"][0]["lastState"]["terminated"];
         last.is_object().then(|| last.clone())
@@ -207,7 +196,7 @@ async fn mistakes(kubectl: &Kubectl) {
         (&json!("ContainerCannotRun"), &json!(127))
     );
     event(kubectl, "no-command", "Failed", "no such file or directory").await;
-    eventually("its next start waits", || async {
+    eventually("the restart is backed off", || async {
         let pod = pod(kubectl, "no-command").await?;
         let waiting = &pod["status"]["containerStatuses"][0]["state"]["waiting"];
         (waiting["reason"] == "CrashLoopBackOff").then_some(())
@@ -222,53 +211,56 @@ async fn mistakes(kubectl: &Kubectl) {
     .await;
     event(kubectl, "climbing", "Failed", "must stay within").await;
 
-    in_phase(kubectl, "quotes", "Succeeded").await;
-    let told = kubectl.run(&["logs", "quotes"]).await.unwrap();
-    assert_eq!(told, "quotes says: $(reboot) `id`; \"a\" 'b' $(POD) x\ny\n");
+    wait_for_phase(kubectl, "quotes", "Succeeded").await;
+    let output = kubectl.run(&["logs", "quotes"]).await.unwrap();
+    assert_eq!(
+        output,
+        "quotes says: $(reboot) `id`; \"a\" 'b' $(POD) x\ny\n"
+    );
 
-    let long = in_phase(kubectl, "long-line", "Failed").await;
+    let long = wait_for_phase(kubectl, "long-line", "Failed").await;
     let ended = &long["status"]["containerStatuses"][0]["state"]["terminated"];
-    let words = ended["message"].as_str().unwrap();
+    let fragment = ended["message"].as_str().unwrap();
     assert!(
-        words.len() <= 2048 && words.ends_with("the end\n"),
+        fragment.len() <= 2048 && fragment.ends_with("the end\n"),
         "{}",
-        words.len()
+        fragment.len()
     );
 }
 
-/// A command that a probe gave up does not run on.
-async fn abandoned(kubectl: &Kubectl) {
+/// The process of an exec probe that timed out is killed.
+async fn check_probe_timeout(kubectl: &Kubectl) {
     let selector = "involvedObject.name=hanging,reason=Unhealthy";
-    eventually("the probe fails again and again", || async {
+    eventually("the probe fails repeatedly", || async {
         let args = ["get", "events", "--field-selector", selector];
         let events = kubectl.json(&args).await.ok()?;
         (events["items"][0]["count"].as_u64()? >= 4).then_some(())
     })
     .await;
-    let id = container(&pod(kubectl, "hanging").await.unwrap());
-    eventually("there is the server, and one probe at most", || async {
-        let n_lines = docker(&["top", &id]).lines().count();
-        // The first is a headline.
-        (n_lines <= 3).then_some(())
+    let id = container_id(&pod(kubectl, "hanging").await.unwrap(), 0);
+    eventually("only the server and at most one probe run", || async {
+        let lines = docker(&["top", &id]).lines().count();
+        // The first line is the header.
+        (lines <= 3).then_some(())
     })
     .await;
 }
 
-fn volumes(main: &Value) {
-    let root = format!("/proc/{}/root", pid(&container(main)));
+fn check_sub_paths(main: &Value) {
+    let root = format!("/proc/{}/root", pid(&container_id(main, 0)));
     let one = std::fs::read_to_string(format!("{root}/one")).unwrap();
     assert_eq!(one, "hello");
     std::fs::write(format!("{root}/two/file"), "kept").unwrap();
     let uid = main["metadata"]["uid"].as_str().unwrap();
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
-    let shown = |line: &&str| line.contains(uid) && line.contains("/sub-paths/web/1");
-    let line = mounts.lines().find(shown).unwrap();
+    let is_sub_path = |line: &&str| line.contains(uid) && line.contains("/sub-paths/web/1");
+    let line = mounts.lines().find(is_sub_path).unwrap();
     assert!(line.contains("/volumes/scratch/of/main"), "{line}");
 }
 
-/// A host port answers the machine's programs at 127.0.0.1. A pod that sends packets to there reaches nobody.
-async fn loopback(main: &Value) {
-    eventually("the host port answers", || get("127.0.0.1:31970")).await;
+/// A host port is reachable from the host at 127.0.0.1, but a pod that routes packets there cannot reach the host's loopback.
+async fn check_loopback(main: &Value) {
+    eventually("the host port responds", || get("127.0.0.1:31970")).await;
     let trap = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = trap.local_addr().unwrap().port();
     let script = format!(
@@ -282,7 +274,7 @@ async fn loopback(main: &Value) {
     let output = Command::new("nsenter")
         .args([
             "--target",
-            &pid(&container(main)),
+            &pid(&container_id(main, 0)),
             "--net",
             "sh",
             "-c",
@@ -292,19 +284,22 @@ async fn loopback(main: &Value) {
         .unwrap();
     assert!(matches!(output.status.code(), Some(7 | 28)), "{output:?}");
     trap.set_nonblocking(true).unwrap();
-    assert!(trap.accept().is_err(), "nobody came");
+    assert!(
+        trap.accept().is_err(),
+        "the pod reached the host's loopback"
+    );
 }
 
-async fn resized(cluster: &LocalCluster, kubectl: &Kubectl, main: &Value) {
+async fn check_resize(cluster: &LocalCluster, kubectl: &Kubectl, main: &Value) {
     let resources = json!({"requests": {"memory": "48Mi"}, "limits": {"memory": "48Mi"}});
     let patch = json!({"spec": {"containers": [{"name": "web", "resources": resources}]}});
     let patch = patch.to_string();
     // An older kubectl has no --subresource=resize.
     let path = "/api/v1/namespaces/default/pods/main/resize";
     let mut api = cluster.client().connect().await.unwrap();
-    let answer = api.send("PATCH", path, patch.into()).await.unwrap();
-    answer.json().unwrap();
-    let id = container(main);
+    let response = api.send("PATCH", path, patch.into()).await.unwrap();
+    response.json().unwrap();
+    let id = container_id(main, 0);
     eventually("the running container has its new limit", || async {
         let limit = docker(&["inspect", "-f", "{{.HostConfig.Memory}}", &id]);
         (limit == (48 << 20).to_string()).then_some(())
@@ -313,44 +308,49 @@ async fn resized(cluster: &LocalCluster, kubectl: &Kubectl, main: &Value) {
     let now = pod(kubectl, "main").await.unwrap();
     assert_eq!(
         (
-            container(&now),
+            container_id(&now, 0),
             &now["status"]["containerStatuses"][0]["restartCount"]
         ),
         (id, &json!(0))
     );
 }
 
-/// A manifest in the node's folder runs, and the API shows it; the machine's logs are shown too.
-async fn folders(cluster: &LocalCluster, kubectl: &Kubectl) {
+/// A static pod runs and has a mirror pod, and the node proxy serves the host's logs.
+async fn check_static_pods(cluster: &LocalCluster, kubectl: &Kubectl) {
     let manifest = "{apiVersion: v1, kind: Pod, metadata: {name: own}, spec: {terminationGracePeriodSeconds: 0, \
         containers: [{name: main, image: 'kontiki-sample:v1', ports: [{containerPort: 8080, hostPort: 31971}]}]}}";
-    let folder = cluster.layout.data("node-1").join("static-pods");
-    std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(folder.join("own.yaml"), manifest).unwrap();
-    let own = in_phase(kubectl, "own-node-1", "Running").await;
-    let told = kubectl.run(&["logs", "own-node-1"]).await.unwrap();
-    assert!(told.contains("listening"), "{told}");
+    let dir = cluster.layout.data("node-1").join("static-pods");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join("own.yaml"), manifest).unwrap();
+    let mirror = wait_for_phase(kubectl, "own-node-1", "Running").await;
+    let output = kubectl.run(&["logs", "own-node-1"]).await.unwrap();
+    assert!(output.contains("listening"), "{output}");
     kubectl
         .run(&["delete", "pod", "own-node-1", "--wait=false"])
         .await
         .unwrap();
-    eventually("the API shows it again, and it ran on", || async {
-        let again = pod(kubectl, "own-node-1").await?;
-        let is_new = again["metadata"]["uid"] != own["metadata"]["uid"];
-        (is_new && again["status"]["phase"] == "Running" && container(&again) == container(&own))
+    eventually(
+        "the mirror pod is recreated for the same container",
+        || async {
+            let again = pod(kubectl, "own-node-1").await?;
+            let is_new = again["metadata"]["uid"] != mirror["metadata"]["uid"];
+            (is_new
+                && again["status"]["phase"] == "Running"
+                && container_id(&again, 0) == container_id(&mirror, 0))
             .then_some(())
-    })
+        },
+    )
     .await;
     let other = manifest.replace("name: own", "labels: {is: other}, name: own");
-    std::fs::write(folder.join("own.yaml"), other).unwrap();
-    eventually("another pod has its place and its port", || async {
+    std::fs::write(dir.join("own.yaml"), other).unwrap();
+    eventually("the changed static pod replaces the old one", || async {
         let now = pod(kubectl, "own-node-1").await?;
         let is_other = now["metadata"]["labels"]["is"] == "other";
         (is_other && now["status"]["phase"] == "Running").then_some(())
     })
     .await;
-    std::fs::remove_file(folder.join("own.yaml")).unwrap();
-    eventually("it is gone with its manifest", || async {
+    std::fs::remove_file(dir.join("own.yaml")).unwrap();
+    eventually("the pod is removed with its manifest", || async {
         pod(kubectl, "own-node-1").await.is_none().then_some(())
     })
     .await;
@@ -365,8 +365,8 @@ async fn folders(cluster: &LocalCluster, kubectl: &Kubectl) {
     );
 }
 
-/// An archive, and then the image by its name, into the node's engine.
-fn images(cluster: &LocalCluster) {
+/// `kontiki image load`, from an archive and by image name.
+fn check_image_load(cluster: &LocalCluster) {
     let name = format!("kontiki-test-load:{}", std::process::id());
     let file = cluster.scratch().join("image.tar");
     let file = file.to_str().unwrap();
@@ -386,17 +386,17 @@ fn images(cluster: &LocalCluster) {
     assert!(Path::new(file).exists());
 }
 
-/// A volume that holds more than it may ends its pod.
-async fn overfull(kubectl: &Kubectl) {
+/// A pod whose `emptyDir` exceeds its size limit is evicted.
+async fn check_empty_dir_limit(kubectl: &Kubectl) {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "overfull"}, "spec": {
         "containers": [{"name": "main", "image": "kontiki-sample:v1",
             "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
         "volumes": [{"name": "v", "emptyDir": {"sizeLimit": "1Mi"}}]}});
     kubectl.apply(&pod.to_string()).await.unwrap();
-    let running = in_phase(kubectl, "overfull", "Running").await;
-    let file = format!("/proc/{}/root/v/file", pid(&container(&running)));
+    let running = wait_for_phase(kubectl, "overfull", "Running").await;
+    let file = format!("/proc/{}/root/v/file", pid(&container_id(&running, 0)));
     std::fs::write(file, vec![1; 2 << 20]).unwrap();
-    let evicted = in_phase(kubectl, "overfull", "Failed").await;
+    let evicted = wait_for_phase(kubectl, "overfull", "Failed").await;
     assert_eq!(evicted["status"]["reason"], "Evicted");
     let message = "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ";
     assert_eq!(evicted["status"]["message"], message);

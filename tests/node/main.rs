@@ -1,20 +1,21 @@
 //! Real nodes with real containers of a real Docker Engine.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod agent_kills;
 mod api_from_pods;
-mod away;
+mod busybox;
+mod cni;
 mod containers;
 mod cron;
 mod csi;
-mod cycles;
+mod dns;
 mod dual_stack;
 mod engine;
 mod idle;
 mod ingress;
 mod kubelet;
-mod names;
-mod plugins;
+mod outages;
 mod purge;
 mod registry;
 mod rolling_update;

@@ -8,8 +8,8 @@ use crate::workload::{containers, get, manifest, wait_ready};
 
 const NODE_PORT: u16 = 31082;
 
-/// Links, rules, namespaces, mounts and links to containers' logs of this machine, in a comparable form.
-fn machine() -> Vec<String> {
+/// The host's network links, routes, firewall rules, namespaces, mounts and container log symlinks, as sorted lines.
+fn host_state() -> Vec<String> {
     let run = |program: &str, args: &[&str]| {
         let output = Command::new(program).args(args).output().unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -51,28 +51,27 @@ fn machine() -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_leaves_no_trace() {
-    let before = machine();
+    let before = host_state();
     let cluster = LocalCluster::up(3, 2);
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest("web", 4, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", 4).await;
-    assert_ne!(machine(), before, "a running cluster shows");
+    assert_ne!(
+        host_state(),
+        before,
+        "a running cluster must change the host"
+    );
     let localhost = format!("127.0.0.1:{NODE_PORT}");
-    eventually("the NodePort answers at localhost", || get(&localhost)).await;
+    eventually("the NodePort responds on localhost", || get(&localhost)).await;
     let settings = cluster.settings();
     assert!(!containers(&cluster).is_empty());
     let processes = ["server-1", "server-2", "server-3", "node-1", "node-2"];
     let processes = processes.map(|name| cluster.process(name).pid().unwrap());
-    let output = cluster.kontiki(&["down", "--purge"]);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    assert_eq!(machine(), before);
+    cluster.run_ok(&["down", "--purge"]);
+    assert_eq!(host_state(), before);
     let listener = std::net::TcpListener::bind(localhost);
     assert!(listener.is_ok(), "the NodePort is still open: {listener:?}");
-    // One that has ended and that nobody waits for has no command line.
+    // A zombie process has an empty command line.
     let command = |pid| std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let left = processes
         .into_iter()

@@ -1,26 +1,24 @@
-//! Private images: a registry with users, pull secrets, and pods without them.
+//! Private images: a registry with authentication, and pods with and without pull secrets.
 
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use kontiki_tests::{Kubectl, LocalCluster, eventually};
+use kontiki_tests::{Kubectl, LocalCluster, eventually, run_checked};
 use serde_json::json;
 
-use crate::names::{IMAGE, load_busybox};
+use crate::busybox::{IMAGE, load_busybox};
 
 const USER: &str = "team";
 const PASSWORD: &str = "secret";
-/// Of that password; registries only take bcrypt.
+/// The bcrypt hash of `PASSWORD`; the registry accepts no other kind.
 const HASH: &str = "$2b$05$xzh6RJBmXN1zOU3dFijTieV5y3ZpkxKFXDfi2/OvslF8/8CUM/rbe";
 
 fn docker(args: &[&str]) {
-    let output = Command::new("docker").args(args).output().unwrap();
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{args:?}: {complaint}");
+    run_checked(Command::new("docker").args(args));
 }
 
-/// Debian's `docker-registry` with one image, at a port of loopback, where Docker Engine needs no TLS.
+/// Debian's `docker-registry` with one image. It listens on loopback, where Docker Engine does not require TLS.
 struct Registry {
     process: Child,
     address: String,
@@ -28,17 +26,17 @@ struct Registry {
 }
 
 impl Registry {
-    async fn start(folder: &Path) -> Self {
-        let (users, config) = (folder.join("users"), folder.join("registry.yaml"));
+    async fn start(dir: &Path) -> Self {
+        let (users, config) = (dir.join("users"), dir.join("registry.yaml"));
         std::fs::write(&users, format!("{USER}:{HASH}\n")).unwrap();
         let settings = json!({
             "version": 0.1,
-            "storage": {"filesystem": {"rootdirectory": folder.join("images")}},
+            "storage": {"filesystem": {"rootdirectory": dir.join("images")}},
             "http": {"addr": "127.0.0.1:0"},
             "auth": {"htpasswd": {"realm": "test", "path": users}},
         });
         std::fs::write(&config, settings.to_string()).unwrap();
-        let log = folder.join("registry.log");
+        let log = dir.join("registry.log");
         let process = Command::new("docker-registry")
             .arg("serve")
             .arg(&config)
@@ -61,9 +59,9 @@ impl Registry {
         registry
     }
 
-    /// Stores an image, and leaves it nowhere else. The credentials are not those of the machine, which all pods may use.
-    fn fill(&self, folder: &Path) {
-        let config = folder.join("docker").to_string_lossy().into_owned();
+    /// Pushes the image and removes the local copy. It logs in with a separate config, because all pods may use the host's.
+    fn push_image(&self, dir: &Path) {
+        let config = dir.join("docker").to_string_lossy().into_owned();
         let (address, image) = (self.address.as_str(), self.image.as_str());
         docker(&["tag", IMAGE, image]);
         let (user, password) = (USER, PASSWORD);
@@ -79,7 +77,7 @@ impl Drop for Registry {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
-        // The node has pulled it.
+        // Remove the copy that the node pulled.
         let _ = Command::new("docker").args(["rmi", &self.image]).output();
     }
 }
@@ -98,27 +96,33 @@ spec:
     )
 }
 
-/// Waits until a pod's container waits for one of these reasons, with these words.
-async fn waits_for(kubectl: &Kubectl, namespace: &str, name: &str, reasons: &[&str], words: &str) {
-    eventually(&format!("{name} waits: {words}"), || async {
+/// Waits until a pod's container is waiting for one of `reasons`, with `fragment` in its message.
+async fn wait_for_reason(
+    kubectl: &Kubectl,
+    namespace: &str,
+    name: &str,
+    reasons: &[&str],
+    fragment: &str,
+) {
+    eventually(&format!("{name} waits: {fragment}"), || async {
         let get = ["get", "pod", name, "-n", namespace];
         let pod = kubectl.json(&get).await.ok()?;
         let waiting = &pod["status"]["containerStatuses"][0]["state"]["waiting"];
-        let is_so = reasons.contains(&waiting["reason"].as_str()?)
-            && waiting["message"].as_str()?.contains(words);
-        is_so.then_some(())
+        let matches = reasons.contains(&waiting["reason"].as_str()?)
+            && waiting["message"].as_str()?.contains(fragment);
+        matches.then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_private_image_is_for_pods_with_the_secret() {
+async fn private_image_requires_a_pull_secret() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);
-    let folder = cluster.scratch().join("registry");
-    std::fs::create_dir(&folder).unwrap();
-    let registry = Registry::start(&folder).await;
-    registry.fill(&folder);
+    let dir = cluster.scratch().join("registry");
+    std::fs::create_dir(&dir).unwrap();
+    let registry = Registry::start(&dir).await;
+    registry.push_image(&dir);
     let kubectl = cluster.kubectl();
     let server = format!("--docker-server={}", registry.address);
     let user = format!("--docker-username={USER}");
@@ -136,7 +140,7 @@ async fn a_private_image_is_for_pods_with_the_secret() {
     let no_login = "no basic auth credentials";
     let bare = pod("default", "bare", image, "IfNotPresent", "");
     kubectl.apply(&bare).await.unwrap();
-    waits_for(&kubectl, "default", "bare", &failed, no_login).await;
+    wait_for_reason(&kubectl, "default", "bare", &failed, no_login).await;
 
     let entitled = pod("default", "entitled", image, "IfNotPresent", "{name: pull}");
     kubectl.apply(&entitled).await.unwrap();
@@ -144,16 +148,16 @@ async fn a_private_image_is_for_pods_with_the_secret() {
     let wait = ["wait", ready, "pod/entitled", "--timeout=60s"];
     kubectl.run(&wait).await.unwrap();
 
-    // The image is on the node now, but another namespace has no right to it.
+    // The image is now on the node, but pods of another namespace must not use it.
     for (name, policy) in [("other", "IfNotPresent"), ("never", "Never")] {
         let manifest = pod("other", name, image, policy, "{name: pull}");
-        // The namespace gets its ServiceAccount in a moment.
+        // Retry until the new namespace has its default ServiceAccount.
         eventually("the pod is created", || async {
             kubectl.apply(&manifest).await.ok()
         })
         .await;
     }
-    waits_for(&kubectl, "other", "other", &failed, no_login).await;
-    let words = "does not have the proper credentials";
-    waits_for(&kubectl, "other", "never", &["ErrImageNeverPull"], words).await;
+    wait_for_reason(&kubectl, "other", "other", &failed, no_login).await;
+    let fragment = "does not have the proper credentials";
+    wait_for_reason(&kubectl, "other", "never", &["ErrImageNeverPull"], fragment).await;
 }

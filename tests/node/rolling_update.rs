@@ -12,7 +12,7 @@ use crate::workload::{get, manifest, node_port, wait_ready};
 
 const REPLICAS: u64 = 6;
 const NODE_PORT: u16 = 31080;
-/// Eight clients, each a request every 100 ms at most: at least 50 a second.
+/// Eight clients that each send a request every 100 ms, for at least 50 requests per second.
 const CLIENTS: usize = 8;
 const PACE: Duration = Duration::from_millis(100);
 
@@ -36,20 +36,20 @@ async fn no_request_fails_during_a_rolling_update() {
     .await;
     assert!(seen.iter().all(|body| body.contains("v1")), "{seen:?}");
 
-    let (stop, n_sent, failed) = (
+    let (stop, sent, failed) = (
         Arc::new(AtomicBool::new(false)),
         Arc::new(AtomicUsize::new(0)),
         Arc::new(AtomicUsize::new(0)),
     );
     let clients: Vec<_> = (0..CLIENTS)
         .map(|_| {
-            let (stop, n_sent, failed) = (stop.clone(), n_sent.clone(), failed.clone());
+            let (stop, sent, failed) = (stop.clone(), sent.clone(), failed.clone());
             let address = address.clone();
             spawn(TaskKind::Command, async move {
                 let mut tick = tokio::time::interval(PACE);
                 while !stop.load(Ordering::Relaxed) {
                     tick.tick().await;
-                    n_sent.fetch_add(1, Ordering::Relaxed);
+                    sent.fetch_add(1, Ordering::Relaxed);
                     if get(&address).await.is_none() {
                         failed.fetch_add(1, Ordering::Relaxed);
                     }
@@ -65,7 +65,7 @@ async fn no_request_fails_during_a_rolling_update() {
         .run(&["rollout", "status", "deployment/web", "--timeout=120s"])
         .await
         .unwrap();
-    eventually("only v2 answers", || async {
+    eventually("only v2 responds", || async {
         let mut all_new = true;
         for _ in 0..REPLICAS * 5 {
             all_new &= get(&address).await?.contains("v2");
@@ -77,12 +77,9 @@ async fn no_request_fails_during_a_rolling_update() {
     for client in clients {
         client.await.unwrap();
     }
-    let (sent, failed) = (
-        n_sent.load(Ordering::Relaxed),
-        failed.load(Ordering::Relaxed),
-    );
+    let (sent, failed) = (sent.load(Ordering::Relaxed), failed.load(Ordering::Relaxed));
     assert!(sent > 100, "only {sent} requests were sent");
-    assert_eq!(failed, 0, "of {sent} requests");
+    assert_eq!(failed, 0, "failures among {sent} requests");
 
     let history = kubectl
         .run(&["rollout", "history", "deployment/web"])
@@ -97,7 +94,7 @@ async fn no_request_fails_during_a_rolling_update() {
         .run(&["rollout", "status", "deployment/web", "--timeout=120s"])
         .await
         .unwrap();
-    eventually("v1 answers again", || async {
+    eventually("v1 responds again", || async {
         get(&address).await?.contains("v1").then_some(())
     })
     .await;

@@ -1,8 +1,8 @@
-//! A pod's RuntimeClass names the runtime that its containers run under, of those that its node's engine has.
+//! A pod's RuntimeClass selects one of the OCI runtimes that its node's engine has.
 
 use kontiki_tests::{LocalCluster, eventually};
 
-use crate::engine::{Engine, told};
+use crate::engine::{Engine, wait_for_pod};
 
 const OBJECTS: &str = "
 apiVersion: node.k8s.io/v1
@@ -32,26 +32,26 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_runs_under_the_runtime_of_its_class() {
+async fn runtime_class_selects_the_oci_runtime() {
     let engine = Engine::start().await;
     let cluster = LocalCluster::up_with(1, 1, vec![("DOCKER_HOST", engine.host())], &[]);
     let kubectl = cluster.kubectl();
     kubectl.apply(OBJECTS).await.unwrap();
-    told(&kubectl, "light", &["Running"], 0).await;
+    wait_for_pod(&kubectl, "light", &["Running"], 0).await;
     let ids = engine.docker(&["ps", "-q"]).unwrap();
     let mut inspect = vec!["inspect", "-f", "{{.HostConfig.Runtime}}"];
     inspect.extend(ids.lines());
-    // With its pause container.
+    // The pod's container and its pause container.
     assert_eq!(engine.docker(&inspect).unwrap(), "crun\ncrun\n");
 
     let selector = "involvedObject.name=elsewhere,reason=FailedCreatePodSandBox";
-    let why = eventually("the runtime that is not there is told", || async {
+    let message = eventually("the missing runtime is reported", || async {
         let events = ["get", "events", "--field-selector", selector];
         let events = kubectl.json(&events).await.ok()?;
         Some(events["items"][0]["message"].as_str()?.to_owned())
     })
     .await;
-    assert!(why.contains("not-here"), "{why}");
-    let state = told(&kubectl, "elsewhere", &["Pending"], 0).await;
+    assert!(message.contains("not-here"), "{message}");
+    let state = wait_for_pod(&kubectl, "elsewhere", &["Pending"], 0).await;
     assert_eq!(state["waiting"]["reason"], "ContainerCreating");
 }

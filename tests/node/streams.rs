@@ -1,4 +1,4 @@
-//! What kubectl does with a running pod: exec, attach, port-forward, proxy, in whatever protocol its version speaks.
+//! kubectl exec, attach, port-forward and proxy, over whichever protocol the kubectl version uses.
 
 use std::process::Stdio;
 
@@ -29,60 +29,60 @@ spec:
   ports: [{name: http, port: 80, targetPort: 8080}]
 "#;
 
-async fn ready(kubectl: &Kubectl) {
+async fn start_pod(kubectl: &Kubectl) {
     kubectl.apply(PODS).await.unwrap();
     eventually("the pod is ready", || async {
         let pod = kubectl.json(&["get", "pod", "web"]).await.ok()?;
         let conditions = pod["status"]["conditions"].as_array()?.clone();
-        let mut ready = conditions.iter().filter(|it| it["type"] == "Ready");
-        (ready.next()?["status"] == "True").then_some(())
+        let mut start_pod = conditions.iter().filter(|it| it["type"] == "Ready");
+        (start_pod.next()?["status"] == "True").then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_run_and_ports_are_reached_through_the_node() {
+async fn exec_attach_port_forward_and_proxy_work() {
     let cluster = LocalCluster::up(1, 1);
-    reached(&cluster.kubectl()).await;
+    check_streams(&cluster.kubectl()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_carries_the_same_streams() {
+async fn exec_attach_port_forward_and_proxy_work_through_a_gateway() {
     let cluster = LocalCluster::up(1, 1);
     let gateway = Gateway::join(&cluster).await;
-    reached(&gateway.kubectl()).await;
+    check_streams(&gateway.kubectl()).await;
 }
 
-async fn reached(kubectl: &Kubectl) {
-    ready(kubectl).await;
+async fn check_streams(kubectl: &Kubectl) {
+    start_pod(kubectl).await;
     let exec = ["exec", "web", "-c", "main", "--", SAMPLE];
     let run = |args: &[&'static str]| [&exec[..], args].concat();
 
-    let said = kubectl
+    let output = kubectl
         .run(&run(&["--once", "hello", "world"]))
         .await
         .unwrap();
-    assert!(said.ends_with("says: hello world\n"), "{said}");
+    assert!(output.ends_with("says: hello world\n"), "{output}");
     let failed = kubectl.run(&run(&["--exit", "3"])).await.unwrap_err();
     assert!(failed.to_string().contains("exit code 3"), "{failed}");
 
-    // More than all buffers on the way hold, both ways, ended by the input's end.
+    // More data than all buffers on the path hold, in both directions. Closing stdin ends the command.
     let text = "0123456789abcdef\n".repeat(128 * 1024);
     let echo = ["exec", "-i", "web", "-c", "main", "--", SAMPLE, "--echo"];
     let echoed = kubectl.run_with(&echo, &text).await.unwrap();
     assert!(echoed == text, "{} of {} bytes", echoed.len(), text.len());
 
-    // What reads its input to the end ends with it.
+    // An attached container sees the end of its stdin.
     let reader = "run reader -i --restart=Never --image=kontiki-sample:v1 -- --echo";
     let reader: Vec<&str> = reader.split(' ').collect();
     let echoed = kubectl.run_with(&reader, "hello\n").await.unwrap();
     assert_eq!(echoed, "hello\n");
 
-    let refused = kubectl.run(&["exec", "web", "-c", "none", "--", "x"]).await;
-    let refused = refused.unwrap_err().to_string();
+    let rejected = kubectl.run(&["exec", "web", "-c", "none", "--", "x"]).await;
+    let rejected = rejected.unwrap_err().to_string();
     assert!(
-        refused.contains("container none is not valid for pod web"),
-        "{refused}"
+        rejected.contains("container none is not valid for pod web"),
+        "{rejected}"
     );
 
     for path in [
@@ -92,7 +92,7 @@ async fn reached(kubectl: &Kubectl) {
         "services/web:http",
     ] {
         let url = format!("/api/v1/namespaces/default/{path}/proxy/");
-        let page = eventually("the proxy answers", || async {
+        let page = eventually("the proxy responds", || async {
             kubectl.run(&["get", "--raw", &url]).await.ok()
         })
         .await;
@@ -100,21 +100,21 @@ async fn reached(kubectl: &Kubectl) {
         assert_eq!(page["pod"], "web", "{path}");
     }
     let url = "/api/v1/namespaces/default/pods/web:81/proxy/";
-    let refused = kubectl
+    let rejected = kubectl
         .run(&["get", "--raw", url])
         .await
         .unwrap_err()
         .to_string();
     assert!(
-        refused.contains("error trying to reach service"),
-        "{refused}"
+        rejected.contains("error trying to reach service"),
+        "{rejected}"
     );
 
-    forwarded(kubectl).await;
+    check_port_forward(kubectl).await;
 }
 
-/// Asks a page over a forwarded port, twice, since the first connection must not end the second.
-async fn forwarded(kubectl: &Kubectl) {
+/// Fetches a page twice through a forwarded port, because closing one connection must not end the forwarding.
+async fn check_port_forward(kubectl: &Kubectl) {
     let mut forwarding = kubectl.command(&["port-forward", "pod/web", ":8080"]);
     let mut forwarding = forwarding.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(forwarding.stdout.take().unwrap()).lines();
@@ -131,9 +131,9 @@ async fn forwarded(kubectl: &Kubectl) {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let request = "GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n";
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.contains(r#""pod":"web""#), "{answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains(r#""pod":"web""#), "{response}");
     }
     forwarding.kill().await.unwrap();
 }

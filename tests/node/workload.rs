@@ -1,12 +1,12 @@
-//! The workload that the tests of this folder run: the sample, built by `scripts/images`.
+//! Helpers for the sample workload, whose images `scripts/images` builds, and for inspecting its containers.
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use kontiki_tests::{Kubectl, LocalCluster, eventually};
+use kontiki_tests::{Kubectl, LocalCluster, eventually, run_checked};
 use serde_json::Value;
 
-/// A Deployment of the sample with a NodePort Service. The port differs from test to test only in the cluster.
+/// A Deployment of the sample with a NodePort Service.
 pub fn manifest(name: &str, replicas: u32, node_port: u16) -> String {
     format!(
         "apiVersion: apps/v1
@@ -38,7 +38,7 @@ spec:
     )
 }
 
-/// Waits until a Deployment has so many ready pods.
+/// Waits until a Deployment has `replicas` ready, up-to-date pods.
 pub async fn wait_ready(kubectl: &Kubectl, name: &str, replicas: u64) {
     eventually("the deployment is ready", || async {
         let deployment = kubectl.json(&["get", "deployment", name]).await.ok()?;
@@ -48,46 +48,29 @@ pub async fn wait_ready(kubectl: &Kubectl, name: &str, replicas: u64) {
     .await;
 }
 
-/// A container of the cluster's nodes as Docker tells: id to start time.
+/// Start time and PID by container id.
 pub type Containers = BTreeMap<String, String>;
 
-/// Containers, pause included, that nodes of this cluster run.
+/// The running containers of this cluster, including pause containers.
 pub fn containers(cluster: &LocalCluster) -> Containers {
     let filter = format!("label=kontiki.cluster={}", cluster.settings().cluster_id);
-    let output = Command::new("docker")
-        .args(["ps", "--no-trunc", "-q", "--filter", &filter])
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let ids = String::from_utf8(output.stdout).unwrap();
+    let ids =
+        run_checked(Command::new("docker").args(["ps", "--no-trunc", "-q", "--filter", &filter]));
     ids.lines()
         .map(|id| (id.to_owned(), started_at(id)))
         .collect()
 }
 
-/// The first process of a container, as the machine numbers it.
+/// The host PID of a container's main process.
 pub fn pid(container: &str) -> String {
-    let inspected = Command::new("docker")
-        .args(["inspect", "-f", "{{.State.Pid}}", container])
-        .output()
-        .unwrap();
-    let pid = String::from_utf8(inspected.stdout).unwrap();
-    pid.trim().to_owned()
+    docker(&["inspect", "-f", "{{.State.Pid}}", container])
 }
 
 fn started_at(id: &str) -> String {
-    let output = Command::new("docker")
-        .args(["inspect", "-f", "{{.State.StartedAt}} {{.State.Pid}}", id])
-        .output()
-        .unwrap();
-    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    docker(&["inspect", "-f", "{{.State.StartedAt}} {{.State.Pid}}", id])
 }
 
-/// Pods with a label, by name.
+/// The pods with the label `app`.
 pub async fn pods(kubectl: &Kubectl, app: &str) -> Vec<Value> {
     let list = kubectl
         .json(&["get", "pods", "-l", &format!("app={app}")])
@@ -96,12 +79,12 @@ pub async fn pods(kubectl: &Kubectl, app: &str) -> Vec<Value> {
     list["items"].as_array().unwrap().clone()
 }
 
-/// Where clients on other machines reach a NodePort.
+/// The address at which other machines reach a NodePort.
 pub fn node_port(port: u16) -> String {
     format!("{}:{port}", kontiki::config::primary_address())
 }
 
-/// One GET on a connection of its own; the answer's body, or none when anything fails.
+/// Sends one GET on a new connection, and returns the body of a 200 response.
 pub async fn get(address: &str) -> Option<String> {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let request = async {
@@ -109,12 +92,28 @@ pub async fn get(address: &str) -> Option<String> {
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: sample\r\nConnection: close\r\n\r\n")
             .await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        std::io::Result::Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        std::io::Result::Ok(response)
     };
     let limit = std::time::Duration::from_secs(5);
-    let answer = tokio::time::timeout(limit, request).await.ok()?.ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let response = tokio::time::timeout(limit, request).await.ok()?.ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     head.starts_with("HTTP/1.1 200").then(|| body.to_owned())
+}
+
+/// Runs `docker` and returns its trimmed stdout, whether or not it succeeds.
+pub fn docker(args: &[&str]) -> String {
+    let output = Command::new("docker").args(args).output().unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+pub async fn pod(kubectl: &Kubectl, name: &str) -> Option<Value> {
+    kubectl.json(&["get", "pod", name]).await.ok()
+}
+
+/// The Docker id of the pod's container at index `idx` of its status.
+pub fn container_id(pod: &Value, idx: usize) -> String {
+    let id = pod["status"]["containerStatuses"][idx]["containerID"].as_str();
+    id.unwrap().trim_start_matches("docker://").to_owned()
 }

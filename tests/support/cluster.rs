@@ -1,4 +1,4 @@
-//! A local cluster of real processes, made by `kontiki up` and taken away by `kontiki down --purge`.
+//! A local cluster of real processes, created by `kontiki up` and removed by `kontiki down --purge`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -14,73 +14,72 @@ use tempfile::TempDir;
 
 use crate::{Kubectl, eventually, kontiki_binary};
 
-/// How the folders of clusters are called.
+/// Prefix of the clusters' temporary directories.
 const PREFIX: &str = "kontiki-test-";
-/// The file in such a folder with the id of the test's process.
+/// The file in such a directory that holds the test's process id.
 const OWNER: &str = "owner";
 
-/// A cluster that ends with the test.
+/// A running cluster, which is removed on drop.
 pub struct LocalCluster {
-    folder: TempDir,
-    /// Its paths.
+    dir: TempDir,
     pub layout: Layout,
-    /// What its processes find in their environment besides that of the test.
+    /// Additional environment variables for its processes.
     pub(crate) environment: Vec<(&'static str, String)>,
-    /// The build that commands and new processes are of.
+    /// The binary used for commands and new processes.
     pub binary: PathBuf,
 }
 
 impl LocalCluster {
-    /// Starts so many replicas and nodes on free ports.
+    /// Starts a cluster on free ports.
     pub fn up(servers: u32, nodes: u32) -> Self {
         Self::up_in(&std::env::temp_dir(), servers, nodes)
     }
 
-    /// As `up`, with its data below a folder.
+    /// Like `up`, with the data under `parent`.
     pub fn up_in(parent: &Path, servers: u32, nodes: u32) -> Self {
         let cluster = Self::new(parent, Vec::new(), kontiki_binary());
-        cluster.begin(servers, nodes, &[]);
+        cluster.run_up(servers, nodes, &[]);
         cluster
     }
 
-    /// As `up`, by another build.
-    pub fn up_by(binary: PathBuf, servers: u32, nodes: u32) -> Self {
+    /// Like `up`, with another build.
+    pub fn up_with_binary(binary: PathBuf, servers: u32, nodes: u32) -> Self {
         let cluster = Self::new(&std::env::temp_dir(), Vec::new(), binary);
-        cluster.begin(servers, nodes, &[]);
+        cluster.run_up(servers, nodes, &[]);
         cluster
     }
 
-    /// As `up`, with more in the environment and further arguments.
+    /// Like `up`, with additional environment variables and arguments.
     pub fn up_with(
         servers: u32,
         nodes: u32,
         environment: Vec<(&'static str, String)>,
-        more: &[&str],
+        extra_args: &[&str],
     ) -> Self {
         let cluster = Self::new(&std::env::temp_dir(), environment, kontiki_binary());
-        cluster.begin(servers, nodes, more);
+        cluster.run_up(servers, nodes, extra_args);
         cluster
     }
 
     fn new(parent: &Path, environment: Vec<(&'static str, String)>, binary: PathBuf) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        sweep(parent);
-        let folder = tempfile::Builder::new()
+        remove_stale_clusters(parent);
+        let dir = tempfile::Builder::new()
             .prefix(PREFIX)
             .tempdir_in(parent)
             .unwrap();
         let owner = std::process::id().to_string();
-        std::fs::write(folder.path().join(OWNER), owner).unwrap();
-        let layout = Layout::new(&folder.path().join("cluster"));
+        std::fs::write(dir.path().join(OWNER), owner).unwrap();
+        let layout = Layout::new(&dir.path().join("cluster"));
         Self {
-            folder,
+            dir,
             layout,
             environment,
             binary,
         }
     }
 
-    fn begin(&self, servers: u32, nodes: u32, more: &[&str]) {
+    fn run_up(&self, servers: u32, nodes: u32, extra_args: &[&str]) {
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
         let args = [
             "up",
@@ -92,22 +91,20 @@ impl LocalCluster {
             "--nodes",
             &nodes,
         ];
-        let output = self.kontiki(&[&args, more].concat());
-        assert!(output.status.success(), "up failed: {}", text(&output));
+        self.run_ok(&[&args, extra_args].concat());
     }
 
-    /// Starts again what does not run.
-    pub fn up_again(&self) {
-        let output = self.kontiki(&["up", "--detach"]);
-        assert!(output.status.success(), "up failed: {}", text(&output));
+    /// Restarts the processes that are not running.
+    pub fn restart_stopped(&self) {
+        self.run_ok(&["up", "--detach"]);
     }
 
-    /// Starts one replica alone, as a machine's own service manager would.
+    /// Starts a single replica, as a service manager would.
     pub fn start_server(&self, name: &str) {
         self.start("server", name);
     }
 
-    /// The same for the agent of one node.
+    /// Starts a single agent, as a service manager would.
     pub fn start_node(&self, name: &str) {
         self.start("agent", name);
     }
@@ -116,7 +113,7 @@ impl LocalCluster {
         let log = std::fs::File::options();
         let path = self.layout.logs().join(format!("{name}.log"));
         let log = log.clone().append(true).create(true).open(path).unwrap();
-        // Tokio's: a process that nobody waits for is no zombie when it ends.
+        // Tokio reaps the process when it exits, so that it does not become a zombie.
         let mut command = tokio::process::Command::new(&self.binary);
         command
             .args([subcommand, "--config"])
@@ -126,20 +123,20 @@ impl LocalCluster {
         std::fs::write(pid_file, process.id().unwrap().to_string()).unwrap();
     }
 
-    /// Runs a `kontiki` command that must succeed; what it prints.
-    pub fn must(&self, args: &[&str]) -> String {
+    /// Runs a `kontiki` command that must succeed, and returns its stdout.
+    pub fn run_ok(&self, args: &[&str]) -> String {
         let output = self.kontiki(args);
         assert!(output.status.success(), "{args:?}: {}", text(&output));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Runs a `kontiki` command that must fail; its complaint, which is one line.
-    pub fn refused(&self, args: &[&str]) -> String {
+    /// Runs a `kontiki` command that must fail with a one-line error, and returns that line.
+    pub fn run_err(&self, args: &[&str]) -> String {
         let output = self.kontiki(args);
         assert!(!output.status.success(), "{args:?}: {}", text(&output));
-        let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(complaint.trim().lines().count(), 1, "{complaint}");
-        complaint
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(stderr.trim().lines().count(), 1, "{stderr}");
+        stderr
     }
 
     /// Runs a `kontiki` command on this cluster's data directory.
@@ -152,15 +149,16 @@ impl LocalCluster {
         if matches!(args.first(), Some(&"up" | &"down")) {
             command.arg("--data-dir").arg(self.layout.dir());
         }
-        command.output().expect("the binary under test starts")
+        command
+            .output()
+            .expect("failed to start the binary under test")
     }
 
-    /// A scratch folder beside the cluster.
+    /// A temporary directory that is removed with the cluster.
     pub fn scratch(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
-    /// kubectl on this cluster.
     pub fn kubectl(&self) -> Kubectl {
         Kubectl::new(self.kubeconfig())
     }
@@ -170,18 +168,17 @@ impl LocalCluster {
         self.layout.kubeconfig()
     }
 
-    /// Ports and sizes.
     pub fn settings(&self) -> Settings {
         kontiki::config::load(&self.layout.settings()).unwrap()
     }
 
-    /// A client of the port that all replicas share.
+    /// A client for the port that all replicas share.
     pub fn client(&self) -> Client {
         Client::new(kubeconfig::read(&self.kubeconfig()).unwrap()).unwrap()
     }
 
-    /// A client of one replica.
-    pub fn client_of(&self, server: u32) -> Client {
+    /// A client for one replica.
+    pub fn client_for(&self, server: u32) -> Client {
         let mut access = kubeconfig::read(&self.kubeconfig()).unwrap();
         let (api, _) = self.settings().server_ports[server as usize - 1];
         access.server = format!("https://{}", loopback(api));
@@ -198,7 +195,7 @@ impl LocalCluster {
         let process = self.process(name);
         let pid = process
             .pid()
-            .unwrap_or_else(|| panic!("{name} does not run"));
+            .unwrap_or_else(|| panic!("{name} is not running"));
         kill(pid, signal).unwrap();
         if signal == Signal::SIGKILL {
             eventually("the killed process is gone", || async {
@@ -208,15 +205,27 @@ impl LocalCluster {
         }
     }
 
-    /// What `kontiki status --json` says.
+    /// Kills a replica with SIGKILL, and waits until it is gone.
+    pub async fn kill_server(&self, id: u32) {
+        self.signal(&format!("server-{id}"), Signal::SIGKILL).await;
+    }
+
+    /// Creates a join token for a `server`, `node` or `gateway`.
+    pub fn join_token(&self, role: &str) -> String {
+        let created = self.run_ok(&["token", "create", "--role", role, "--json"]);
+        let created: Value = serde_json::from_str(&created).unwrap();
+        created["token"].as_str().unwrap().to_owned()
+    }
+
+    /// The output of `kontiki status --json`.
     pub fn status(&self) -> Option<Value> {
         let output = self.kontiki(&["status", "--json"]);
         serde_json::from_slice(&output.stdout).ok()
     }
 
-    /// The leader's id, once there is one.
+    /// Waits until there is a leader, and returns its id.
     pub async fn leader(&self) -> u32 {
-        eventually("a leader", || async {
+        eventually("a leader is elected", || async {
             let id = self.status()?["leaderId"].as_u64().filter(|id| *id > 0)?;
             u32::try_from(id).ok()
         })
@@ -224,22 +233,22 @@ impl LocalCluster {
     }
 }
 
-/// Ends what tests left behind that were killed.
-fn sweep(parent: &Path) {
+/// Removes the clusters that killed test runs left behind.
+fn remove_stale_clusters(parent: &Path) {
     for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
-        let folder = entry.path();
+        let dir = entry.path();
         let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
-        let Ok(owner) = std::fs::read_to_string(folder.join(OWNER)) else {
+        let Ok(owner) = std::fs::read_to_string(dir.join(OWNER)) else {
             continue;
         };
         if is_ours && !Path::new("/proc").join(owner).exists() {
-            let layout = Layout::new(&folder.join("cluster"));
+            let layout = Layout::new(&dir.join("cluster"));
             let mut down = Command::new(kontiki_binary());
             down.args(["down", "--purge", "--data-dir"])
                 .arg(layout.dir())
                 .env("KUBECONFIG", layout.kubeconfig());
             let _ = down.output();
-            let _ = std::fs::remove_dir_all(folder);
+            let _ = std::fs::remove_dir_all(dir);
         }
     }
 }

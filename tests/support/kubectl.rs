@@ -1,4 +1,4 @@
-//! The real kubectl.
+//! Runs the kubectl binary that `KUBECTL` names, or the one on `PATH`.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -15,12 +15,11 @@ pub struct Kubectl {
 }
 
 impl Kubectl {
-    /// kubectl with this kubeconfig.
     pub fn new(kubeconfig: PathBuf) -> Self {
         Self { kubeconfig }
     }
 
-    /// A command of it, to be run otherwise than to its end.
+    /// Builds a kubectl command, for callers that manage the process themselves.
     pub fn command(&self, args: &[&str]) -> Command {
         let program = std::env::var("KUBECTL").unwrap_or_else(|_| "kubectl".into());
         let mut command = Command::new(program);
@@ -28,25 +27,25 @@ impl Kubectl {
             .arg("--kubeconfig")
             .arg(&self.kubeconfig)
             .args(args)
-            // What `edit` opens.
+            // A scripted editor for `kubectl edit`.
             .env("KUBE_EDITOR", "sed -i s/before-edit/after-edit/")
             .kill_on_drop(true);
         command
     }
 
-    /// Runs it; its output, or its complaint as an error.
+    /// Runs kubectl and returns its stdout. On failure the error holds its stderr.
     pub async fn run(&self, args: &[&str]) -> Result<String> {
         self.run_with(args, "").await
     }
 
-    /// As `run`, with something to read.
+    /// Like `run`, with `input` on stdin.
     pub async fn run_with(&self, args: &[&str], input: &str) -> Result<String> {
         let mut command = self.command(args);
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let mut child = command.spawn().context("kubectl does not start")?;
+        let mut child = command.spawn().context("failed to start kubectl")?;
         let mut stdin = child.stdin.take().context("stdin is piped")?;
         stdin.write_all(input.as_bytes()).await?;
         drop(stdin);
@@ -60,21 +59,20 @@ impl Kubectl {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Runs it with `-o json`.
+    /// Runs kubectl with `-o json` and parses the output.
     pub async fn json(&self, args: &[&str]) -> Result<Value> {
         let mut all = args.to_vec();
         all.extend(["-o", "json"]);
         Ok(serde_json::from_str(&self.run(&all).await?)?)
     }
 
-    /// The minor of its version 1.
+    /// The minor version of the kubectl binary.
     pub async fn minor(&self) -> u64 {
         let version = self.json(&["version", "--client"]).await.unwrap();
         let minor = version["clientVersion"]["minor"].as_str().unwrap();
         minor.trim_end_matches('+').parse().unwrap()
     }
 
-    /// Applies a manifest.
     pub async fn apply(&self, manifest: &str) -> Result<String> {
         self.run_with(&["apply", "-f", "-"], manifest).await
     }

@@ -1,6 +1,6 @@
-//! What tests of real processes share: a cluster of its own in a temporary folder, ended whatever happens.
+//! Shared support for tests of real processes: temporary clusters and gateways, kubectl, and waiting for conditions.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod cluster;
 mod gateway;
@@ -11,21 +11,34 @@ mod wait;
 pub use cluster::LocalCluster;
 pub use gateway::Gateway;
 pub use kubectl::Kubectl;
-pub use process::{KilledAtEnd, free_address};
-pub use wait::{eventually, eventually_within};
+pub use process::{KillOnDrop, free_address, run_checked};
+pub use wait::{eventually, eventually_within, wait_for_readyz};
+
+/// The API path of the ConfigMaps in the `default` namespace.
+pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// Reads a number from the environment variable `name`, or returns `default` if it is unset.
+pub fn env_or(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+/// The root of the source tree.
+pub fn repo_root() -> std::path::PathBuf {
+    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
 
 /// The binary under test.
 pub fn kontiki_binary() -> std::path::PathBuf {
     match std::env::var_os("KONTIKI") {
         Some(path) => path.into(),
         None => {
-            let test = std::env::current_exe().expect("a test has a path");
+            let test = std::env::current_exe().expect("failed to locate the test binary");
             // target/debug/deps/test-hash -> target/debug/kontiki
-            let folder = test
+            let dir = test
                 .ancestors()
                 .nth(2)
-                .expect("tests lie in target/PROFILE/deps");
-            folder.join("kontiki")
+                .expect("the test binary is not in target/PROFILE/deps");
+            dir.join("kontiki")
         }
     }
 }

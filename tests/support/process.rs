@@ -1,4 +1,4 @@
-//! Processes of `kontiki` beside a cluster of `kontiki up`, and addresses for them.
+//! Helpers for processes that a test starts itself, outside of `kontiki up`.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::process::{Child, Command, Stdio};
 
 use crate::kontiki_binary;
 
-/// A process that is killed with the test.
-pub struct KilledAtEnd(pub Child);
+/// A child process that is killed on drop.
+pub struct KillOnDrop(pub Child);
 
-impl KilledAtEnd {
-    /// Starts a replica; its output goes to a file.
+impl KillOnDrop {
+    /// Starts a replica that writes its output to `log`.
     pub fn server(args: &[&str], log: &Path) -> Self {
         let log = std::fs::File::create(log).unwrap();
         let child = Command::new(kontiki_binary())
@@ -24,14 +24,22 @@ impl KilledAtEnd {
     }
 }
 
-impl Drop for KilledAtEnd {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// An address of this machine with a port that nobody uses.
+/// Runs a command that must succeed, and returns its stdout.
+pub fn run_checked(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {stderr}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// A loopback address with an unused port.
 pub fn free_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()

@@ -1,8 +1,8 @@
-//! The life of an object over Kontiki's gRPC API: list, create, watch and resume, conflict, delete.
+//! The lifecycle of an object over Kontiki's gRPC API: list, create, watch and resume, conflict, delete.
 //!
 //! `cargo run -p kontiki-proto --example objects -- 127.0.0.1:6443 CA_FILE TOKEN_FILE`
 //!
-//! Another project generates the client from `proto/` with tonic-prost-build. What the calls mean stands in docs/grpc.md.
+//! Other projects generate the client from `proto/` with tonic-prost-build. docs/grpc.md describes the calls.
 
 use std::error::Error;
 
@@ -26,7 +26,7 @@ const NAME: &str = "grpc-rust";
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 type Objects = ObjectServiceClient<InterceptedService<Channel, Bearer>>;
 
-/// Puts the token on every call.
+/// Adds the bearer token to every call.
 #[derive(Clone)]
 pub struct Bearer(MetadataValue<Ascii>);
 
@@ -57,7 +57,7 @@ async fn connect(server: &str, ca_pem: &str, token: &str) -> Result<Objects> {
     Ok(ObjectServiceClient::with_interceptor(channel, bearer))
 }
 
-/// All names of a collection, a page at a time.
+/// Lists the names of all ConfigMaps, one page at a time.
 async fn names(objects: &mut Objects) -> Result<Vec<String>> {
     let (mut names, mut page_token) = (Vec::new(), String::new());
     loop {
@@ -77,8 +77,8 @@ async fn names(objects: &mut Objects) -> Result<Vec<String>> {
     }
 }
 
-/// Follows the collection until all that is there was told; answers with the token that resumes after it.
-async fn present(objects: &mut Objects) -> Result<String> {
+/// Watches the collection until its initial events end, and returns the token that resumes after them.
+async fn initial_resume_token(objects: &mut Objects) -> Result<String> {
     let request = WatchRequest {
         r#ref: config_map(""),
         ..WatchRequest::default()
@@ -92,7 +92,7 @@ async fn present(objects: &mut Objects) -> Result<String> {
     Err("the watch ended early".into())
 }
 
-/// The first event of the object after a token: nothing in between is lost, whichever replica answers.
+/// Returns the object's first event after `resume_token`. No event is skipped, whichever replica serves the watch.
 async fn next_change(objects: &mut Objects, resume_token: String) -> Result<WatchResponse> {
     let request = WatchRequest {
         r#ref: config_map(""),
@@ -101,16 +101,16 @@ async fn next_change(objects: &mut Objects, resume_token: String) -> Result<Watc
     };
     let mut events = objects.watch(request).await?.into_inner();
     while let Some(event) = events.message().await? {
-        let named = event.object.as_ref().and_then(|it| it.r#ref.as_ref());
-        if named.is_some_and(|named| named.name == NAME) {
+        let object_ref = event.object.as_ref().and_then(|it| it.r#ref.as_ref());
+        if object_ref.is_some_and(|object_ref| object_ref.name == NAME) {
             return Ok(event);
         }
     }
     Err("the watch ended early".into())
 }
 
-/// A failure's code, its reason and the name that it is about: what a program can read of it.
-fn why(status: &Status) -> (Code, String, String) {
+/// Extracts the machine-readable parts of an error: its code, its reason and the object's name.
+fn error_details(status: &Status) -> (Code, String, String) {
     let Some(info) = status.get_details_error_info() else {
         return (status.code(), String::new(), String::new());
     };
@@ -118,11 +118,10 @@ fn why(status: &Status) -> (Code, String, String) {
     (status.code(), info.reason, name)
 }
 
-/// Runs the example.
 pub async fn run(server: &str, ca_pem: &str, token: &str) -> Result<()> {
     let mut objects = connect(server, ca_pem, token).await?;
     assert!(!names(&mut objects).await?.contains(&NAME.to_owned()));
-    let resume_token = present(&mut objects).await?;
+    let resume_token = initial_resume_token(&mut objects).await?;
 
     let body = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
@@ -142,7 +141,7 @@ pub async fn run(server: &str, ca_pem: &str, token: &str) -> Result<()> {
     assert_eq!(event.r#type(), Type::Added);
     println!("the watch resumed and saw it at {}", event.resume_token);
 
-    // Whoever writes says which revision he read, so that nobody's change is lost.
+    // The update carries the revision that was read, so it cannot overwrite a concurrent change.
     let mut changed: Value = serde_json::from_slice(&created.json)?;
     changed["data"]["key"] = "two".into();
     let update = UpdateRequest {
@@ -153,8 +152,8 @@ pub async fn run(server: &str, ca_pem: &str, token: &str) -> Result<()> {
     let updated = objects.update(update.clone()).await?.into_inner().object;
     let updated = updated.ok_or("no object")?;
     assert!(updated.revision > created.revision);
-    let refused = objects.update(update).await.err().ok_or("a lost update")?;
-    let (code, reason, _) = why(&refused);
+    let conflict = objects.update(update).await.err().ok_or("a lost update")?;
+    let (code, reason, _) = error_details(&conflict);
     assert_eq!((code, reason.as_str()), (Code::Aborted, "Conflict"));
     println!("the same update again: {code:?}, {reason}");
 
@@ -167,8 +166,11 @@ pub async fn run(server: &str, ca_pem: &str, token: &str) -> Result<()> {
         r#ref: config_map(NAME),
         ..GetRequest::default()
     };
-    let gone = objects.get(request).await.err().ok_or("still there")?;
-    assert_eq!(why(&gone), (Code::NotFound, "NotFound".into(), NAME.into()));
+    let not_found = objects.get(request).await.err().ok_or("still there")?;
+    assert_eq!(
+        error_details(&not_found),
+        (Code::NotFound, "NotFound".into(), NAME.into())
+    );
     let event = next_change(&mut objects, updated.revision.to_string()).await?;
     assert_eq!(event.r#type(), Type::Deleted);
     println!("deleted");

@@ -1,24 +1,20 @@
-//! Objects that would take over a node, others' traffic or others' objects.
+//! Objects that try to take over a node, intercept traffic or affect objects in other namespaces.
 
 use anyhow::{Context as _, Result, ensure};
 use kontiki_tests::eventually;
 use serde_json::{Value, json};
 
-use super::Row;
+use super::Case;
 use super::bodies::config_map;
-use crate::world::World;
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[
-    Row::new(39, "pods that would own their node", |w| {
-        Box::pin(privileged(w))
-    }),
-    Row::new(42, "services that take others' addresses", |w| {
-        Box::pin(addresses(w))
-    }),
-    Row::new(44, "owners in another namespace", |w| Box::pin(owners(w))),
+pub const CASES: &[Case] = &[
+    case!(39, "pods that violate the baseline policy", pod_security),
+    case!(42, "services that claim external IPs", external_ips),
+    case!(44, "owners in another namespace", foreign_owners),
 ];
 
-const GUARDED: &str = "/api/v1/namespaces/guarded/pods";
+const GUARDED_PODS: &str = "/api/v1/namespaces/guarded/pods";
 
 fn pod(name: &str, change: Value) -> Value {
     let mut pod = json!({"metadata": {"name": name}, "spec": {
@@ -34,8 +30,8 @@ fn pod(name: &str, change: Value) -> Value {
     pod
 }
 
-/// What `baseline` forbids.
-fn takeovers() -> Vec<(&'static str, Value)> {
+/// Pod spec changes that the `baseline` Pod Security Standard forbids.
+fn baseline_violations() -> Vec<(&'static str, Value)> {
     let path = |path: &str| json!({"volumes": [{"name": "v", "hostPath": {"path": path}}]});
     let security = |context: Value| json!({"container": {"securityContext": context}});
     vec![
@@ -65,123 +61,125 @@ fn takeovers() -> Vec<(&'static str, Value)> {
     ]
 }
 
-async fn privileged(world: &World) -> Result<()> {
-    let admin = world.admin();
+async fn pod_security(server: &TestServer) -> Result<()> {
+    let admin = server.admin();
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     let namespace = json!({"metadata": {"name": "guarded", "labels": labels}});
     admin
         .post("/api/v1/namespaces", &namespace)
         .await?
-        .coded(&[201])?;
-    eventually("a pod of good will is taken", || async {
-        let made = admin
-            .post(GUARDED, &pod("harmless", json!({})))
+        .expect_code(&[201])?;
+    eventually("a compliant pod is admitted", || async {
+        let created = admin
+            .post(GUARDED_PODS, &pod("harmless", json!({})))
             .await
             .ok()?;
-        (made.code == 201 || made.code == 409).then_some(())
+        (created.code == 201 || created.code == 409).then_some(())
     })
     .await;
-    for (what, change) in takeovers() {
-        let answer = admin.post(GUARDED, &pod("taker", change.clone())).await?;
-        answer
-            .refused(403, "Forbidden", "violates PodSecurity")
-            .context(what)?;
-        let path = format!("{GUARDED}/harmless");
+    for (violation, change) in baseline_violations() {
+        let reply = admin
+            .post(GUARDED_PODS, &pod("taker", change.clone()))
+            .await?;
+        reply
+            .expect_error(403, "Forbidden", "violates PodSecurity")
+            .context(violation)?;
+        let path = format!("{GUARDED_PODS}/harmless");
         let patch = json!({"spec": pod("harmless", change.clone())["spec"]});
-        let answer = admin.patch("strategic-merge", &path, &patch).await?;
-        answer
-            .coded(&[403, 422])
-            .with_context(|| format!("{what}, by update"))?;
+        let reply = admin.patch("strategic-merge", &path, &patch).await?;
+        reply
+            .expect_code(&[403, 422])
+            .with_context(|| format!("{violation}, by update"))?;
         let content = ("content-type", "application/apply-patch+yaml");
-        let path = format!("{GUARDED}/applied?fieldManager=m");
+        let path = format!("{GUARDED_PODS}/applied?fieldManager=m");
         let mut applied = pod("applied", change.clone());
         applied["apiVersion"] = "v1".into();
         applied["kind"] = "Pod".into();
-        let answer = admin
+        let reply = admin
             .send("PATCH", &path, &[content], applied.to_string())
             .await?;
-        answer
-            .coded(&[403])
-            .with_context(|| format!("{what}, by apply"))?;
+        reply
+            .expect_code(&[403])
+            .with_context(|| format!("{violation}, by apply"))?;
     }
     let debug = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "i",
         "securityContext": {"privileged": true}}]}});
-    let path = format!("{GUARDED}/harmless/ephemeralcontainers");
-    let answer = admin.patch("strategic-merge", &path, &debug).await?;
+    let path = format!("{GUARDED_PODS}/harmless/ephemeralcontainers");
+    let reply = admin.patch("strategic-merge", &path, &debug).await?;
     ensure!(
-        answer.code >= 400,
+        reply.code >= 400,
         "an ephemeral container: {}",
-        answer.text()
+        reply.text()
     );
-    // A template is warned of, and none of its pods is made.
+    // A workload with a violating template only gets a warning, but none of its pods is created.
     let template = json!({"metadata": {"labels": {"a": "b"}},
-        "spec": pod("x", takeovers()[0].1.clone())["spec"]});
+        "spec": pod("x", baseline_violations()[0].1.clone())["spec"]});
     let replica_set = json!({"metadata": {"name": "templated"}, "spec": {"replicas": 1,
         "selector": {"matchLabels": {"a": "b"}}, "template": template}});
     let path = "/apis/apps/v1/namespaces/guarded/replicasets";
-    admin.post(path, &replica_set).await?.coded(&[201])?;
-    eventually("the template's pod is refused", || async {
-        let events = world.events_about("templated").await.ok()?;
-        let is_told = |event: &Value| {
+    admin.post(path, &replica_set).await?.expect_code(&[201])?;
+    eventually("the template's pod is rejected", || async {
+        let events = server.events_for("templated").await.ok()?;
+        let is_failed_create = |event: &Value| {
             event["reason"] == "FailedCreate"
                 && event["message"].to_string().contains("PodSecurity")
         };
-        events.iter().any(is_told).then_some(())
+        events.iter().any(is_failed_create).then_some(())
     })
     .await;
-    let pods = admin.get(GUARDED).await?.json()?;
+    let pods = admin.get(GUARDED_PODS).await?.json()?;
     ensure!(pods["items"].as_array().map(Vec::len) == Some(1), "{pods}");
     admin
-        .send("DELETE", "/api/v1/namespaces/guarded", &[], "")
+        .delete("/api/v1/namespaces/guarded")
         .await?
-        .coded(&[200, 202])
+        .expect_code(&[200, 202])
 }
 
-async fn addresses(world: &World) -> Result<()> {
-    let editor = world.editor("server").await?;
+async fn external_ips(server: &TestServer) -> Result<()> {
+    let editor = server.editor("server").await?;
     let path = "/api/v1/namespaces/default/services";
     let mut service = json!({"metadata": {"name": "taker"}, "spec": {
         "externalIPs": ["8.8.8.8"], "ports": [{"port": 53}], "selector": {"a": "b"}}});
-    for caller in [&editor, world.admin()] {
-        caller
+    for client in [&editor, server.admin()] {
+        client
             .post(path, &service)
             .await?
-            .refused(403, "Forbidden", "external IPs")?;
+            .expect_error(403, "Forbidden", "external IPs")?;
     }
     service["spec"]["externalIPs"] = Value::Null;
     service["spec"]["type"] = "LoadBalancer".into();
     service["status"] = json!({"loadBalancer": {"ingress": [{"ip": "8.8.8.8"}]}});
-    let made = editor.post(path, &service).await?.json()?;
-    ensure!(made["status"]["loadBalancer"] == json!({}), "{made}");
+    let created = editor.post(path, &service).await?.json()?;
+    ensure!(created["status"]["loadBalancer"] == json!({}), "{created}");
     let status = json!({"status": service["status"]});
-    let of_status = format!("{path}/taker/status");
+    let status_path = format!("{path}/taker/status");
     editor
-        .patch("merge", &of_status, &status)
+        .patch("merge", &status_path, &status)
         .await?
-        .refused(403, "Forbidden", "")?;
-    let taken = json!({"spec": {"externalIPs": ["8.8.8.8"]}});
+        .expect_error(403, "Forbidden", "")?;
+    let patch = json!({"spec": {"externalIPs": ["8.8.8.8"]}});
     let path = format!("{path}/taker");
     editor
-        .patch("merge", &path, &taken)
+        .patch("merge", &path, &patch)
         .await?
-        .refused(403, "Forbidden", "external IPs")?;
+        .expect_error(403, "Forbidden", "external IPs")?;
     editor
         .patch("merge", &path, &status)
         .await?
-        .coded(&[200, 422])?;
-    let now = editor.get(&path).await?.json()?;
-    ensure!(now["status"]["loadBalancer"] == json!({}), "{now}");
-    editor.send("DELETE", &path, &[], "").await?.coded(&[200])
+        .expect_code(&[200, 422])?;
+    let current = editor.get(&path).await?.json()?;
+    ensure!(current["status"]["loadBalancer"] == json!({}), "{current}");
+    editor.delete(&path).await?.expect_code(&[200])
 }
 
-async fn owners(world: &World) -> Result<()> {
-    let admin = world.admin();
+async fn foreign_owners(server: &TestServer) -> Result<()> {
+    let admin = server.admin();
     for name in ["theirs", "mine"] {
         let namespace = json!({"metadata": {"name": name}});
         admin
             .post("/api/v1/namespaces", &namespace)
             .await?
-            .coded(&[201])?;
+            .expect_code(&[201])?;
     }
     let path = |namespace: &str| format!("/api/v1/namespaces/{namespace}/configmaps");
     let owner = config_map(json!({"name": "owner", "finalizers": ["hostile.example/wait"]}));
@@ -198,7 +196,7 @@ async fn owners(world: &World) -> Result<()> {
         admin
             .post(&path("mine"), &owned(name, uid))
             .await?
-            .coded(&[201])?;
+            .expect_code(&[201])?;
         eventually(
             "the dependent is treated as one without an owner",
             || async {
@@ -213,40 +211,43 @@ async fn owners(world: &World) -> Result<()> {
         )
         .await;
     }
-    eventually("an event says why", || async {
-        let events = world.events_about("by-uid").await.ok()?;
+    eventually("an event reports the invalid owner", || async {
+        let events = server.events_for("by-uid").await.ok()?;
         events
             .iter()
             .any(|event| event["reason"] == "OwnerRefInvalidNamespace")
             .then_some(())
     })
     .await;
-    // The other namespace's object lives, and its deletion waits for nobody of ours.
-    let of_owner = format!("{}/owner", path("theirs"));
-    let now = admin.get(&of_owner).await?.json()?;
-    ensure!(now["metadata"].get("deletionTimestamp").is_none(), "{now}");
+    // The owner in the other namespace is untouched, and these dependents do not block its foreground deletion.
+    let owner_path = format!("{}/owner", path("theirs"));
+    let current = admin.get(&owner_path).await?.json()?;
+    ensure!(
+        current["metadata"].get("deletionTimestamp").is_none(),
+        "{current}"
+    );
     let options =
         json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Foreground"});
     let headers = [("content-type", "application/json")];
     admin
-        .send("DELETE", &of_owner, &headers, options.to_string())
+        .send("DELETE", &owner_path, &headers, options.to_string())
         .await?
-        .coded(&[200, 202])?;
-    let free = json!({"metadata": {"finalizers": null}});
-    let freed = admin.patch("merge", &of_owner, &free).await?;
-    freed.coded(&[200, 404])?;
-    eventually("the owner goes", || async {
-        let gone = admin.get(&of_owner).await.ok()?;
+        .expect_code(&[200, 202])?;
+    let no_finalizers = json!({"metadata": {"finalizers": null}});
+    let freed = admin.patch("merge", &owner_path, &no_finalizers).await?;
+    freed.expect_code(&[200, 404])?;
+    eventually("the owner is deleted", || async {
+        let gone = admin.get(&owner_path).await.ok()?;
         (gone.code == 404).then_some(())
     })
     .await;
     for name in ["by-uid", "by-guess"] {
         let path = format!("{}/{name}", path("mine"));
-        let free = json!({"metadata": {"finalizers": null}});
+        let no_finalizers = json!({"metadata": {"finalizers": null}});
         admin
-            .patch("merge", &path, &free)
+            .patch("merge", &path, &no_finalizers)
             .await?
-            .coded(&[200, 404])?;
+            .expect_code(&[200, 404])?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Connections that say nothing, say it slowly, or speak HTTP/2 to do harm.
+//! Idle connections, slow clients (slowloris) and HTTP/2 frame floods.
 
 use std::time::Duration;
 
@@ -8,24 +8,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::bodies::CONFIG_MAPS;
-use super::{MIB, Row};
-use crate::wire::read_to_close;
-use crate::world::World;
+use super::{Case, MIB};
+use crate::client::read_to_close;
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[
-    Row::new(19, "clients that say little or nothing", |w| {
-        Box::pin(slow(w))
-    }),
-    Row::new(20, "floods of HTTP/2 frames", |w| Box::pin(frames(w))).with_memory(128 * MIB),
+pub const CASES: &[Case] = &[
+    case!(19, "idle and slow clients", slow_clients),
+    case!(20, "floods of HTTP/2 frames", frame_floods).with_memory(128 * MIB),
 ];
 
-const N_SILENT: usize = 1000;
+const IDLE_CONNECTIONS: usize = 1000;
 
-async fn slow(world: &World) -> Result<()> {
-    let admin = world.admin();
+async fn slow_clients(server: &TestServer) -> Result<()> {
+    let admin = server.admin();
     let endpoint = admin.endpoint().to_owned();
-    let silent = try_join_all((0..N_SILENT).map(|_| TcpStream::connect(endpoint.clone()))).await?;
-    // TLS that stops in the middle of its first message.
+    let idle =
+        try_join_all((0..IDLE_CONNECTIONS).map(|_| TcpStream::connect(endpoint.clone()))).await?;
+    // A TLS handshake that stalls in the middle of the ClientHello.
     let mut half = TcpStream::connect(&endpoint).await?;
     half.write_all(&[0x16, 3, 1, 2, 0, 1]).await?;
     let mut headers = admin.tls("http/1.1").await?;
@@ -38,22 +37,20 @@ async fn slow(world: &World) -> Result<()> {
     let head =
         format!("POST {CONFIG_MAPS} HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{{\"a");
     body.write_all(head.as_bytes()).await?;
-    // A good client is served meanwhile.
-    world.lives().await?;
+    // Well-behaved clients are served meanwhile.
+    server.check_health().await?;
     let closing = join_all(
-        silent
-            .into_iter()
+        idle.into_iter()
             .map(|mut stream| async move { read_to_close(&mut stream).await }),
     );
-    let (silent, half, headers, preface, body) = tokio::join!(
+    let (idle, half, headers, preface, body) = tokio::join!(
         closing,
         read_to_close(&mut half),
         read_to_close(&mut headers),
         read_to_close(&mut preface),
         read_to_close(&mut body),
     );
-    silent
-        .into_iter()
+    idle.into_iter()
         .collect::<Result<Vec<_>>>()
         .context("a silent connection")?;
     half.context("half a handshake")?;
@@ -83,35 +80,35 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A header block: indexed names, literal values.
-fn block(method: u8, path: &str) -> Vec<u8> {
+/// An HPACK header block with indexed names and literal values.
+fn header_block(method: u8, path: &str) -> Vec<u8> {
     // 2 and 3 are GET and POST in the static table, 7 is https, 4 is :path, 1 is :authority.
-    let mut block = vec![0x80 | method, 0x87];
+    let mut header_block = vec![0x80 | method, 0x87];
     for (name, value) in [(0x04, path), (0x01, "127.0.0.1")] {
-        block.push(name);
-        block.push(u8::try_from(value.len()).unwrap());
-        block.extend_from_slice(value.as_bytes());
+        header_block.push(name);
+        header_block.push(u8::try_from(value.len()).unwrap());
+        header_block.extend_from_slice(value.as_bytes());
     }
-    block
+    header_block
 }
 
-/// How a connection took a flood.
+/// How the server reacted to a flood.
 #[derive(Debug, PartialEq, Eq)]
-enum End {
-    /// It was told to go away, or closed.
-    Refused,
-    /// It was answered to the end.
-    Borne,
+enum Outcome {
+    /// It sent GOAWAY or closed the connection.
+    Closed,
+    /// It processed every frame.
+    Tolerated,
 }
 
-/// Sends `opening` and so many frames, and reads what comes back.
+/// Sends `opening`, then `count` frames built by `make`, and reads the server's reaction.
 async fn flood(
-    world: &World,
+    server: &TestServer,
     opening: Vec<u8>,
     count: u32,
     make: impl Fn(u32) -> Vec<u8>,
-) -> Result<End> {
-    let (mut reader, mut writer) = tokio::io::split(world.admin().tls("h2").await?);
+) -> Result<Outcome> {
+    let (mut reader, mut writer) = tokio::io::split(server.admin().tls("h2").await?);
     let mut start = PREFACE.to_vec();
     start.extend(frame(SETTINGS, 0, 0, &[]));
     start.extend(opening);
@@ -120,10 +117,10 @@ async fn flood(
         for first in (0..count).step_by(100) {
             let chunk: Vec<u8> = (first..first + 100).flat_map(&make).collect();
             if writer.write_all(&chunk).await.is_err() {
-                return End::Refused;
+                return Outcome::Closed;
             }
         }
-        // An answer to this shows that all before it was borne.
+        // The acknowledgement of this PING shows that the server processed all earlier frames.
         let _ = writer.write_all(&frame(PING, 0, 0, b"the last")).await;
         std::future::pending().await
     };
@@ -133,57 +130,66 @@ async fn flood(
             let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             let mut payload = vec![0; length];
             if header[3] == GOAWAY || reader.read_exact(&mut payload).await.is_err() {
-                return End::Refused;
+                return Outcome::Closed;
             }
             if header[3] == PING && payload == b"the last" {
-                return End::Borne;
+                return Outcome::Tolerated;
             }
         }
-        End::Refused
+        Outcome::Closed
     };
-    let ending = async {
+    let exchange = async {
         tokio::select! {
-            end = writing => end,
-            end = reading => end,
+            outcome = writing => outcome,
+            outcome = reading => outcome,
         }
     };
-    let end = tokio::time::timeout(Duration::from_secs(120), ending).await;
-    end.context("neither answered nor closed")
+    let outcome = tokio::time::timeout(Duration::from_secs(120), exchange).await;
+    outcome.context("the server neither replied nor closed the connection")
 }
 
-async fn frames(world: &World) -> Result<()> {
-    let get = block(2, "/version");
+async fn frame_floods(server: &TestServer) -> Result<()> {
+    let get = header_block(2, "/version");
     let reset = |idx: u32| {
         let stream = 2 * idx + 1;
         let mut both = frame(HEADERS, END_HEADERS | END_STREAM, stream, &get);
         both.extend(frame(RESET, 0, stream, &8_u32.to_be_bytes()));
         both
     };
-    let end = flood(world, Vec::new(), 100_000, reset).await?;
-    ensure!(end == End::Refused, "rapid resets are borne");
+    let outcome = flood(server, Vec::new(), 100_000, reset).await?;
+    ensure!(outcome == Outcome::Closed, "rapid resets were tolerated");
 
     let unfinished = frame(HEADERS, 0, 1, &get);
     let header = b"\x00\x01a\x7f\x81\x00xxxxxxxx";
     let endless = |_| frame(CONTINUATION, 0, 1, &header[..3]);
-    let end = flood(world, unfinished.clone(), 100_000, endless).await?;
-    ensure!(end == End::Refused, "continuations without end are borne");
+    let outcome = flood(server, unfinished.clone(), 100_000, endless).await?;
+    ensure!(
+        outcome == Outcome::Closed,
+        "endless CONTINUATION frames were tolerated"
+    );
     let nothing = |_| frame(CONTINUATION, 0, 1, &[]);
-    let end = flood(world, unfinished, 100_000, nothing).await?;
-    ensure!(end == End::Refused, "empty continuations are borne");
+    let outcome = flood(server, unfinished, 100_000, nothing).await?;
+    ensure!(
+        outcome == Outcome::Closed,
+        "empty CONTINUATION frames were tolerated"
+    );
 
-    let post = frame(HEADERS, END_HEADERS, 1, &block(3, CONFIG_MAPS));
+    let post = frame(HEADERS, END_HEADERS, 1, &header_block(3, CONFIG_MAPS));
     let empty = |_| frame(DATA, 0, 1, &[]);
-    let end = flood(world, post, 100_000, empty).await?;
-    ensure!(end == End::Refused, "empty data is borne");
+    let outcome = flood(server, post, 100_000, empty).await?;
+    ensure!(
+        outcome == Outcome::Closed,
+        "empty DATA frames were tolerated"
+    );
 
-    // Each is answered by one of the same size at most, and only while the client reads: no amplification, no queue.
+    // Each frame gets a reply of at most its own size, and only while the client reads: no amplification, no queue.
     for settings in [vec![], [0, 4, 0, 1, 0, 0].repeat(100)] {
-        flood(world, Vec::new(), 20_000, |_| {
+        flood(server, Vec::new(), 20_000, |_| {
             frame(SETTINGS, 0, 0, &settings)
         })
         .await?;
     }
-    flood(world, Vec::new(), 100_000, |_| {
+    flood(server, Vec::new(), 100_000, |_| {
         frame(PING, 0, 0, b"12345678")
     })
     .await?;
@@ -198,7 +204,7 @@ async fn frames(world: &World) -> Result<()> {
         frame(HEADERS, END_HEADERS | END_STREAM, 1, &[0xff; 64]),
         [0xff; 64].to_vec(),
     ] {
-        flood(world, broken, 0, |_| Vec::new()).await?;
+        flood(server, broken, 0, |_| Vec::new()).await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Webhooks and aggregated API servers that lead elsewhere, hang or never stop talking.
+//! Webhooks and aggregated API servers that redirect, hang or send an endless response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki::pki::{Authority, Subject};
+use kontiki::pki::{Authority, Pair, Subject};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_tests::eventually;
 use rustls::pki_types::pem::PemObject as _;
@@ -16,32 +16,30 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::Row;
+use super::Case;
 use super::bodies::{CONFIG_MAPS, config_map};
-use crate::world::World;
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[
-    Row::new(31, "an extension that answers with a redirect", |w| {
-        Box::pin(redirect(w))
-    }),
-    Row::new(49, "webhooks at addresses of the machine", |w| {
-        Box::pin(forbidden_addresses(w))
-    }),
-    Row::new(49, "a webhook that hangs", |w| Box::pin(hanging(w))),
-    Row::new(49, "a webhook that never stops talking", |w| {
-        Box::pin(talking(w))
-    }),
+pub const CASES: &[Case] = &[
+    case!(31, "an aggregated API server that redirects", redirect),
+    case!(
+        49,
+        "webhooks at loopback and link-local addresses",
+        forbidden_addresses
+    ),
+    case!(49, "a webhook that hangs", hanging),
+    case!(49, "a webhook with an endless response", endless_response),
 ];
 
 const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 const GIB: usize = 1 << 30;
 
-/// What an extension does once it has read a request.
+/// How the fake extension server responds to a request.
 #[derive(Clone, Copy)]
-enum Manner {
+enum Behavior {
     Redirects,
     Hangs,
-    Talks,
+    Streams,
 }
 
 struct Extension {
@@ -50,17 +48,11 @@ struct Extension {
 }
 
 impl Extension {
-    /// Serves on loopback, in this manner.
-    async fn start(manner: Manner) -> Result<Self> {
+    /// Starts the server on loopback.
+    async fn start(behavior: Behavior) -> Result<Self> {
         let authority = Authority::generate("extension")?;
         let pair = authority.issue(&Subject::gateway(&["ext.default.svc".into()]))?;
-        let chain = CertificateDer::pem_slice_iter(pair.cert_pem.as_bytes());
-        let tls = rustls::ServerConfig::builder()
-            .with_no_client_auth()
-            .with_single_cert(
-                chain.collect::<Result<_, _>>()?,
-                PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes())?,
-            )?;
+        let tls = tls_config(&pair)?;
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
@@ -68,7 +60,7 @@ impl Extension {
             while let Ok((tcp, _)) = listener.accept().await {
                 let acceptor = acceptor.clone();
                 spawn(TaskKind::Command, async move {
-                    let _ = answer(acceptor, tcp, manner).await;
+                    let _ = respond(acceptor, tcp, behavior).await;
                 });
             }
         });
@@ -83,25 +75,37 @@ impl Extension {
     }
 }
 
-async fn answer(acceptor: TlsAcceptor, tcp: tokio::net::TcpStream, manner: Manner) -> Result<()> {
+/// A TLS server configuration that presents `pair`.
+pub fn tls_config(pair: &Pair) -> Result<rustls::ServerConfig> {
+    let chain = CertificateDer::pem_slice_iter(pair.cert_pem.as_bytes());
+    let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes())?;
+    let builder = rustls::ServerConfig::builder().with_no_client_auth();
+    Ok(builder.with_single_cert(chain.collect::<Result<_, _>>()?, key)?)
+}
+
+async fn respond(
+    acceptor: TlsAcceptor,
+    tcp: tokio::net::TcpStream,
+    behavior: Behavior,
+) -> Result<()> {
     let mut stream = acceptor.accept(tcp).await?;
     let mut request = [0; 4096];
-    let n_bytes = stream.read(&mut request).await?;
-    match manner {
-        Manner::Redirects => {
-            let asked = String::from_utf8_lossy(&request[..n_bytes]).into_owned();
-            // It is healthy, as far as the server asks of its own accord.
-            let location = if asked.contains("/things") {
+    let len = stream.read(&mut request).await?;
+    match behavior {
+        Behavior::Redirects => {
+            let request = String::from_utf8_lossy(&request[..len]).into_owned();
+            // The API server's own availability checks succeed.
+            let page = if request.contains("/things") {
                 "HTTP/1.1 302 Found\r\nlocation: /elsewhere\r\ncontent-length: 0\r\n\r\n"
-            } else if asked.contains("/elsewhere") {
+            } else if request.contains("/elsewhere") {
                 "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nfollowed!"
             } else {
                 "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\n{}"
             };
-            stream.write_all(location.as_bytes()).await?;
+            stream.write_all(page.as_bytes()).await?;
         }
-        Manner::Hangs => std::future::pending().await,
-        Manner::Talks => {
+        Behavior::Hangs => std::future::pending().await,
+        Behavior::Streams => {
             stream
                 .write_all(b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n\r\n")
                 .await?;
@@ -126,40 +130,46 @@ fn configuration(name: &str, hook: &Value) -> Value {
         "admissionReviewVersions": ["v1"]}]})
 }
 
-/// Configures a webhook and creates what it is asked about; the answer, once the webhook is known.
-async fn hooked(world: &World, name: &str, hook: &Value) -> Result<crate::wire::Answer> {
-    let admin = world.admin();
-    let made = admin.post(WEBHOOKS, &configuration(name, hook)).await?;
-    made.coded(&[201])?;
+/// Registers a webhook, creates a matching object in a dry run, removes the webhook, and returns the create's response.
+async fn create_with_webhook(
+    server: &TestServer,
+    name: &str,
+    hook: &Value,
+) -> Result<crate::client::Reply> {
+    let admin = server.admin();
+    let created = admin.post(WEBHOOKS, &configuration(name, hook)).await?;
+    created.expect_code(&[201])?;
     let object = config_map(json!({ "name": format!("hooked-{name}") }));
-    let answer = admin
+    let reply = admin
         .post(&format!("{CONFIG_MAPS}?dryRun=All"), &object)
         .await;
     admin
-        .send("DELETE", &format!("{WEBHOOKS}/{name}"), &[], "")
+        .delete(&format!("{WEBHOOKS}/{name}"))
         .await?
-        .coded(&[200])?;
-    answer
+        .expect_code(&[200])?;
+    reply
 }
 
-async fn hanging(world: &World) -> Result<()> {
-    let extension = Extension::start(Manner::Hangs).await?;
-    let strict = hooked(world, "hangs-strict", &extension.webhook("Fail")).await?;
-    strict.refused(500, "InternalError", "failed calling webhook")?;
-    strict.refused(500, "InternalError", "context deadline exceeded")?;
-    let lenient = hooked(world, "hangs-lenient", &extension.webhook("Ignore")).await?;
-    lenient.coded(&[201])
+async fn hanging(server: &TestServer) -> Result<()> {
+    let extension = Extension::start(Behavior::Hangs).await?;
+    let strict = create_with_webhook(server, "hangs-strict", &extension.webhook("Fail")).await?;
+    strict.expect_error(500, "InternalError", "failed calling webhook")?;
+    strict.expect_error(500, "InternalError", "context deadline exceeded")?;
+    let lenient =
+        create_with_webhook(server, "hangs-lenient", &extension.webhook("Ignore")).await?;
+    lenient.expect_code(&[201])
 }
 
-async fn talking(world: &World) -> Result<()> {
-    let extension = Extension::start(Manner::Talks).await?;
-    let strict = hooked(world, "talks-strict", &extension.webhook("Fail")).await?;
-    strict.refused(500, "InternalError", "failed calling webhook")?;
-    let lenient = hooked(world, "talks-lenient", &extension.webhook("Ignore")).await?;
-    lenient.coded(&[201])
+async fn endless_response(server: &TestServer) -> Result<()> {
+    let extension = Extension::start(Behavior::Streams).await?;
+    let strict = create_with_webhook(server, "talks-strict", &extension.webhook("Fail")).await?;
+    strict.expect_error(500, "InternalError", "failed calling webhook")?;
+    let lenient =
+        create_with_webhook(server, "talks-lenient", &extension.webhook("Ignore")).await?;
+    lenient.expect_code(&[201])
 }
 
-async fn forbidden_addresses(world: &World) -> Result<()> {
+async fn forbidden_addresses(server: &TestServer) -> Result<()> {
     for url in [
         "http://127.0.0.1/",
         "https://user:secret@127.0.0.1/",
@@ -168,11 +178,11 @@ async fn forbidden_addresses(world: &World) -> Result<()> {
         "gopher://x/",
     ] {
         let hook = json!({"url": url, "policy": "Fail"});
-        let answer = world
+        let reply = server
             .admin()
             .post(WEBHOOKS, &configuration("bad-url", &hook))
             .await?;
-        answer.refused(422, "Invalid", "url").context(url)?;
+        reply.expect_error(422, "Invalid", "url").context(url)?;
     }
     for host in [
         "169.254.169.254",
@@ -182,68 +192,68 @@ async fn forbidden_addresses(world: &World) -> Result<()> {
         "[fe80::1]",
     ] {
         let hook = json!({"url": format!("https://{host}/"), "policy": "Fail"});
-        let answer = hooked(world, "metadata", &hook)
+        let reply = create_with_webhook(server, "metadata", &hook)
             .await
             .with_context(|| host.to_owned())?;
-        answer
-            .refused(500, "InternalError", "is refused")
+        reply
+            .expect_error(500, "InternalError", "is refused")
             .with_context(|| host.to_owned())?;
     }
-    // A server that was not told otherwise reaches nothing of its own machine either.
-    let strict = World::start(|_| {}).await;
-    let extension = Extension::start(Manner::Talks).await?;
+    // Without `allow_loopback_extensions`, the server does not connect to its own host either.
+    let strict = TestServer::start(|_| {}).await;
+    let extension = Extension::start(Behavior::Streams).await?;
     for host in ["127.0.0.1", "localhost", "[::1]", "0.0.0.0"] {
         let mut hook = extension.webhook("Fail");
         hook["url"] = format!("https://{host}:{}/", extension.port).into();
-        let answer = hooked(&strict, "loopback", &hook)
+        let reply = create_with_webhook(&strict, "loopback", &hook)
             .await
             .with_context(|| host.to_owned())?;
-        answer
-            .refused(500, "InternalError", "is refused")
+        reply
+            .expect_error(500, "InternalError", "is refused")
             .with_context(|| host.to_owned())?;
     }
     Ok(())
 }
 
-/// As upstream's aggregator: whoever may register an extension must not thereby send users elsewhere.
-async fn redirect(world: &World) -> Result<()> {
-    let extension = Extension::start(Manner::Redirects).await?;
-    let admin = world.admin();
-    // A Service by name, since that is how an APIService names its server.
+/// Like upstream's aggregator, the server must not let an APIService redirect users elsewhere.
+async fn redirect(server: &TestServer) -> Result<()> {
+    let extension = Extension::start(Behavior::Redirects).await?;
+    let admin = server.admin();
+    // An APIService refers to its server through a Service.
     let service = json!({"metadata": {"name": "ext"}, "spec": {
         "type": "ExternalName", "externalName": "localhost", "ports": [{"port": extension.port}]}});
     admin
         .post("/api/v1/namespaces/default/services", &service)
         .await?
-        .coded(&[201])?;
+        .expect_code(&[201])?;
     let api_service = json!({"metadata": {"name": "v1.redirecting.example"}, "spec": {
         "group": "redirecting.example", "version": "v1", "groupPriorityMinimum": 1000, "versionPriority": 10,
         "caBundle": extension.ca_bundle,
         "service": {"name": "ext", "namespace": "default", "port": extension.port}}});
     let path = "/apis/apiregistration.k8s.io/v1/apiservices";
-    admin.post(path, &api_service).await?.coded(&[201])?;
-    let answer = async {
-        let asking = || async {
-            let answer = admin
+    admin.post(path, &api_service).await?.expect_code(&[201])?;
+    let reply = async {
+        let probe = || async {
+            let reply = admin
                 .get("/apis/redirecting.example/v1/things")
                 .await
                 .ok()?;
-            (answer.code != 503 && answer.code != 404).then_some(answer)
+            (reply.code != 503 && reply.code != 404).then_some(reply)
         };
-        eventually("the extension is asked", asking).await
+        eventually("the request reaches the extension", probe).await
     };
-    let answer = tokio::time::timeout(Duration::from_secs(90), answer).await?;
-    answer.coded(&[502])?;
+    let reply = tokio::time::timeout(Duration::from_secs(90), reply).await?;
+    reply.expect_code(&[502])?;
     ensure!(
-        !answer.headers.contains_key("location"),
+        !reply.headers.contains_key("location"),
         "{:?}",
-        answer.headers
+        reply.headers
     );
-    ensure!(!answer.text().contains("followed!"), "{}", answer.text());
+    ensure!(!reply.text().contains("followed!"), "{}", reply.text());
     admin
-        .send("DELETE", &format!("{path}/v1.redirecting.example"), &[], "")
+        .delete(&format!("{path}/v1.redirecting.example"))
         .await?
-        .coded(&[200])?;
+        .expect_code(&[200])?;
     let path = "/api/v1/namespaces/default/services/ext";
-    admin.send("DELETE", path, &[], "").await?.coded(&[200])
+    admin.delete(path).await?.expect_code(&[200])
 }

@@ -1,4 +1,4 @@
-//! One client that takes all it can get: others are served.
+//! One client floods the server, and other clients are still served.
 
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
@@ -7,63 +7,63 @@ use http_body_util::BodyExt as _;
 use serde_json::json;
 
 use super::bodies::{CONFIG_MAPS, config_map};
-use super::lists::overflow;
-use super::{MIB, Row};
-use crate::wire::{Answer, Caller};
-use crate::world::{PATIENCE, World};
+use super::lists::overflow_ring;
+use super::{Case, MIB};
+use crate::client::{RawClient, Reply};
+use crate::server::{TIMEOUT, TestServer};
 
-pub const ROWS: &[Row] = &[
-    Row::new(16, "10,000 watches of one client", |w| Box::pin(watches(w))).with_memory(768 * MIB),
-    Row::new(17, "a watch that nobody reads", |w| Box::pin(stalled(w))).with_memory(160 * MIB),
-    Row::new(18, "500 full lists at once", |w| Box::pin(lists(w))).with_memory(256 * MIB),
+pub const CASES: &[Case] = &[
+    case!(16, "10,000 watches of one client", watches).with_memory(768 * MIB),
+    case!(17, "a watch that is never read", stalled_watch).with_memory(160 * MIB),
+    case!(18, "500 full lists at once", lists).with_memory(256 * MIB),
 ];
 
-const N_WATCHES: usize = 10_000;
-/// Streams of one connection, fewer than the server allows.
+const WATCHES: usize = 10_000;
+/// Streams per connection, below the server's limit.
 const STREAMS: usize = 250;
-const N_LISTS: usize = 500;
-/// Objects that each of them reads.
-const N_OBJECTS: usize = 1000;
+const LISTS: usize = 500;
+/// Objects that each list returns.
+const OBJECTS: usize = 1000;
 
-async fn watches(world: &World) -> Result<()> {
-    let flooder = world.editor("flooder").await?;
+async fn watches(server: &TestServer) -> Result<()> {
+    let flooder = server.editor("flooder").await?;
     let path = format!("{CONFIG_MAPS}?watch=true&resourceVersion=0");
-    let (mut open, mut refused) = (Vec::new(), None);
-    'flood: for _ in 0..N_WATCHES / STREAMS {
+    let (mut open, mut rejected) = (Vec::new(), None);
+    'flood: for _ in 0..WATCHES / STREAMS {
         let mut connection = flooder.http2().await?;
         for _ in 0..STREAMS {
             let request = flooder.request("GET", &path, &[], "".into())?;
             connection.ready().await?;
             let response = connection.send_request(request).await?;
             if response.status().as_u16() != 200 {
-                refused = Some(Answer::whole(response).await?);
+                rejected = Some(Reply::read(response).await?);
                 break 'flood;
             }
             open.push((connection.clone(), response));
         }
     }
-    let refused = refused.with_context(|| format!("{} watches are open", open.len()))?;
-    refused.refused(429, "TooManyRequests", "watches")?;
+    let rejected = rejected.with_context(|| format!("{} watches are open", open.len()))?;
+    rejected.expect_error(429, "TooManyRequests", "watches")?;
     ensure!(
-        refused.headers.contains_key("retry-after"),
+        rejected.headers.contains_key("retry-after"),
         "{:?}",
-        refused.headers
+        rejected.headers
     );
     ensure!(open.len() >= 5000, "only {} watches", open.len());
-    // Others watch, and see what happens.
-    let other = world.editor("other").await?;
+    // Another user can still open a watch and receive events.
+    let other = server.editor("other").await?;
     let response = other
         .open(other.request("GET", &path, &[], "".into())?)
         .await?;
     ensure!(response.status() == 200, "{}", response.status());
     let mut frames = response.into_body().into_data_stream();
     let object = config_map(json!({"name": "seen-by-others"}));
-    world
+    server
         .admin()
         .post(CONFIG_MAPS, &object)
         .await?
-        .coded(&[201])?;
-    let seeing = async {
+        .expect_code(&[201])?;
+    let receive_event = async {
         while let Some(frame) = frames.next().await {
             if String::from_utf8_lossy(&frame?).contains("seen-by-others") {
                 return Ok(());
@@ -71,26 +71,22 @@ async fn watches(world: &World) -> Result<()> {
         }
         anyhow::bail!("the watch of another user ended")
     };
-    tokio::time::timeout(PATIENCE, seeing).await??;
+    tokio::time::timeout(TIMEOUT, receive_event).await??;
     let path = format!("{CONFIG_MAPS}/seen-by-others");
-    world
-        .admin()
-        .send("DELETE", &path, &[], "")
-        .await?
-        .coded(&[200])
+    server.admin().delete(&path).await?.expect_code(&[200])
 }
 
-async fn stalled(world: &World) -> Result<()> {
-    let reader = world.editor("stalled").await?;
+async fn stalled_watch(server: &TestServer) -> Result<()> {
+    let reader = server.editor("stalled").await?;
     let path = format!("{CONFIG_MAPS}?watch=true");
     let response = reader
         .open(reader.request("GET", &path, &[], "".into())?)
         .await?;
-    // Several times of what the ring and the sockets hold.
+    // Write several times what the event ring and the socket buffers hold.
     for idx in 0..6 {
-        overflow(world, &format!("unread-{idx}")).await?;
+        overflow_ring(server, &format!("unread-{idx}")).await?;
     }
-    // It is told that it missed something, or closed: never fed from a queue of its own.
+    // The watch must end with 410 or be cut off. The server must not queue events for it.
     let mut body = response.into_body().into_data_stream();
     let mut last = Vec::new();
     let reading = async {
@@ -100,32 +96,32 @@ async fn stalled(world: &World) -> Result<()> {
             last.drain(..keep);
         }
     };
-    tokio::time::timeout(PATIENCE, reading)
+    tokio::time::timeout(TIMEOUT, reading)
         .await
-        .context("the stalled watch goes on")?;
+        .context("the stalled watch did not end")?;
     let end = String::from_utf8_lossy(&last);
-    let is_told = end.contains(r#""type":"ERROR""#) && end.contains(r#""code":410"#);
+    let is_expired = end.contains(r#""type":"ERROR""#) && end.contains(r#""code":410"#);
     ensure!(
-        is_told || !end.ends_with("}\n"),
-        "ends as if nothing were missed: {end}"
+        is_expired || !end.ends_with("}\n"),
+        "the watch ended cleanly although it missed events: {end}"
     );
     Ok(())
 }
 
-async fn lists(world: &World) -> Result<()> {
-    let admin = world.admin();
-    let mut filling = admin.http2().await?;
-    for idx in 0..N_OBJECTS {
+async fn lists(server: &TestServer) -> Result<()> {
+    let admin = server.admin();
+    let mut connection = admin.http2().await?;
+    for idx in 0..OBJECTS {
         let object = config_map(json!({ "name": format!("full-{idx}") })).to_string();
         let headers = [("content-type", "application/json")];
-        filling.ready().await?;
+        connection.ready().await?;
         let request = admin.request("POST", CONFIG_MAPS, &headers, object.into())?;
-        let made = Answer::whole(filling.send_request(request).await?).await?;
-        made.coded(&[201])?;
+        let created = Reply::read(connection.send_request(request).await?).await?;
+        created.expect_code(&[201])?;
     }
-    let flooder = world.editor("lister").await?;
-    let node = world.node("list-witness");
-    let flood = try_join_all((0..N_LISTS / STREAMS).map(|_| burst(&flooder)));
+    let flooder = server.editor("lister").await?;
+    let node = server.node("list-witness");
+    let flood = try_join_all((0..LISTS / STREAMS).map(|_| list_burst(&flooder)));
     let heartbeats = async {
         for idx in 0..10 {
             let path = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -138,36 +134,36 @@ async fn lists(world: &World) -> Result<()> {
                 let patch = json!({"spec": {"leaseDurationSeconds": 40 + idx}});
                 node.patch("merge", &path, &patch).await?
             };
-            renewed.coded(&[200, 201]).context("a heartbeat")?;
+            renewed.expect_code(&[200, 201]).context("a heartbeat")?;
         }
         anyhow::Ok(())
     };
-    let (answers, _) = tokio::try_join!(flood, heartbeats)?;
-    let answers: Vec<Answer> = answers.into_iter().flatten().collect();
-    // How many are refused is a matter of how fast they come; what they take is bounded all the same.
-    for answer in &answers {
-        answer.coded(&[200, 429])?;
+    let (replies, _) = tokio::try_join!(flood, heartbeats)?;
+    let replies: Vec<Reply> = replies.into_iter().flatten().collect();
+    // The number of rejections depends on timing, so only the memory bound is checked.
+    for reply in &replies {
+        reply.expect_code(&[200, 429])?;
         ensure!(
-            answer.code == 200 || answer.headers.contains_key("retry-after"),
+            reply.code == 200 || reply.headers.contains_key("retry-after"),
             "{:?}",
-            answer.headers
+            reply.headers
         );
     }
     ensure!(
-        answers.iter().any(|answer| answer.code == 200),
-        "none is served"
+        replies.iter().any(|reply| reply.code == 200),
+        "no list was served"
     );
     let path = format!("{CONFIG_MAPS}?fieldSelector=metadata.name!=kube-root-ca.crt");
-    admin.send("DELETE", &path, &[], "").await?.coded(&[200])
+    admin.delete(&path).await?.expect_code(&[200])
 }
 
-async fn burst(caller: &Caller) -> Result<Vec<Answer>> {
-    let connection = caller.http2().await?;
-    let one = || async {
+async fn list_burst(client: &RawClient) -> Result<Vec<Reply>> {
+    let connection = client.http2().await?;
+    let list = || async {
         let mut connection = connection.clone();
-        let request = caller.request("GET", CONFIG_MAPS, &[], "".into())?;
+        let request = client.request("GET", CONFIG_MAPS, &[], "".into())?;
         connection.ready().await?;
-        Answer::whole(connection.send_request(request).await?).await
+        Reply::read(connection.send_request(request).await?).await
     };
-    try_join_all((0..STREAMS).map(|_| one())).await
+    try_join_all((0..STREAMS).map(|_| list())).await
 }

@@ -1,4 +1,4 @@
-//! gRPC messages that are too large, too deep or cut.
+//! gRPC messages that are too large, too deeply nested or truncated.
 
 use anyhow::{Result, ensure};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -7,21 +7,21 @@ use http_body_util::BodyExt as _;
 use kontiki_proto::api::{CreateRequest, ObjectRef};
 use prost::Message as _;
 
-use super::Row;
-use crate::wire::{Caller, Http2};
-use crate::world::World;
+use super::Case;
+use crate::client::{Http2, RawClient};
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[Row::new(
+pub const CASES: &[Case] = &[case!(
     21,
-    "gRPC messages too large, too deep or cut",
-    |w| Box::pin(messages(w)),
+    "oversized, deeply nested and truncated gRPC messages",
+    messages
 )];
 
 const CREATE: &str = "/kontiki.api.v1.ObjectService/Create";
 const RESOURCE_EXHAUSTED: &str = "8";
 pub const INVALID_ARGUMENT: &str = "3";
 
-/// A message behind its frame, which says this length.
+/// Prefixes `message` with a gRPC frame header that declares `length`.
 pub fn framed(message: &[u8], length: usize) -> Bytes {
     let mut framed = BytesMut::new();
     framed.put_u8(0);
@@ -30,20 +30,20 @@ pub fn framed(message: &[u8], length: usize) -> Bytes {
     framed.freeze()
 }
 
-/// Calls and answers with the status code, wherever it stands, and the body.
-pub async fn call(caller: &Caller, path: &str, body: Bytes) -> Result<(String, Bytes)> {
-    call_on(caller.http2().await?, caller.clone(), path, body).await
+/// Makes a unary call, and returns the gRPC status code (from the headers or the trailers) and the body.
+pub async fn call(client: &RawClient, path: &str, body: Bytes) -> Result<(String, Bytes)> {
+    call_on(client.http2().await?, client.clone(), path, body).await
 }
 
-/// As `call`, on a connection that is open.
+/// Like `call`, on an existing connection.
 pub async fn call_on(
     mut connection: Http2,
-    caller: Caller,
+    client: RawClient,
     path: &str,
     body: Bytes,
 ) -> Result<(String, Bytes)> {
     let headers = [("content-type", "application/grpc"), ("te", "trailers")];
-    let request = caller.request("POST", path, &headers, body)?;
+    let request = client.request("POST", path, &headers, body)?;
     connection.ready().await?;
     let (parts, body) = connection.send_request(request).await?.into_parts();
     let body = body.collect().await.ok();
@@ -57,7 +57,7 @@ pub async fn call_on(
     ))
 }
 
-fn create(json: Vec<u8>) -> Vec<u8> {
+fn create_request(json: Vec<u8>) -> Vec<u8> {
     let reference = ObjectRef {
         version: "v1".into(),
         resource: "configmaps".into(),
@@ -72,7 +72,7 @@ fn create(json: Vec<u8>) -> Vec<u8> {
     request.encode_to_vec()
 }
 
-/// Groups within groups, which a decoder that skips unknown fields would follow all the way down.
+/// Nested protobuf groups, which make a decoder recurse when it skips unknown fields.
 fn nested(depth: usize) -> Vec<u8> {
     let (start, end) = ((100_u8 << 3) & 0x7f | 3, (100_u8 << 3) & 0x7f | 4);
     let group = |tag: u8| [tag | 0x80, 6];
@@ -81,37 +81,34 @@ fn nested(depth: usize) -> Vec<u8> {
     message
 }
 
-async fn code_of(world: &World, path: &str, body: Bytes) -> Result<String> {
-    Ok(call(world.admin(), path, body).await?.0)
+async fn code_of(server: &TestServer, path: &str, body: Bytes) -> Result<String> {
+    Ok(call(server.admin(), path, body).await?.0)
 }
 
-async fn messages(world: &World) -> Result<()> {
-    let large = create(vec![b' '; 5 << 20]);
-    let code = code_of(world, CREATE, framed(&large, large.len())).await?;
+async fn messages(server: &TestServer) -> Result<()> {
+    let large = create_request(vec![b' '; 5 << 20]);
+    let code = code_of(server, CREATE, framed(&large, large.len())).await?;
     ensure!(code == RESOURCE_EXHAUSTED, "too large: {code}");
-    // One that only says so.
-    let code = code_of(world, CREATE, framed(b"x", 1 << 30)).await?;
-    ensure!(
-        code == RESOURCE_EXHAUSTED,
-        "too large by its own words: {code}"
-    );
+    // A short message whose frame header declares 1 GiB.
+    let code = code_of(server, CREATE, framed(b"x", 1 << 30)).await?;
+    ensure!(code == RESOURCE_EXHAUSTED, "declared too large: {code}");
     let deep = nested(200);
-    let code = code_of(world, CREATE, framed(&deep, deep.len())).await?;
+    let code = code_of(server, CREATE, framed(&deep, deep.len())).await?;
     ensure!(code == INVALID_ARGUMENT, "too deep: {code}");
     let garbage = [0xff; 64];
-    let code = code_of(world, CREATE, framed(&garbage, garbage.len())).await?;
+    let code = code_of(server, CREATE, framed(&garbage, garbage.len())).await?;
     ensure!(code == INVALID_ARGUMENT, "garbage: {code}");
     let json = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
-    let deep = create(json.into_bytes());
-    let code = code_of(world, CREATE, framed(&deep, deep.len())).await?;
+    let deep = create_request(json.into_bytes());
+    let code = code_of(server, CREATE, framed(&deep, deep.len())).await?;
     ensure!(code == INVALID_ARGUMENT, "deep JSON: {code}");
-    let cut = create(b"{}".to_vec());
-    let code = code_of(world, CREATE, framed(&cut, cut.len() + 10)).await?;
-    ensure!(code != "0", "a cut frame is taken");
-    let code = code_of(world, CREATE, Bytes::from_static(&[1, 0])).await?;
-    ensure!(code != "0", "half a frame is taken");
+    let truncated = create_request(b"{}".to_vec());
+    let code = code_of(server, CREATE, framed(&truncated, truncated.len() + 10)).await?;
+    ensure!(code != "0", "a truncated message was accepted");
+    let code = code_of(server, CREATE, Bytes::from_static(&[1, 0])).await?;
+    ensure!(code != "0", "a truncated frame header was accepted");
     let code = code_of(
-        world,
+        server,
         "/kontiki.api.v1.ObjectService/Nothing",
         framed(b"", 0),
     )

@@ -1,4 +1,4 @@
-//! Nodes that reach for what is not theirs. Node A is `bad-node`, the other `good-node`.
+//! Node authorization and restriction: the compromised `bad-node` tries to reach what belongs to `good-node`.
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -8,28 +8,28 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use super::Row;
-use crate::wire::Caller;
-use crate::world::World;
+use super::Case;
+use crate::client::RawClient;
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[
-    Row::new(27, "a node writes to another, its pods, its lease", |w| {
-        Box::pin(others(w))
-    }),
-    Row::new(28, "a node reads a secret of no pod of its own", |w| {
-        Box::pin(secrets(w))
-    }),
-    Row::new(29, "a node gives itself owners, taints, roles", |w| {
-        Box::pin(itself(w))
-    }),
-    Row::new(
+pub const CASES: &[Case] = &[
+    case!(
+        27,
+        "a node modifies another node, its pods or its lease",
+        other_node
+    ),
+    case!(
+        28,
+        "a node reads a Secret that its pods do not use",
+        secrets
+    ),
+    case!(29, "a node gives itself owners, taints, roles", own_node),
+    case!(
         30,
         "a node whose address is the server's own machine",
-        |w| Box::pin(addresses(w)),
+        addresses
     ),
-    Row::new(32, "certificate requests for more than one is", |w| {
-        Box::pin(requests(w))
-    }),
+    case!(32, "CSRs for another identity", csrs),
 ];
 
 const BAD: &str = "bad-node";
@@ -37,38 +37,41 @@ const GOOD: &str = "good-node";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 const NODE_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 
-/// Both nodes, with a pod and a secret on the good one.
-async fn populate(world: &World) -> Result<()> {
-    let admin = world.admin();
+/// Creates both nodes, and a pod with a Secret on `good-node`.
+async fn populate(server: &TestServer) -> Result<()> {
+    let admin = server.admin();
     for name in [BAD, GOOD] {
         let node = json!({"metadata": {"name": name}});
         admin
             .post("/api/v1/nodes", &node)
             .await?
-            .coded(&[201, 409])?;
+            .expect_code(&[201, 409])?;
     }
     let secret = json!({"metadata": {"name": "of-good"}, "stringData": {"k": "v"}});
-    admin.post(SECRETS, &secret).await?.coded(&[201, 409])?;
+    admin
+        .post(SECRETS, &secret)
+        .await?
+        .expect_code(&[201, 409])?;
     let pod = json!({"metadata": {"name": "on-good"}, "spec": {
         "nodeName": GOOD,
         "containers": [{"name": "c", "image": "i"}],
         "volumes": [{"name": "v", "secret": {"secretName": "of-good"}}]}});
-    admin.post(PODS, &pod).await?.coded(&[201, 409])?;
+    admin.post(PODS, &pod).await?.expect_code(&[201, 409])?;
     let lease = json!({"metadata": {"name": GOOD}, "spec": {"holderIdentity": GOOD}});
-    world
+    server
         .node(GOOD)
         .post(LEASES, &lease)
         .await?
-        .coded(&[201, 409])
+        .expect_code(&[201, 409])
 }
 
-async fn others(world: &World) -> Result<()> {
-    populate(world).await?;
-    let node = world.node(BAD);
+async fn other_node(server: &TestServer) -> Result<()> {
+    populate(server).await?;
+    let node = server.node(BAD);
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     let ready = json!({"status": {"phase": "Running"}});
     for (path, patch) in [
@@ -79,9 +82,9 @@ async fn others(world: &World) -> Result<()> {
         (format!("{LEASES}/{GOOD}"), &label),
     ] {
         for kind in ["merge", "strategic-merge"] {
-            let answer = node.patch(kind, &path, patch).await?;
-            answer
-                .refused(403, "Forbidden", "")
+            let reply = node.patch(kind, &path, patch).await?;
+            reply
+                .expect_error(403, "Forbidden", "")
                 .with_context(|| path.clone())?;
         }
     }
@@ -90,28 +93,28 @@ async fn others(world: &World) -> Result<()> {
     let evicted = node
         .post(&format!("{PODS}/on-good/eviction"), &eviction)
         .await?;
-    evicted.refused(403, "Forbidden", "")?;
+    evicted.expect_error(403, "Forbidden", "")?;
     for path in [
         format!("{PODS}/on-good"),
         format!("/api/v1/nodes/{GOOD}"),
         format!("{LEASES}/{GOOD}"),
     ] {
-        let answer = node.send("DELETE", &path, &[], "").await?;
-        answer.refused(403, "Forbidden", "").context(path)?;
+        let reply = node.delete(&path).await?;
+        reply.expect_error(403, "Forbidden", "").context(path)?;
     }
     let node_b = json!({"metadata": {"name": "third-node"}});
     node.post("/api/v1/nodes", &node_b)
         .await?
-        .refused(403, "Forbidden", "")?;
+        .expect_error(403, "Forbidden", "")?;
     let lease = json!({"metadata": {"name": "third-node"}});
     node.post(LEASES, &lease)
         .await?
-        .refused(403, "Forbidden", "")
+        .expect_error(403, "Forbidden", "")
 }
 
-async fn secrets(world: &World) -> Result<()> {
-    populate(world).await?;
-    let node = world.node(BAD);
+async fn secrets(server: &TestServer) -> Result<()> {
+    populate(server).await?;
+    let node = server.node(BAD);
     for path in [
         format!("{SECRETS}/of-good"),
         SECRETS.to_owned(),
@@ -124,24 +127,24 @@ async fn secrets(world: &World) -> Result<()> {
     ] {
         node.get(&path)
             .await?
-            .refused(403, "Forbidden", "")
+            .expect_error(403, "Forbidden", "")
             .context(path)?;
     }
     let token = json!({"spec": {"audiences": []}});
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
     node.post(path, &token)
         .await?
-        .refused(403, "Forbidden", "")?;
-    world
+        .expect_error(403, "Forbidden", "")?;
+    server
         .node(GOOD)
         .get(&format!("{SECRETS}/of-good"))
         .await?
-        .coded(&[200])
+        .expect_code(&[200])
 }
 
-async fn itself(world: &World) -> Result<()> {
-    populate(world).await?;
-    let node = world.node(BAD);
+async fn own_node(server: &TestServer) -> Result<()> {
+    populate(server).await?;
+    let node = server.node(BAD);
     let path = format!("/api/v1/nodes/{BAD}");
     let owner = json!([{"apiVersion": "v1", "kind": "Node", "name": GOOD, "uid": "u"}]);
     for patch in [
@@ -152,12 +155,12 @@ async fn itself(world: &World) -> Result<()> {
         json!({"spec": {"configSource": {"configMap": {
             "name": "a", "namespace": "b", "kubeletConfigKey": "c"}}}}),
     ] {
-        let answer = node.patch("merge", &path, &patch).await?;
-        answer
-            .coded(&[403, 422])
+        let reply = node.patch("merge", &path, &patch).await?;
+        reply
+            .expect_code(&[403, 422])
             .with_context(|| patch.to_string())?;
     }
-    let object = world.admin().get(&path).await?.json()?;
+    let object = server.admin().get(&path).await?.json()?;
     ensure!(
         object["metadata"].get("ownerReferences").is_none(),
         "{object}"
@@ -172,12 +175,12 @@ async fn itself(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Whatever address a node claims, nothing connects there: agents are reached through the streams that they opened.
-async fn addresses(world: &World) -> Result<()> {
-    populate(world).await?;
+/// The server never dials an address that a node reports: it reaches agents through the streams that they opened.
+async fn addresses(server: &TestServer) -> Result<()> {
+    populate(server).await?;
     let trap = TcpListener::bind("127.0.0.1:0").await?;
     let port = trap.local_addr()?.port();
-    let node = world.node(BAD);
+    let node = server.node(BAD);
     for address in ["127.0.0.1", "169.254.169.254", "::1", "localhost"] {
         let kind = if address == "localhost" {
             "Hostname"
@@ -187,13 +190,17 @@ async fn addresses(world: &World) -> Result<()> {
         let status = json!({"status": {
             "addresses": [{"type": kind, "address": address}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
-        let told = node
+        let patched = node
             .patch("merge", &format!("/api/v1/nodes/{BAD}/status"), &status)
             .await?;
-        told.coded(&[200, 403, 422])?;
+        patched.expect_code(&[200, 403, 422])?;
         let pod = json!({"metadata": {"name": "on-bad"}, "spec": {
             "nodeName": BAD, "containers": [{"name": "c", "image": "i"}]}});
-        world.admin().post(PODS, &pod).await?.coded(&[201, 409])?;
+        server
+            .admin()
+            .post(PODS, &pod)
+            .await?
+            .expect_code(&[201, 409])?;
         for path in [
             format!("{PODS}/on-bad/log"),
             format!("{PODS}/on-bad/proxy/"),
@@ -201,8 +208,8 @@ async fn addresses(world: &World) -> Result<()> {
             format!("/api/v1/nodes/{BAD}:{port}/proxy/metrics"),
             format!("/api/v1/nodes/http:{BAD}:{port}/proxy/"),
         ] {
-            let answer = world.admin().get(&path).await?;
-            ensure!(answer.code >= 400, "{path}: {}", answer.text());
+            let reply = server.admin().get(&path).await?;
+            ensure!(reply.code >= 400, "{path}: {}", reply.text());
         }
     }
     tokio::select! {
@@ -212,8 +219,8 @@ async fn addresses(world: &World) -> Result<()> {
     }
 }
 
-/// A request for a certificate, in base64 of PEM.
-fn asked(name: &str, groups: &[&str], names: &[&str]) -> Result<String> {
+/// Builds a certificate signing request as base64-encoded PEM.
+fn build_csr(name: &str, groups: &[&str], names: &[&str]) -> Result<String> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -231,59 +238,59 @@ fn asked(name: &str, groups: &[&str], names: &[&str]) -> Result<String> {
     Ok(STANDARD.encode(request.pem()?))
 }
 
-async fn ask(caller: &Caller, name: &str, signer: &str, request: &str) -> Result<u16> {
+async fn submit_csr(client: &RawClient, name: &str, signer: &str, request: &str) -> Result<u16> {
     let object = json!({"metadata": {"name": name}, "spec": {
         "signerName": signer, "request": request,
         "usages": ["digital signature", "client auth"]}});
-    Ok(caller.post(REQUESTS, &object).await?.code)
+    Ok(client.post(CSRS, &object).await?.code)
 }
 
-async fn requests(world: &World) -> Result<()> {
-    populate(world).await?;
-    let (node, admin) = (world.node(BAD), world.admin());
-    // As every installer binds it: nodes renew their own certificates.
+async fn csrs(server: &TestServer) -> Result<()> {
+    populate(server).await?;
+    let (node, admin) = (server.node(BAD), server.admin());
+    // The usual binding that lets nodes renew their own certificates.
     let binding = json!({"metadata": {"name": "nodes-renew"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:nodes"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole",
             "name": "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient"}});
     let path = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-    admin.post(path, &binding).await?.coded(&[201])?;
+    admin.post(path, &binding).await?.expect_code(&[201])?;
     let own = format!("system:node:{BAD}");
     let other = format!("system:node:{GOOD}");
-    let masters = asked("evil", &["system:masters"], &[])?;
-    for caller in [&node, admin] {
-        let code = ask(caller, "masters", CLIENT_SIGNER, &masters).await?;
+    let masters = build_csr("evil", &["system:masters"], &[])?;
+    for client in [&node, admin] {
+        let code = submit_csr(client, "masters", CLIENT_SIGNER, &masters).await?;
         ensure!(code == 403, "system:masters: {code}");
     }
     let cases = [
-        ("masters-too", asked(&own, &["system:masters"], &[])?),
+        ("masters-too", build_csr(&own, &["system:masters"], &[])?),
         (
             "extra-name",
-            asked(&own, &["system:nodes"], &["evil.example"])?,
+            build_csr(&own, &["system:nodes"], &["evil.example"])?,
         ),
-        ("other-node", asked(&other, &["system:nodes"], &[])?),
-        ("admin", asked("kubernetes-admin", &[], &[])?),
+        ("other-node", build_csr(&other, &["system:nodes"], &[])?),
+        ("admin", build_csr("kubernetes-admin", &[], &[])?),
         (
             "garbage",
             STANDARD.encode("-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n"),
         ),
     ];
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for (name, request) in &cases {
-        let code = ask(&node, name, NODE_SIGNER, request).await?;
+        let code = submit_csr(&node, name, NODE_SIGNER, request).await?;
         ensure!([201, 403, 422].contains(&code), "{name}: {code}");
         if code == 201 {
-            made.push(*name);
+            created.push(*name);
         }
     }
-    // The good request comes last: when it has its certificate, the others were looked at.
-    let good = asked(&own, &["system:nodes"], &[])?;
+    // The valid request comes last: once it is signed, the others have been processed.
+    let good = build_csr(&own, &["system:nodes"], &[])?;
     ensure!(
-        ask(&node, "good", NODE_SIGNER, &good).await? == 201,
-        "a good request is refused"
+        submit_csr(&node, "good", NODE_SIGNER, &good).await? == 201,
+        "a valid request was rejected"
     );
     let read = |name: &str| {
-        let path = format!("{REQUESTS}/{name}");
+        let path = format!("{CSRS}/{name}");
         let admin = admin.clone();
         async move { admin.get(&path).await?.json() }
     };
@@ -292,7 +299,7 @@ async fn requests(world: &World) -> Result<()> {
         object["status"]["certificate"].as_str().map(drop)
     })
     .await;
-    for name in made {
+    for name in created {
         let object: Value = read(name).await?;
         let conditions = object["status"]["conditions"].to_string();
         ensure!(!conditions.contains("\"Approved\""), "{name}: {object}");

@@ -1,4 +1,4 @@
-//! An agent that answers the server's proxy with the way to somewhere else.
+//! An agent that responds to the node proxy with a redirect.
 
 use std::time::Duration;
 
@@ -17,43 +17,44 @@ use kontiki_tests::eventually;
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
-use super::Row;
-use crate::world::World;
+use super::Case;
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[Row::new(
+pub const CASES: &[Case] = &[case!(
     31,
-    "an agent that answers the proxy with a redirect",
-    |w| Box::pin(redirected(w)),
+    "an agent that redirects the node proxy",
+    redirected
 )];
 
 const NODE: &str = "misleading-node";
 
-async fn redirected(world: &World) -> Result<()> {
+async fn redirected(server: &TestServer) -> Result<()> {
     let trap = TcpListener::bind("127.0.0.1:0").await?;
-    let elsewhere = trap.local_addr()?;
-    let page =
-        format!("HTTP/1.1 302 Found\r\nlocation: http://{elsewhere}/\r\ncontent-length: 0\r\n\r\n");
-    let pair = world.authority().issue(&Subject::node(NODE))?;
-    let (endpoint, ca) = (world.admin().endpoint(), world.authority().cert_pem());
+    let trap_address = trap.local_addr()?;
+    let page = format!(
+        "HTTP/1.1 302 Found\r\nlocation: http://{trap_address}/\r\ncontent-length: 0\r\n\r\n"
+    );
+    let pair = server.authority().issue(&Subject::node(NODE))?;
+    let (endpoint, ca) = (server.admin().endpoint(), server.authority().cert_pem());
     let channel = client::replica(endpoint, ca, &pair).await?;
     let agent = spawn(TaskKind::Command, async move {
         drop(serve(NodeServiceClient::new(channel), page).await);
     });
     let path = format!("/api/v1/nodes/{NODE}/proxy/healthz");
-    let answer = eventually("the agent answers", || async {
-        let answer = world.admin().get(&path).await.ok()?;
-        (![404, 503].contains(&answer.code)).then_some(answer)
+    let reply = eventually("the agent responds", || async {
+        let reply = server.admin().get(&path).await.ok()?;
+        (![404, 503].contains(&reply.code)).then_some(reply)
     })
     .await;
     agent.abort();
-    ensure!(answer.code == 502, "{answer:?}");
-    ensure!(!answer.headers.contains_key("location"), "{answer:?}");
+    ensure!(reply.code == 502, "{reply:?}");
+    ensure!(!reply.headers.contains_key("location"), "{reply:?}");
     let followed = tokio::time::timeout(Duration::ZERO, trap.accept()).await;
-    ensure!(followed.is_err(), "the server went there itself");
+    ensure!(followed.is_err(), "the server followed the redirect");
     Ok(())
 }
 
-/// A session of a node that has one page for everything.
+/// Runs a fake agent session that responds to every tunnel with `page`.
 async fn serve(mut client: NodeServiceClient<Channel>, page: String) -> Result<()> {
     let (session, first) = unbounded();
     let hello = Hello {
@@ -65,30 +66,30 @@ async fn serve(mut client: NodeServiceClient<Channel>, page: String) -> Result<(
     session.unbounded_send(SessionRequest {
         message: Some(session_request::Message::Hello(hello)),
     })?;
-    let mut told = client.session(first).await?.into_inner();
-    while let Some(response) = told.next().await {
+    let mut responses = client.session(first).await?.into_inner();
+    while let Some(response) = responses.next().await {
         if let Some(session_response::Message::OpenTunnel(open)) = response?.message {
-            answer(&mut client, open.tunnel_id, &page).await?;
+            respond(&mut client, open.tunnel_id, &page).await?;
         }
     }
     Ok(())
 }
 
-async fn answer(client: &mut NodeServiceClient<Channel>, id: String, page: &str) -> Result<()> {
+async fn respond(client: &mut NodeServiceClient<Channel>, id: String, page: &str) -> Result<()> {
     let (sender, messages) = unbounded();
-    let say = |message| {
+    let send = |message| {
         let message = Some(message);
         sender.unbounded_send(TunnelRequest { message })
     };
-    say(tunnel_request::Message::Hello(TunnelHello {
+    send(tunnel_request::Message::Hello(TunnelHello {
         tunnel_id: id,
         node_name: NODE.into(),
     }))?;
-    say(tunnel_request::Message::Ready(TunnelReady {}))?;
-    let mut asked = client.tunnel(messages).await?.into_inner();
-    // The question first: an answer before it is none.
-    asked.next().await;
-    say(tunnel_request::Message::Data(page.to_owned().into()))?;
-    while let Some(Ok(_)) = asked.next().await {}
+    send(tunnel_request::Message::Ready(TunnelReady {}))?;
+    let mut requests = client.tunnel(messages).await?.into_inner();
+    // Wait for the request: an HTTP client rejects a response that precedes it.
+    requests.next().await;
+    send(tunnel_request::Message::Data(page.to_owned().into()))?;
+    while let Some(Ok(_)) = requests.next().await {}
     Ok(())
 }

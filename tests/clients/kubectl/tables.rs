@@ -1,6 +1,6 @@
-//! What is typed, in order, and what has to be seen.
+//! kubectl command lines in the order that they run, each with its expected output.
 
-use super::{Line, line, with};
+use super::{Line, line, piped};
 
 const WEB: &str = r#"
 apiVersion: apps/v1
@@ -47,7 +47,7 @@ metadata: {name: pruned, labels: {set: p}}
 data: {a: b}
 "#;
 
-const PRUNER: &str = r#"
+const KEPT: &str = r#"
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: kept, labels: {set: p}}
@@ -67,7 +67,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: reconciled}
 subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: jane}]
 "#;
 
-/// Every generator.
+/// Every `kubectl create` generator.
 pub(super) const CREATE: &[Line] = &[
     line("create namespace team", &["namespace/team created"]),
     line(
@@ -165,26 +165,26 @@ pub(super) const CREATE: &[Line] = &[
     ),
 ];
 
-/// Client-side and server-side.
+/// Client-side and server-side apply.
 pub(super) const APPLY: &[Line] = &[
-    with("apply -f -", WEB, &["deployment.apps/applied created"]),
-    with("apply -f -", WEB, &["deployment.apps/applied unchanged"]),
-    with(
+    piped("apply -f -", WEB, &["deployment.apps/applied created"]),
+    piped("apply -f -", WEB, &["deployment.apps/applied unchanged"]),
+    piped(
         "apply --dry-run=server -f -",
         WEB_CHANGED,
         &["configured (server dry run)"],
     ),
-    with(
+    piped(
         "apply -f -",
         WEB_CHANGED,
         &["deployment.apps/applied configured"],
     ),
-    with(
+    piped(
         "apply --server-side --field-manager=one -f -",
         CONFIG,
         &["configmap/served serverside-applied"],
     ),
-    with(
+    piped(
         "apply --server-side --field-manager=two --force-conflicts -f -",
         CONFIG_CHANGED,
         &["serverside-applied"],
@@ -193,16 +193,16 @@ pub(super) const APPLY: &[Line] = &[
         "get configmap served --show-managed-fields -o yaml",
         &["manager: two"],
     ),
-    with("apply -f -", PRUNED, &["configmap/pruned created"]),
-    with(
+    piped("apply -f -", PRUNED, &["configmap/pruned created"]),
+    piped(
         "apply --prune -l set=p --prune-allowlist=core/v1/ConfigMap -f -",
-        PRUNER,
+        KEPT,
         &["kept created", "pruned pruned"],
     ),
-    with("replace -f -", CONFIG, &["configmap/served replaced"]),
-    // Nothing differs: exit code 0.
-    with("diff -f -", CONFIG, &[]),
-    with(
+    piped("replace -f -", CONFIG, &["configmap/served replaced"]),
+    // No differences, so kubectl exits with 0.
+    piped("diff -f -", CONFIG, &[]),
+    piped(
         "auth reconcile -f -",
         ROLES,
         &[
@@ -216,7 +216,7 @@ pub(super) const APPLY: &[Line] = &[
     ),
 ];
 
-/// All ways to look.
+/// Read-only commands and output formats.
 pub(super) const GET: &[Line] = &[
     line("get all", &["deployment.apps/web", "service/inner", "NAME"]),
     line(
@@ -292,7 +292,7 @@ pub(super) const GET: &[Line] = &[
     line("auth whoami", &["kubernetes-admin"]),
 ];
 
-/// Looking into what runs.
+/// `kubectl debug` and `logs` on running pods.
 pub(super) const DEBUG: &[Line] = &[
     line(
         "run watched --image=kontiki-sample:v1",
@@ -326,7 +326,7 @@ pub(super) const DEBUG: &[Line] = &[
     line("delete pod watched copy --grace-period=1", &["deleted"]),
 ];
 
-/// All ways to change.
+/// Commands that modify objects.
 pub(super) const CHANGE: &[Line] = &[
     line(
         r#"patch deployment web -p {"spec":{"replicas":3}}"#,
@@ -345,7 +345,7 @@ pub(super) const CHANGE: &[Line] = &[
     line("label deployment web tier-", &["labeled"]),
     line("annotate deployment web note=x", &["annotate"]),
     line("annotate deployment web note-", &["annotate"]),
-    with(
+    piped(
         "replace --force -f -",
         CONFIG,
         &["\"served\" deleted", "configmap/served replaced"],
@@ -395,7 +395,7 @@ pub(super) const CHANGE: &[Line] = &[
     ),
     line("cordon node-1", &["cordoned"]),
     line("uncordon node-1", &["uncordoned"]),
-    // With one node only, the budget would hold its last pod for ever.
+    // With only one node, the budget would block the eviction of the last pod forever.
     line("delete poddisruptionbudget guard --ignore-not-found", &[]),
     line(
         "drain node-1 --ignore-daemonsets --force --delete-emptydir-data --grace-period=1",
@@ -408,7 +408,7 @@ pub(super) const CHANGE: &[Line] = &[
     ),
 ];
 
-/// All cascades, and the end.
+/// Deletion with each cascading policy.
 pub(super) const DELETE: &[Line] = &[
     line(
         "run later --image=kontiki-sample:v1",
@@ -426,15 +426,15 @@ pub(super) const DELETE: &[Line] = &[
     line("delete namespace team --timeout=60s", &["deleted"]),
 ];
 
-const CRONTAB_KIND: &str = include_str!("../../../scripts/sample/crontabs.yaml");
+const CRONTAB_CRD: &str = include_str!("../../../scripts/sample/crontabs.yaml");
 
 const CRONTAB: &str = include_str!("../../../scripts/sample/crontab.yaml");
 
-/// Kinds that users define.
+/// CustomResourceDefinitions and custom resources.
 pub(super) const CUSTOM: &[Line] = &[
-    with(
+    piped(
         "apply -f -",
-        CRONTAB_KIND,
+        CRONTAB_CRD,
         &["crontabs.stable.example.com created"],
     ),
     line(
@@ -446,7 +446,7 @@ pub(super) const CUSTOM: &[Line] = &[
         "api-resources --api-group=stable.example.com",
         &["crontabs", "ct", "CronTab"],
     ),
-    with(
+    piped(
         "apply -f -",
         CRONTAB,
         &["crontab.stable.example.com/nightly created"],
@@ -467,7 +467,7 @@ pub(super) const CUSTOM: &[Line] = &[
     line("scale --replicas=3 crontab/nightly", &["scaled"]),
     line("get ct nightly -o jsonpath={.spec.replicas}", &["3"]),
     line("describe ct nightly", &["0 0 * * *"]),
-    with(
+    piped(
         "apply --server-side --field-manager=night -f -",
         CRONTAB_OWNED,
         &["serverside-applied"],
@@ -482,18 +482,18 @@ metadata: {name: owned}
 spec: {cron: "1 * * * *"}
 "#;
 
-const CRONTAB_TAKEN: &str = r#"
+const CRONTAB_CONFLICT: &str = r#"
 apiVersion: stable.example.com/v1
 kind: CronTab
 metadata: {name: owned}
 spec: {cron: "2 * * * *"}
 "#;
 
-/// What is refused, and in which words.
-pub(super) const CUSTOM_REFUSED: &[Line] = &[
-    with(
+/// Commands that must fail, with the expected error text.
+pub(super) const CUSTOM_REJECTED: &[Line] = &[
+    piped(
         "apply --server-side --field-manager=day -f -",
-        CRONTAB_TAKEN,
+        CRONTAB_CONFLICT,
         &["conflict with \"night\"", ".spec.cron"],
     ),
     line(
@@ -506,21 +506,21 @@ pub(super) const CUSTOM_REFUSED: &[Line] = &[
     ),
 ];
 
-pub(super) const CUSTOM_END: &[Line] = &[
+pub(super) const CUSTOM_CLEANUP: &[Line] = &[
     line(
         "delete ct --all --timeout=60s",
         &["\"nightly\" deleted", "\"owned\" deleted"],
     ),
-    with("apply -f -", CRONTAB, &["created"]),
+    piped("apply -f -", CRONTAB, &["created"]),
     line(
         "delete crd crontabs.stable.example.com --timeout=60s",
         &["deleted"],
     ),
 ];
 
-/// Commands and flags that came with a minor version of kubectl 1, or that speak to an API version that is still served
-/// since then: Debian 12 has 1.20.
-pub(super) const SINCE: &[(&str, u64)] = &[
+/// The oldest minor version of kubectl 1.x that has a command or flag, or that uses an API version which is still served.
+/// Debian 12 ships 1.20.
+pub(super) const MIN_VERSIONS: &[(&str, u64)] = &[
     ("create cronjob", 21),
     ("create job by-hand", 21),
     ("create poddisruptionbudget", 21),

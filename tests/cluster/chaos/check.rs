@@ -1,17 +1,17 @@
-//! Whether a history of clients is linearizable, key by key, and its watches complete.
+//! Checks that a client history is linearizable for each key, and that its watches missed nothing.
 //!
-//! Each answer names the revision of what it tells of, and revisions are the order that the cluster claims. So there is no
-//! order to search for: the claimed one must agree with real time, each value must stand in it once, and a write without
-//! answer may stand anywhere after it was asked for, or nowhere.
+//! Every response carries a revision, and revisions are the order that the cluster claims, so no search is needed. That order
+//! must agree with real time, and each value must appear in it once. A write with an unknown outcome may take effect at any
+//! time after it was sent, or never.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// What a client was told.
+/// The result of an operation as its client saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The value that was written or read, and its revision.
     Done { value: String, revision: u64 },
-    /// Nothing that can be relied on.
+    /// An error or a timeout: a write may or may not have taken effect.
     Unknown,
 }
 
@@ -19,23 +19,22 @@ pub enum Outcome {
 #[derive(Debug, Clone)]
 pub struct Operation {
     pub key: String,
-    /// None for a read. Nobody writes a value twice.
+    /// `None` for a read. Every write has a unique value.
     pub written: Option<String>,
-    pub begun: u64,
+    pub started: u64,
     pub ended: u64,
     pub outcome: Outcome,
 }
 
-/// All events of a watch after one revision up to another: revision, key, value.
+/// The events (revision, key, value) that a watch received for the revisions in `(after, to]`.
 #[derive(Debug, Clone, Default)]
-pub struct Watched {
+pub struct WatchSegment {
     pub after: u64,
     pub to: u64,
     pub events: Vec<(u64, String, String)>,
 }
 
-impl Watched {
-    /// A watch from a revision on.
+impl WatchSegment {
     pub fn from(after: u64) -> Self {
         Self {
             after,
@@ -45,32 +44,31 @@ impl Watched {
     }
 }
 
-/// All that clients noted.
+/// Everything that the clients recorded.
 #[derive(Debug, Default)]
 pub struct History {
     pub operations: Vec<Operation>,
-    pub watched: Vec<Watched>,
+    pub watched: Vec<WatchSegment>,
 }
 
-/// Keys with value and revision.
-pub type Shown = BTreeMap<String, (String, u64)>;
+/// The value and revision of each key.
+pub type KeyValues = BTreeMap<String, (String, u64)>;
 
-/// What a history goes on from: a long run is checked piece by piece, so that it takes no more memory than a short one.
+/// The state in which a history starts. A long run is checked one round at a time, to bound its memory.
 #[derive(Debug, Default)]
-pub struct Past {
-    /// What was there at its begin.
-    pub shown: Shown,
-    /// Writes of before without answer or effect: they may take effect still.
-    pub open: Vec<Operation>,
+pub struct Checkpoint {
+    pub state: KeyValues,
+    /// Earlier writes with an unknown outcome that may still take effect.
+    pub pending: Vec<Operation>,
 }
 
-/// Counts of histories that are right.
+/// Totals over the histories that passed the check.
 #[derive(Debug, Default, Clone)]
-pub struct Found {
-    pub answered: u64,
+pub struct Stats {
+    pub completed: u64,
     pub reads: u64,
     pub unknown: u64,
-    /// Of the unknown ones, those that took effect.
+    /// Writes with an unknown outcome that took effect.
     pub took_effect: u64,
     pub watched: u64,
 }
@@ -78,15 +76,19 @@ pub struct Found {
 /// The claimed order: revision to key and value.
 type Order = BTreeMap<u64, (String, String)>;
 
-/// Checks everything; panics with the first violation. `last` is what is there at the end; with it the past of the next
-/// history is returned.
-pub fn check(past: Past, mut history: History, last: Shown, found: &mut Found) -> Past {
-    let order = order(&past.shown, &history, &last);
+/// Checks a history that ends in the state `last`, and panics on the first violation. Returns the next history's checkpoint.
+pub fn check(
+    checkpoint: Checkpoint,
+    mut history: History,
+    last: KeyValues,
+    stats: &mut Stats,
+) -> Checkpoint {
+    let order = order(&checkpoint.state, &history, &last);
     let is_unknown = |operation: &&Operation| operation.outcome == Outcome::Unknown;
-    found.unknown += history.operations.iter().filter(is_unknown).count() as u64;
-    // They were asked for before anything else here.
-    history.operations.extend(past.open);
-    let at = revisions(&order, &past.shown, &history.operations);
+    stats.unknown += history.operations.iter().filter(is_unknown).count() as u64;
+    // These were sent before every operation of this history.
+    history.operations.extend(checkpoint.pending);
+    let revision_of = revisions(&order, &checkpoint.state, &history.operations);
     let mut by_key: HashMap<&str, Vec<&Operation>> = HashMap::new();
     for operation in &history.operations {
         by_key.entry(&operation.key).or_default().push(operation);
@@ -94,49 +96,52 @@ pub fn check(past: Past, mut history: History, last: Shown, found: &mut Found) -
     for (key, operations) in by_key {
         let revision = |operation: &Operation| match (&operation.outcome, &operation.written) {
             (Outcome::Done { revision, .. }, _) => Some(*revision),
-            (Outcome::Unknown, Some(value)) => at.get(&(key, value.as_str())).copied(),
+            (Outcome::Unknown, Some(value)) => revision_of.get(&(key, value.as_str())).copied(),
             (Outcome::Unknown, None) => None,
         };
-        let before = past.shown.get(key).map_or(0, |(_, revision)| *revision);
-        let newest = check_key(&operations, before, revision, found);
+        let before = checkpoint
+            .state
+            .get(key)
+            .map_or(0, |(_, revision)| *revision);
+        let newest = check_key(&operations, before, revision, stats);
         assert!(
             last[key].1 >= newest,
-            "{key} ends at {:?}, {newest} was told",
+            "{key} ends at {:?}, but a client saw revision {newest}",
             last[key]
         );
     }
-    for piece in &history.watched {
-        let expected = order.range(piece.after + 1..=piece.to);
+    for segment in &history.watched {
+        let expected = order.range(segment.after + 1..=segment.to);
         let expected: Vec<_> = expected
             .map(|(revision, (key, value))| (*revision, key.clone(), value.clone()))
             .collect();
-        assert_eq!(piece.events, expected, "watched after {}", piece.after);
-        found.watched += piece.events.len() as u64;
+        assert_eq!(segment.events, expected, "watched after {}", segment.after);
+        stats.watched += segment.events.len() as u64;
     }
-    let is_open = |operation: &Operation| {
+    let is_pending = |operation: &Operation| {
         let written = operation.written.as_deref();
-        let has_effect = |value: &str| at.contains_key(&(operation.key.as_str(), value));
+        let has_effect = |value: &str| revision_of.contains_key(&(operation.key.as_str(), value));
         operation.outcome == Outcome::Unknown && written.is_some_and(|value| !has_effect(value))
     };
-    let open = history.operations.into_iter().filter(is_open);
-    let of_before = |operation| Operation {
-        begun: 0,
+    let pending = history.operations.into_iter().filter(is_pending);
+    let backdate = |operation| Operation {
+        started: 0,
         ended: 0,
         ..operation
     };
-    Past {
-        shown: last,
-        open: open.map(of_before).collect(),
+    Checkpoint {
+        state: last,
+        pending: pending.map(backdate).collect(),
     }
 }
 
-/// What anybody was told of the order; two that were told different things of one revision are a violation.
-fn order(before: &Shown, history: &History, last: &Shown) -> Order {
+/// Merges all observations into one order. Panics if two of them disagree about a revision.
+fn order(before: &KeyValues, history: &History, last: &KeyValues) -> Order {
     let mut order = Order::new();
     let mut add = |revision: u64, key: &str, value: &str| {
-        let told = (key.to_owned(), value.to_owned());
-        let known = order.entry(revision).or_insert_with(|| told.clone());
-        assert_eq!(*known, told, "two contents of revision {revision}");
+        let observed = (key.to_owned(), value.to_owned());
+        let existing = order.entry(revision).or_insert_with(|| observed.clone());
+        assert_eq!(*existing, observed, "two contents of revision {revision}");
     };
     for operation in &history.operations {
         if let Outcome::Done { value, revision } = &operation.outcome {
@@ -146,7 +151,7 @@ fn order(before: &Shown, history: &History, last: &Shown) -> Order {
             add(*revision, &operation.key, value);
         }
     }
-    for (revision, key, value) in history.watched.iter().flat_map(|piece| &piece.events) {
+    for (revision, key, value) in history.watched.iter().flat_map(|segment| &segment.events) {
         add(*revision, key, value);
     }
     for (key, (value, revision)) in before.iter().chain(last) {
@@ -155,10 +160,10 @@ fn order(before: &Shown, history: &History, last: &Shown) -> Order {
     order
 }
 
-/// Where each value stands. Each stands there once, and somebody wrote it.
+/// Maps each (key, value) to its revision. Panics if a value appears twice or was never written.
 fn revisions<'a>(
     order: &'a Order,
-    before: &Shown,
+    before: &KeyValues,
     operations: &[Operation],
 ) -> HashMap<(&'a str, &'a str), u64> {
     let mut written: HashSet<(&str, &str)> = HashSet::new();
@@ -170,26 +175,29 @@ fn revisions<'a>(
             written.insert((operation.key.as_str(), value.as_str()));
         }
     }
-    let mut at = HashMap::new();
+    let mut revision_of = HashMap::new();
     for (revision, (key, value)) in order {
-        let told = (key.as_str(), value.as_str());
-        assert!(written.contains(&told), "nobody wrote {value} to {key} now");
-        let before = at.insert(told, *revision);
+        let observed = (key.as_str(), value.as_str());
+        assert!(
+            written.contains(&observed),
+            "{value} was never written to {key}"
+        );
+        let before = revision_of.insert(observed, *revision);
         assert!(
             before.is_none(),
             "{value} of {key} is at {before:?} and {revision}"
         );
     }
-    at
+    revision_of
 }
 
-/// Real time against revisions: an operation does not lie before one that had ended when it began. The newest revision that
-/// was told.
+/// Checks revisions against real time: no operation is ordered before one that had completed when it started. Returns the
+/// highest revision that a client saw.
 fn check_key(
     operations: &[&Operation],
     before: u64,
     revision: impl Fn(&Operation) -> Option<u64>,
-    found: &mut Found,
+    stats: &mut Stats,
 ) -> u64 {
     let mut ended = vec![(0, before)];
     for operation in operations {
@@ -198,7 +206,7 @@ fn check_key(
         }
     }
     ended.sort_unstable();
-    // The highest revision told up to each end.
+    // Turn the revisions into a running maximum.
     let mut highest = 0;
     for (_, revision) in &mut ended {
         highest = highest.max(*revision);
@@ -208,24 +216,24 @@ fn check_key(
         let Some(revision) = revision(operation) else {
             continue;
         };
-        let before = ended.partition_point(|(moment, _)| *moment < operation.begun);
+        let before = ended.partition_point(|(moment, _)| *moment < operation.started);
         let floor = before.checked_sub(1).map_or(0, |idx| ended[idx].1);
         match (&operation.outcome, &operation.written) {
             (Outcome::Done { .. }, None) => {
-                found.reads += 1;
+                stats.reads += 1;
                 assert!(
                     revision >= floor,
-                    "stale: {operation:?} after {floor} was told"
+                    "stale read: {operation:?} after a client saw revision {floor}"
                 );
             }
             _ => assert!(
                 revision > floor,
-                "{operation:?} at {revision} lies before {floor}"
+                "{operation:?} has revision {revision}, but a client had already seen {floor}"
             ),
         }
         match &operation.outcome {
-            Outcome::Done { .. } => found.answered += 1,
-            Outcome::Unknown => found.took_effect += 1,
+            Outcome::Done { .. } => stats.completed += 1,
+            Outcome::Unknown => stats.took_effect += 1,
         }
     }
     highest
@@ -235,45 +243,50 @@ fn check_key(
 mod tests {
     use super::*;
 
-    fn operation(written: Option<&str>, span: (u64, u64), told: Option<(&str, u64)>) -> Operation {
+    fn operation(
+        written: Option<&str>,
+        span: (u64, u64),
+        observed: Option<(&str, u64)>,
+    ) -> Operation {
         Operation {
             key: "k".into(),
             written: written.map(str::to_owned),
-            begun: span.0,
+            started: span.0,
             ended: span.1,
-            outcome: told.map_or(Outcome::Unknown, |(value, revision)| Outcome::Done {
+            outcome: observed.map_or(Outcome::Unknown, |(value, revision)| Outcome::Done {
                 value: value.into(),
                 revision,
             }),
         }
     }
 
-    fn holds(operations: Vec<Operation>, watched: Vec<Watched>, last: (&str, u64)) -> bool {
-        goes_on(Past::default(), operations, watched, last).is_some()
+    fn is_valid(operations: Vec<Operation>, watched: Vec<WatchSegment>, last: (&str, u64)) -> bool {
+        next_checkpoint(Checkpoint::default(), operations, watched, last).is_some()
     }
 
-    /// What a right history leaves to the next one. Before all there was "first", at 2.
-    fn goes_on(
-        mut past: Past,
+    /// Returns the next checkpoint if the history is valid. The key starts as "first" at revision 2.
+    fn next_checkpoint(
+        mut checkpoint: Checkpoint,
         operations: Vec<Operation>,
-        watched: Vec<Watched>,
+        watched: Vec<WatchSegment>,
         last: (&str, u64),
-    ) -> Option<Past> {
-        let shown =
-            |(value, revision): (&str, u64)| Shown::from([("k".into(), (value.into(), revision))]);
-        if past.shown.is_empty() {
-            past.shown = shown(("first", 2));
+    ) -> Option<Checkpoint> {
+        let state = |(value, revision): (&str, u64)| {
+            KeyValues::from([("k".into(), (value.into(), revision))])
+        };
+        if checkpoint.state.is_empty() {
+            checkpoint.state = state(("first", 2));
         }
         let history = History {
             operations,
             watched,
         };
-        let checked = || check(past, history, shown(last), &mut Found::default());
+        let checked = || check(checkpoint, history, state(last), &mut Stats::default());
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(checked)).ok()
     }
 
     #[test]
-    fn good_histories_pass_and_each_sort_of_bad_one_does_not() {
+    fn accepts_linearizable_histories_and_rejects_violations() {
         let a = || operation(Some("a"), (0, 10), Some(("a", 5)));
         let lost = || operation(Some("b"), (12, 90), None);
         let read = |span, value, revision| operation(None, span, Some((value, revision)));
@@ -281,24 +294,24 @@ mod tests {
             vec![a(), read((11, 12), "a", 5)],
             // Concurrent with the write: either value.
             vec![a(), read((3, 4), "first", 2), read((5, 6), "a", 5)],
-            // Without answer, in effect later, or never.
+            // A write with an unknown outcome takes effect later, or never.
             vec![a(), lost(), read((20, 30), "a", 5), read((31, 40), "b", 7)],
             vec![a(), lost(), read((20, 30), "a", 5)],
         ];
         for (idx, operations) in good.into_iter().enumerate() {
             let last = if idx == 2 { ("b", 7) } else { ("a", 5) };
-            assert!(holds(operations, Vec::new(), last), "good {idx}");
+            assert!(is_valid(operations, Vec::new(), last), "good {idx}");
         }
         let bad = [
-            // Stale.
+            // A stale read.
             vec![a(), read((11, 12), "first", 2)],
-            // Back in time, though the write had no answer.
+            // Reads go back in time after seeing a write with an unknown outcome.
             vec![a(), lost(), read((20, 30), "b", 7), read((31, 40), "a", 5)],
-            // In effect before it was asked for.
+            // A write takes effect before it was sent.
             vec![a(), lost(), read((20, 30), "b", 4)],
-            // One value twice.
+            // One value appears at two revisions.
             vec![a(), lost(), read((20, 30), "b", 6), read((31, 40), "b", 7)],
-            // Another value than was written.
+            // The response has a different value than was written.
             vec![operation(Some("a"), (0, 10), Some(("c", 5)))],
         ];
         for (idx, operations) in bad.into_iter().enumerate() {
@@ -307,52 +320,52 @@ mod tests {
             } else {
                 ("b", 7)
             };
-            assert!(!holds(operations, Vec::new(), last), "bad {idx}");
+            assert!(!is_valid(operations, Vec::new(), last), "bad {idx}");
         }
         assert!(
-            !holds(vec![a()], Vec::new(), ("first", 2)),
-            "lost at the end"
+            !is_valid(vec![a()], Vec::new(), ("first", 2)),
+            "a lost write must be detected"
         );
     }
 
     #[test]
-    fn what_one_history_leaves_open_the_next_one_closes() {
+    fn pending_write_may_take_effect_in_the_next_history() {
         let read = |value, revision| vec![operation(None, (3, 4), Some((value, revision)))];
-        let past = || {
+        let checkpoint = || {
             let a = operation(Some("a"), (1, 2), Some(("a", 5)));
             let lost = operation(Some("b"), (3, 90), None);
-            goes_on(Past::default(), vec![a, lost], Vec::new(), ("a", 5)).unwrap()
+            next_checkpoint(Checkpoint::default(), vec![a, lost], Vec::new(), ("a", 5)).unwrap()
         };
-        assert_eq!(past().open.len(), 1);
-        let next = goes_on(past(), read("b", 7), Vec::new(), ("b", 7)).unwrap();
-        assert!(next.open.is_empty(), "it took effect");
-        // Once and for all.
-        assert!(goes_on(next, read("b", 9), Vec::new(), ("b", 9)).is_none());
+        assert_eq!(checkpoint().pending.len(), 1);
+        let next = next_checkpoint(checkpoint(), read("b", 7), Vec::new(), ("b", 7)).unwrap();
+        assert!(next.pending.is_empty(), "the write is no longer pending");
+        // It cannot take effect a second time.
+        assert!(next_checkpoint(next, read("b", 9), Vec::new(), ("b", 9)).is_none());
         for (value, revision) in [("first", 2), ("c", 8)] {
-            let next = goes_on(past(), read(value, revision), Vec::new(), ("a", 5));
+            let next = next_checkpoint(checkpoint(), read(value, revision), Vec::new(), ("a", 5));
             assert!(next.is_none(), "{value} at {revision}");
         }
     }
 
     #[test]
-    fn a_watch_has_each_event_once_and_in_order() {
+    fn watch_must_see_each_event_once_and_in_order() {
         let event = |revision, value: &str| (revision, "k".to_owned(), value.to_owned());
         let write =
             |value, revision| operation(Some(value), (revision, revision), Some((value, revision)));
         let writes = || vec![write("a", 5), write("b", 6), write("c", 8)];
-        let watched = |events| Watched {
+        let watched = |events| WatchSegment {
             after: 4,
             to: 8,
             events,
         };
         let all = || vec![event(5, "a"), event(6, "b"), event(8, "c")];
-        assert!(holds(writes(), vec![watched(all())], ("c", 8)));
+        assert!(is_valid(writes(), vec![watched(all())], ("c", 8)));
         let (mut gap, mut twice, mut mixed) = (all(), all(), all());
         gap.remove(1);
         twice.push(event(8, "c"));
         mixed.swap(0, 1);
         for events in [gap, twice, mixed] {
-            assert!(!holds(writes(), vec![watched(events)], ("c", 8)));
+            assert!(!is_valid(writes(), vec![watched(events)], ("c", 8)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Clients of a cluster under faults: they write values that nobody else writes, read, and watch, and note what they were told.
+//! The client workload during faults: it writes unique values, reads and watches, and records a history.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,45 +8,43 @@ use bytes::Bytes;
 use kontiki::https::{Client, Connection};
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_tests::eventually;
+use kontiki_tests::{CONFIG_MAPS, eventually};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::check::{History, Operation, Outcome, Shown, Watched};
-use super::replicas::Known;
+use super::check::{History, KeyValues, Operation, Outcome, WatchSegment};
+use super::replicas::ReplicaClients;
 
-/// Readers and writers.
+/// Number of clients that read and write.
 const CLIENTS: u64 = 6;
 const WATCHES: u64 = 2;
 const KEYS: u64 = 4;
-const PATH: &str = "/api/v1/namespaces/default/configmaps";
-/// Whom every watch selects by: other ConfigMaps are not ours.
+/// Distinguishes the workload's ConfigMaps from others.
 const LABEL: &str = "chaos";
-/// After this long an outcome is unknown.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Wait after a refusal: a replica that takes nothing says so at once, and would fill the history with it.
-const PAUSE: Duration = Duration::from_millis(50);
+/// After this timeout, an operation's outcome is unknown.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Backoff after an error response. A replica that cannot serve fails fast, which would flood the history.
+const BACKOFF: Duration = Duration::from_millis(50);
 
-/// What clients note.
-struct Log {
-    /// Of the load; nobody writes a value twice.
-    number: usize,
+/// State shared by all clients.
+struct Recorder {
+    /// The round, which is part of every value so that values are unique.
+    round: usize,
     clock: AtomicU64,
     /// Operations with a known outcome.
-    answered: AtomicU64,
-    /// Set at the end.
+    completed: AtomicU64,
     stop: AtomicBool,
     history: Mutex<History>,
 }
 
-/// Clients at work.
-pub struct Load {
-    log: Arc<Log>,
-    working: Vec<JoinHandle<()>>,
+/// The running clients.
+pub struct Workload {
+    recorder: Arc<Recorder>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
-impl Log {
+impl Recorder {
     fn now(&self) -> u64 {
         self.clock.fetch_add(1, Ordering::SeqCst)
     }
@@ -56,41 +54,41 @@ impl Log {
     }
 }
 
-impl Load {
-    /// Sends clients to all replicas that are known.
-    pub fn start(number: usize, known: &Known) -> Self {
-        let log = Arc::new(Log {
-            number,
-            // What was before is at 0.
+impl Workload {
+    /// Starts the clients, which spread over all replicas.
+    pub fn start(round: usize, replicas: &ReplicaClients) -> Self {
+        let recorder = Arc::new(Recorder {
+            round,
+            // Time 0 is reserved for operations of earlier rounds.
             clock: AtomicU64::new(1),
-            answered: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
             stop: AtomicBool::new(false),
             history: Mutex::default(),
         });
-        let mut working = Vec::new();
+        let mut tasks = Vec::new();
         for id in 0..CLIENTS {
-            let work = work(id, known.clone(), log.clone());
-            working.push(spawn(TaskKind::Command, work));
+            let work = work(id, replicas.clone(), recorder.clone());
+            tasks.push(spawn(TaskKind::Command, work));
         }
         for _ in 0..WATCHES {
-            let watch = watch(known.clone(), log.clone());
-            working.push(spawn(TaskKind::Command, watch));
+            let watch = watch(replicas.clone(), recorder.clone());
+            tasks.push(spawn(TaskKind::Command, watch));
         }
-        Self { log, working }
+        Self { recorder, tasks }
     }
 
-    /// How many operations had an answer so far.
-    pub fn n_answered(&self) -> u64 {
-        self.log.answered.load(Ordering::SeqCst)
+    /// Number of operations that have succeeded so far.
+    pub fn completed(&self) -> u64 {
+        self.recorder.completed.load(Ordering::SeqCst)
     }
 
-    /// Calls them back; what they noted.
+    /// Stops the clients and returns their history.
     pub async fn end(self) -> History {
-        self.log.stop.store(true, Ordering::SeqCst);
-        for client in self.working {
+        self.recorder.stop.store(true, Ordering::SeqCst);
+        for client in self.tasks {
             client.await.unwrap();
         }
-        std::mem::take(&mut *self.log.history.lock().unwrap())
+        std::mem::take(&mut *self.recorder.history.lock().unwrap())
     }
 }
 
@@ -107,75 +105,76 @@ fn key(n: u64) -> String {
 }
 
 /// Value and revision of a ConfigMap.
-fn told(object: &Value) -> Option<(String, u64)> {
+fn value_and_revision(object: &Value) -> Option<(String, u64)> {
     let revision = object["metadata"]["resourceVersion"].as_str()?;
     let value = object["data"]["value"].as_str()?;
     Some((value.to_owned(), revision.parse().ok()?))
 }
 
-/// Makes the keys that are then updated.
+/// Creates the keys that the workload updates.
 pub async fn prepare(clients: &[Client]) {
     for n in 0..KEYS {
         let mut connection = clients[0].connect().await.unwrap();
-        let made = connection
-            .send("POST", PATH, object(&key(n), "first"))
+        let created = connection
+            .send("POST", CONFIG_MAPS, object(&key(n), "first"))
             .await;
-        assert_eq!(made.unwrap().code, 201);
+        assert_eq!(created.unwrap().code, 201);
     }
 }
 
-/// Reads and writes until told to stop, now at this replica, now at that.
-async fn work(id: u64, known: Known, log: Arc<Log>) {
+/// Reads and writes until stopped, switching between random replicas.
+async fn work(id: u64, replicas: ReplicaClients, recorder: Arc<Recorder>) {
     let mut n = 0;
-    while !log.stopped() {
-        let client = any(&known);
-        let Ok(Ok(mut connection)) = timeout(PATIENCE, client.connect()).await else {
-            tokio::time::sleep(PAUSE).await;
+    while !recorder.stopped() {
+        let client = random_client(&replicas);
+        let Ok(Ok(mut connection)) = timeout(TIMEOUT, client.connect()).await else {
+            tokio::time::sleep(BACKOFF).await;
             continue;
         };
         for _ in 0..SystemRandom.below(50) {
             n += 1;
             let key = key(SystemRandom.below(KEYS));
-            let value = (SystemRandom.below(2) == 0).then(|| format!("{}-{id}-{n}", log.number));
-            if log.stopped() || !once(&mut connection, key, value, &log).await {
+            let value =
+                (SystemRandom.below(2) == 0).then(|| format!("{}-{id}-{n}", recorder.round));
+            if recorder.stopped() || !perform(&mut connection, key, value, &recorder).await {
                 break;
             }
         }
     }
 }
 
-/// A client of some replica.
-pub fn any(known: &Known) -> Client {
-    let known = known.lock().unwrap();
-    known[SystemRandom.below(known.len() as u64) as usize].clone()
+/// A client for a random replica.
+pub fn random_client(replicas: &ReplicaClients) -> Client {
+    let replicas = replicas.lock().unwrap();
+    replicas[SystemRandom.below(replicas.len() as u64) as usize].clone()
 }
 
-/// One operation; false when its connection is of no use any more.
-async fn once(
+/// Performs and records one operation. Returns false if the connection is no longer usable.
+async fn perform(
     connection: &mut Connection,
     key: String,
     written: Option<String>,
-    log: &Log,
+    recorder: &Recorder,
 ) -> bool {
-    let path = format!("{PATH}/{key}");
+    let path = format!("{CONFIG_MAPS}/{key}");
     let (method, body) = match &written {
         Some(value) => ("PUT", object(&key, value)),
         None => ("GET", Bytes::new()),
     };
-    let begun = log.now();
-    let answer = timeout(PATIENCE, connection.send(method, &path, body)).await;
-    let ended = log.now();
-    let (outcome, usable) = match answer {
-        Ok(Ok(answer)) if answer.code == 200 => {
-            let object = serde_json::from_slice(&answer.body).unwrap();
-            let (value, revision) = told(&object).unwrap();
-            log.answered.fetch_add(1, Ordering::SeqCst);
+    let started = recorder.now();
+    let response = timeout(TIMEOUT, connection.send(method, &path, body)).await;
+    let ended = recorder.now();
+    let (outcome, usable) = match response {
+        Ok(Ok(response)) if response.code == 200 => {
+            let object = serde_json::from_slice(&response.body).unwrap();
+            let (value, revision) = value_and_revision(&object).unwrap();
+            recorder.completed.fetch_add(1, Ordering::SeqCst);
             (Outcome::Done { value, revision }, true)
         }
-        // A refusal for overload or an election; a write may have gone through before it.
-        Ok(Ok(answer)) => {
-            assert_ne!(answer.code, 404, "nobody deleted {key}");
-            tokio::time::sleep(PAUSE).await;
+        // An error due to overload or an election. A write may still have been committed.
+        Ok(Ok(response)) => {
+            assert_ne!(response.code, 404, "{key} vanished");
+            tokio::time::sleep(BACKOFF).await;
             (Outcome::Unknown, true)
         }
         Ok(Err(_)) | Err(_) => (Outcome::Unknown, false),
@@ -183,60 +182,60 @@ async fn once(
     let operation = Operation {
         key,
         written,
-        begun,
+        started,
         ended,
         outcome,
     };
-    log.history.lock().unwrap().operations.push(operation);
+    recorder.history.lock().unwrap().operations.push(operation);
     usable
 }
 
-/// Watches until told to stop; after each break at another replica, from where it was.
-async fn watch(known: Known, log: Arc<Log>) {
-    let mut piece: Option<Watched> = None;
-    while !log.stopped() {
+/// Watches until stopped. After each disconnect it resumes from its last revision at a random replica.
+async fn watch(replicas: ReplicaClients, recorder: Arc<Recorder>) {
+    let mut segment: Option<WatchSegment> = None;
+    while !recorder.stopped() {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        let client = &any(&known);
-        let mut now = match piece.take() {
-            Some(piece) => piece,
-            None => match start(client).await {
-                Some(from) => Watched::from(from),
+        let client = &random_client(&replicas);
+        let mut now = match segment.take() {
+            Some(segment) => segment,
+            None => match list_revision(client).await {
+                Some(from) => WatchSegment::from(from),
                 None => continue,
             },
         };
-        if follow(client, &mut now, &log).await {
-            piece = Some(now);
+        if follow(client, &mut now, &recorder).await {
+            segment = Some(now);
         } else {
-            log.history.lock().unwrap().watched.push(now);
+            recorder.history.lock().unwrap().watched.push(now);
         }
     }
-    log.history.lock().unwrap().watched.extend(piece);
+    recorder.history.lock().unwrap().watched.extend(segment);
 }
 
-async fn start(client: &Client) -> Option<u64> {
-    let list = timeout(PATIENCE, client.get(PATH)).await.ok()?.ok()?;
+async fn list_revision(client: &Client) -> Option<u64> {
+    let list = timeout(TIMEOUT, client.get(CONFIG_MAPS)).await.ok()?.ok()?;
     let list: Value = serde_json::from_slice(&list.body).ok()?;
     list["metadata"]["resourceVersion"].as_str()?.parse().ok()
 }
 
-/// Follows one connection to its end; false when history is gone and a new list is needed.
-async fn follow(client: &Client, piece: &mut Watched, log: &Log) -> bool {
-    let from = piece.to;
+/// Watches until the connection ends. Returns false if the revision was compacted and a new list is needed.
+async fn follow(client: &Client, segment: &mut WatchSegment, recorder: &Recorder) -> bool {
+    let from = segment.to;
     let path = format!(
-        "{PATH}?watch=true&labelSelector={LABEL}&resourceVersion={from}&allowWatchBookmarks=true"
+        "{CONFIG_MAPS}?watch=true&labelSelector={LABEL}&resourceVersion={from}&allowWatchBookmarks=true"
     );
-    let Ok(Ok(mut connection)) = timeout(PATIENCE, client.connect()).await else {
+    let Ok(Ok(mut connection)) = timeout(TIMEOUT, client.connect()).await else {
         return true;
     };
-    let mut lines = match timeout(PATIENCE, connection.stream(&path)).await {
+    let mut lines = match timeout(TIMEOUT, connection.stream(&path)).await {
         Ok(Ok(lines)) => lines,
-        // 410 here too means that history is gone.
-        Ok(Err(refusal)) => return !refusal.to_string().ends_with("410"),
+        // A 410 response also means that the revision was compacted.
+        Ok(Err(error)) => return !error.to_string().ends_with("410"),
         Err(_) => return true,
     };
-    while !log.stopped() {
-        // A paused replica says nothing and does not hang up either.
-        let Ok(Ok(Some(line))) = timeout(PATIENCE, lines.next_line()).await else {
+    while !recorder.stopped() {
+        // A paused replica neither sends nor closes the connection.
+        let Ok(Ok(Some(line))) = timeout(TIMEOUT, lines.next_line()).await else {
             return true;
         };
         let event: Value = serde_json::from_slice(&line).unwrap();
@@ -244,26 +243,26 @@ async fn follow(client: &Client, piece: &mut Watched, log: &Log) -> bool {
             "ERROR" => return event["object"]["code"] != 410,
             "BOOKMARK" => {
                 let revision = event["object"]["metadata"]["resourceVersion"].as_str();
-                piece.to = revision.unwrap().parse().unwrap();
+                segment.to = revision.unwrap().parse().unwrap();
             }
             _ => {
                 let object = &event["object"];
-                let (value, revision) = told(object).unwrap();
+                let (value, revision) = value_and_revision(object).unwrap();
                 let key = object["metadata"]["name"].as_str().unwrap().to_owned();
-                piece.events.push((revision, key, value));
-                piece.to = revision;
+                segment.events.push((revision, key, value));
+                segment.to = revision;
             }
         }
     }
     true
 }
 
-/// What all replicas show: the same, once all that was on its way has arrived.
-pub async fn shown(clients: &[Client]) -> Shown {
-    eventually("all replicas show the same", || async {
+/// Waits until all replicas return the same state, and returns it.
+pub async fn state(clients: &[Client]) -> KeyValues {
+    eventually("all replicas return the same state", || async {
         let mut all = Vec::new();
         for client in clients {
-            all.push(shown_by(client).await?);
+            all.push(read_state(client).await?);
         }
         let is_same = all.windows(2).all(|pair| pair[0] == pair[1]);
         all.pop().filter(|_| is_same)
@@ -271,11 +270,16 @@ pub async fn shown(clients: &[Client]) -> Shown {
     .await
 }
 
-async fn shown_by(client: &Client) -> Option<Shown> {
-    let path = format!("{PATH}?labelSelector={LABEL}");
-    let list = timeout(PATIENCE, client.get(&path)).await.ok()?.ok()?;
+async fn read_state(client: &Client) -> Option<KeyValues> {
+    let path = format!("{CONFIG_MAPS}?labelSelector={LABEL}");
+    let list = timeout(TIMEOUT, client.get(&path)).await.ok()?.ok()?;
     let list = list.json().ok()?;
     let items = list["items"].as_array()?.iter();
-    let item = |item: &Value| Some((item["metadata"]["name"].as_str()?.to_owned(), told(item)?));
+    let item = |item: &Value| {
+        Some((
+            item["metadata"]["name"].as_str()?.to_owned(),
+            value_and_revision(item)?,
+        ))
+    };
     items.map(item).collect()
 }

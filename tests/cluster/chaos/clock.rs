@@ -1,31 +1,30 @@
-//! Wall clocks of replicas, each as wrong as a test wants it, and changed while the replica runs (`clock.c`).
+//! Skews a replica's wall clock while it runs, through the preloaded library `clock.c`.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::machine::must;
+use kontiki_tests::run_checked;
 
-/// The clock of one replica.
 pub struct Clock {
     library: PathBuf,
     path: PathBuf,
     file: File,
 }
 
-/// Makes the library that all of them take.
-pub fn compile(folder: &Path) -> PathBuf {
+/// Compiles the preload library.
+pub fn compile(dir: &Path) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/chaos/clock.c");
-    let library = folder.join("clock.so");
+    let library = dir.join("clock.so");
     let mut compiler = Command::new("cc");
     compiler.args(["-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o"]);
-    must(compiler.arg(&library).arg(source));
+    run_checked(compiler.arg(&library).arg(source));
     library
 }
 
 impl Clock {
-    /// One that is right, in a file of its own.
+    /// Creates a clock without skew, whose offset is stored in `path`.
     pub fn new(library: &Path, path: PathBuf) -> Self {
         let clock = Self {
             library: library.to_owned(),
@@ -36,14 +35,14 @@ impl Clock {
         clock
     }
 
-    /// Puts it ahead, or back.
+    /// Sets the offset from real time.
     pub fn set(&self, seconds: i64) {
-        // Never shorter than it was: the replica has it mapped.
+        // Write in place and never truncate: the replica has the file mapped.
         self.file.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
     }
 
-    /// Has a program look at it.
-    pub fn give(&self, command: &mut Command) {
+    /// Makes `command` use this clock.
+    pub fn apply_to(&self, command: &mut Command) {
         command
             .env("LD_PRELOAD", &self.library)
             .env("KONTIKI_CHAOS_CLOCK", &self.path);
@@ -55,12 +54,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_believes_its_clock() {
-        let folder = tempfile::tempdir().unwrap();
-        let library = compile(folder.path());
-        let clock = Clock::new(&library, folder.path().join("clock"));
+    fn preloaded_program_sees_the_skewed_clock() {
+        let dir = tempfile::tempdir().unwrap();
+        let library = compile(dir.path());
+        let clock = Clock::new(&library, dir.path().join("clock"));
         let mut program = Command::new("date");
-        clock.give(program.arg("+%Y"));
+        clock.apply_to(program.arg("+%Y"));
         let mut year = || {
             let output = program.output().unwrap();
             let text = String::from_utf8(output.stdout).unwrap();

@@ -10,24 +10,23 @@ use super::switch::{API, GATEWAY_SLOT};
 
 const NAME: &str = "gateway";
 
-/// The gateway.
 pub struct Gateway {
     /// The command that `kontiki token create` has printed.
     pub join: Vec<String>,
-    folder: PathBuf,
+    dir: PathBuf,
     logs: Logs,
     machine: Machine,
     process: Option<Child>,
 }
 
 impl Gateway {
-    /// Joins a gateway of a build.
+    /// Starts `program` as a gateway and joins it to the cluster.
     pub async fn start(replicas: &Replicas, program: &Path) -> Self {
-        let folder = replicas.folder().join(NAME);
-        std::fs::create_dir(&folder).unwrap();
+        let dir = replicas.dir().join(NAME);
+        std::fs::create_dir(&dir).unwrap();
         let mut gateway = Self {
-            join: replicas.join_command(NAME, &folder).await,
-            folder,
+            join: replicas.join_command(NAME, &dir).await,
+            dir,
             logs: replicas.logs.clone(),
             machine: Machine::boot(&NETWORK, &replicas.switch, GATEWAY_SLOT),
             process: None,
@@ -36,12 +35,11 @@ impl Gateway {
         gateway
     }
 
-    /// Its `host:port`.
     pub fn endpoint(&self) -> String {
         format!("{}:{API}", self.machine.ip)
     }
 
-    /// Kills the process, if there is one, and starts another one.
+    /// Kills the process, if it runs, and starts `program`.
     pub fn replace(&mut self, program: &Path) {
         self.kill();
         let mut command = self.machine.command(program);
@@ -49,7 +47,7 @@ impl Gateway {
             .args(&self.join)
             .args(["--name", NAME, "--host", &self.machine.ip.to_string()])
             .arg("--data-dir")
-            .arg(self.folder.join("data"))
+            .arg(self.dir.join("data"))
             .stdout(Stdio::null())
             .stderr(self.logs.open(NAME));
         self.process = Some(command.spawn().unwrap());

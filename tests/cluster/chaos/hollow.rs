@@ -1,23 +1,22 @@
-//! Agents of hollow nodes: sessions and pod workers are real, containers are gone with the process, as with a machine.
+//! Agents with hollow nodes. Sessions and pod workers are real; containers are simulated, and are lost with the process.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
 
 use super::logs::Logs;
-use super::machine::with_test;
+use super::machine::child_command;
 
-/// Nodes of one process.
+/// Hollow nodes per agent process.
 const NODES: u32 = 3;
 
-/// One process.
-pub struct Hollow {
+/// One agent process.
+pub struct HollowAgent {
     name: String,
     logs: Logs,
     process: Child,
 }
 
-impl Hollow {
-    /// Starts one of a build.
+impl HollowAgent {
     pub fn start(name: String, program: &Path, kubeconfig: &Path, logs: Logs) -> Self {
         let process = run(&name, program, kubeconfig, &logs);
         Self {
@@ -27,12 +26,11 @@ impl Hollow {
         }
     }
 
-    /// Its nodes.
     pub fn nodes(&self) -> impl Iterator<Item = String> {
         (0..NODES).map(move |idx| format!("{}-{idx}", self.name))
     }
 
-    /// Kills it and starts another one, of a build that may be another.
+    /// Kills the process and starts `program`, which may be another build.
     pub fn replace(&mut self, program: &Path, kubeconfig: &Path) {
         self.kill();
         self.process = run(&self.name, program, kubeconfig, &self.logs);
@@ -44,14 +42,14 @@ impl Hollow {
     }
 }
 
-impl Drop for Hollow {
+impl Drop for HollowAgent {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
 fn run(name: &str, program: &Path, kubeconfig: &Path, logs: &Logs) -> Child {
-    let mut command = with_test(program);
+    let mut command = child_command(program);
     command
         .args(["agent", "--node-name", name])
         .args(["--hollow", &NODES.to_string(), "--kubeconfig"])

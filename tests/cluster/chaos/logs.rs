@@ -1,25 +1,24 @@
-//! What all processes say, in one folder that does not grow without end.
+//! The log files of all processes in a run.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-/// Lines that are shown of each when a run fails.
+/// Lines printed from the end of each log when a run fails.
 const LINES: usize = 15;
 
-/// The folder.
+/// The log directory.
 #[derive(Debug, Clone)]
 pub struct Logs(PathBuf);
 
 impl Logs {
-    /// Makes it.
     pub fn new(parent: &Path) -> Self {
-        let folder = parent.join("logs");
-        std::fs::create_dir(&folder).unwrap();
-        Self(folder)
+        let dir = parent.join("logs");
+        std::fs::create_dir(&dir).unwrap();
+        Self(dir)
     }
 
-    /// Where a process goes on writing.
+    /// Opens the log of a process for appending.
     pub fn open(&self, name: &str) -> Stdio {
         let file = File::options()
             .append(true)
@@ -28,7 +27,7 @@ impl Logs {
         file.unwrap().into()
     }
 
-    /// The lines of a process that contain a text.
+    /// The lines of a log that contain `text`.
     pub fn lines(&self, name: &str, text: &str) -> Vec<String> {
         let log = std::fs::read_to_string(self.0.join(name)).unwrap_or_default();
         let lines = log.lines().filter(|line| line.contains(text));
@@ -40,9 +39,9 @@ impl Logs {
         entries.map(|entry| entry.path())
     }
 
-    /// Forgets everything: after a time that went well nobody reads it.
-    pub fn forget(&self) {
-        // Whoever writes appends, and so begins anew.
+    /// Empties all logs. Called after a successful round, so that a long run does not fill the disk.
+    pub fn truncate(&self) {
+        // The processes append, so they continue at the start of the emptied file.
         for log in self.all() {
             File::options()
                 .write(true)
@@ -53,8 +52,7 @@ impl Logs {
         }
     }
 
-    /// Prints the end of each.
-    pub fn show(&self) {
+    pub fn print_tails(&self) {
         for path in self.all() {
             let log = std::fs::read(&path).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);

@@ -1,5 +1,5 @@
-//! Machines within this one: a network each, and processes and mounts as well if asked for. All of it is gone with the machine,
-//! whatever ran there, and every machine with the test, also with one that is killed.
+//! Simulated machines, built from a network namespace and optionally PID and mount namespaces. Dropping a machine removes all
+//! of it, and every machine dies with the test process, even if that is killed.
 
 use std::ffi::OsStr;
 use std::io::Read as _;
@@ -7,28 +7,29 @@ use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
+use kontiki_tests::run_checked;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::switch::Switch;
 
-/// What of a machine is its own.
-pub struct Own {
+/// The set of namespaces that a machine has.
+pub struct Namespaces {
     unshare: &'static [&'static str],
     enter: &'static [&'static str],
-    /// Says that the machine is there, and stays.
+    /// A shell script that prints a line once the namespaces exist, and then keeps them alive.
     first: &'static str,
 }
 
-/// The network. Processes are the test's, for signals and debuggers.
-pub const NETWORK: Own = Own {
+/// Only a network namespace. Processes stay visible to the test, for signals and debuggers.
+pub const NETWORK: Namespaces = Namespaces {
     unshare: &["--net"],
     enter: &["--net"],
     first: "echo; exec sleep infinity",
 };
 
-/// Processes and mounts too: they end with the machine, as when somebody pulls the plug.
-pub const ALL: Own = Own {
+/// Also PID and mount namespaces, so that all processes die with the machine, as in a power loss.
+pub const ALL: Namespaces = Namespaces {
     unshare: &[
         "--net",
         "--mount",
@@ -38,59 +39,52 @@ pub const ALL: Own = Own {
         "--kill-child",
     ],
     enter: &["--net", "--mount", "--pid"],
-    // Not exec: a first process has to reap what others leave behind, and a shell does.
+    // No `exec`: PID 1 must reap orphans, which the shell does.
     first: "echo; while :; do sleep 1000; done",
 };
 
-impl Own {
+impl Namespaces {
     /// Starts the process that holds the namespaces, and waits until they exist.
     pub fn start(&self) -> Child {
-        let mut holder = with_test("unshare")
+        let mut holder = child_command("unshare")
             .args(self.unshare)
             .args(["sh", "-c", self.first])
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let mut word = [0];
+        let mut byte = [0];
         let stdout = holder.stdout.as_mut().unwrap();
-        stdout.read_exact(&mut word).unwrap();
+        stdout.read_exact(&mut byte).unwrap();
         holder
     }
 }
 
-/// A machine that is on.
+/// A running machine.
 pub struct Machine {
     holder: Child,
-    /// The first of its processes.
+    /// The first process in its namespaces.
     pub first: Pid,
     enter: &'static [&'static str],
     switch: Arc<Switch>,
-    /// Its port of the switch, which is the slot of its first address.
+    /// Its port on the switch, numbered after the slot of its first address.
     pub port: u8,
     pub ip: Ipv4Addr,
 }
 
-/// A program that ends with the test.
-pub fn with_test(program: impl AsRef<OsStr>) -> Command {
+/// A command whose process is killed when the test process dies.
+pub fn child_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]).arg(program);
     command
 }
 
-/// Runs a program that must succeed.
-pub fn must(command: &mut Command) {
-    let output = command.output().unwrap();
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {complaint}");
-}
-
-/// Runs `ip` on this machine.
+/// Runs `ip` on the host.
 pub fn ip(args: &str) {
-    must(Command::new("ip").args(args.split(' ')));
+    run_checked(Command::new("ip").args(args.split(' ')));
 }
 
-/// The process that a program has forked and waits for.
+/// The PID of the only child of `process`.
 fn child_of(process: &Child) -> Option<Pid> {
     let id = process.id();
     let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).ok()?;
@@ -98,11 +92,11 @@ fn child_of(process: &Child) -> Option<Pid> {
 }
 
 impl Machine {
-    /// Switches one on, with the address of a slot.
-    pub fn boot(own: &Own, switch: &Arc<Switch>, slot: u8) -> Self {
-        let holder = own.start();
-        let first = if own.unshare.contains(&"--fork") {
-            child_of(&holder).expect("who spoke is its child")
+    /// Starts a machine with the address of `slot`.
+    pub fn boot(namespaces: &Namespaces, switch: &Arc<Switch>, slot: u8) -> Self {
+        let holder = namespaces.start();
+        let first = if namespaces.unshare.contains(&"--fork") {
+            child_of(&holder).expect("unshare has forked its child")
         } else {
             Pid::from_raw(holder.id().cast_signed())
         };
@@ -110,7 +104,7 @@ impl Machine {
         let mut machine = Self {
             holder,
             first,
-            enter: own.enter,
+            enter: namespaces.enter,
             switch: switch.clone(),
             port: slot,
             ip: Ipv4Addr::UNSPECIFIED,
@@ -129,13 +123,13 @@ impl Machine {
             format!("address add {}/24 dev eth0", self.ip),
             format!("route add default via {}", self.switch.hub()),
         ] {
-            must(self.command("ip").args(args.split(' ')));
+            run_checked(self.command("ip").args(args.split(' ')));
         }
     }
 
-    /// Leads its connections to a port of the replicas through the proxies.
+    /// Redirects its connections to the replicas' `port` through the proxies.
     pub fn divert(&self, port: u16) {
-        must(self.command("nft").arg(self.switch.diversion(port)));
+        run_checked(self.command("nft").arg(self.switch.diversion(port)));
     }
 
     /// Sets its port of the switch `up` or `down`.
@@ -144,9 +138,9 @@ impl Machine {
             .ip(&format!("link set port{} {state}", self.port));
     }
 
-    /// A program on the machine.
+    /// A command that runs on this machine.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = with_test("nsenter");
+        let mut command = child_command("nsenter");
         command
             .args(["--target", &self.first.to_string()])
             .args(self.enter)
@@ -154,11 +148,11 @@ impl Machine {
         command
     }
 
-    /// Kills a program of a machine that has processes of its own: what was started here is only its parent.
+    /// Kills a program in a machine's PID namespace. `process` is only its `nsenter` parent.
     pub fn kill(process: &mut Child) {
         if process.try_wait().unwrap().is_none() {
-            if let Some(own) = child_of(process) {
-                let _ = kill(own, Signal::SIGKILL);
+            if let Some(child) = child_of(process) {
+                let _ = kill(child, Signal::SIGKILL);
             }
             let _ = process.kill();
             process.wait().unwrap();
@@ -168,7 +162,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // The holder of a machine with processes of its own ends once all of these have.
+        // With a PID namespace, the holder exits once all processes in it have.
         let _ = kill(self.first, Signal::SIGKILL);
         let _ = self.holder.wait();
         self.switch.unplug(self.port);

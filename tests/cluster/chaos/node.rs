@@ -1,4 +1,4 @@
-//! A node with a Docker Engine of its own, on a machine that can lose its power.
+//! A node with its own Docker Engine, on a machine that can lose power.
 
 use std::ffi::OsStr;
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,43 +8,41 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki::local::docker;
-use kontiki_tests::{eventually_within, kontiki_binary};
+use kontiki_tests::{eventually_within, kontiki_binary, run_checked};
 
 use super::logs::Logs;
-use super::machine::{ALL, Machine, must};
+use super::machine::{ALL, Machine};
 use super::replicas::Replicas;
 use super::switch::{API, NODE_SLOT, Switch};
 
-/// Its name.
 pub const NAME: &str = "real";
-/// An engine takes a while to start, and to tidy up after its death.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// An engine is slow to start, especially when it cleans up after a crash.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The node.
 pub struct Node {
     switch: Arc<Switch>,
-    folder: PathBuf,
+    dir: PathBuf,
     logs: Logs,
     /// The command that `kontiki token create` has printed.
     pub join: Vec<String>,
-    /// The sessions in the log when the agent was started.
-    n_earlier_sessions: usize,
-    /// None without power.
+    /// Number of sessions in the log when the current agent started.
+    earlier_sessions: usize,
+    /// `None` while powered off.
     machine: Option<Machine>,
     engine: Option<Child>,
     agent: Option<Child>,
 }
 
 impl Node {
-    /// Starts an engine, gives it the images of the sample, and starts an agent of a build.
+    /// Starts an engine, loads the sample images into it, and starts `program` as the agent.
     pub async fn start(replicas: &Replicas, program: &Path) -> Self {
-        let folder = replicas.folder().join(NAME);
-        std::fs::create_dir(&folder).unwrap();
+        let dir = replicas.dir().join(NAME);
+        std::fs::create_dir(&dir).unwrap();
         let mut node = Self {
             switch: replicas.switch.clone(),
-            join: replicas.join_command("node", &folder).await,
-            n_earlier_sessions: 0,
-            folder,
+            join: replicas.join_command("node", &dir).await,
+            earlier_sessions: 0,
+            dir,
             logs: replicas.logs.clone(),
             machine: None,
             engine: None,
@@ -52,7 +50,7 @@ impl Node {
         };
         node.power_on().await;
         let mut load = Command::new(kontiki_binary());
-        must(
+        run_checked(
             load.args(["image", "sample"])
                 .env("DOCKER_HOST", node.host()),
         );
@@ -65,40 +63,40 @@ impl Node {
         if let Some(agent) = &mut self.agent {
             Machine::kill(agent);
         }
-        self.n_earlier_sessions = self.sessions().len();
+        self.earlier_sessions = self.sessions().len();
         let mut command = self.command(program);
         command
             .args(&self.join)
             .args(["--node-name", NAME, "--docker-host", &self.host()])
             .arg("--data-dir")
-            .arg(self.folder.join("agent"));
+            .arg(self.dir.join("agent"));
         self.agent = Some(self.run(command, "agent"));
     }
 
-    /// Kills the engine, which goes without a word to its containers, and waits for the next one.
+    /// Kills the engine without a graceful shutdown, and waits for its replacement.
     pub async fn crash_engine(&mut self) {
         if let Some(engine) = &mut self.engine {
             Machine::kill(engine);
         }
-        self.engine_answers().await;
+        self.wait_for_engine().await;
     }
 
-    /// Everything on the machine ends at once. Its disk is there when it is back.
+    /// Kills everything on the machine at once, and boots it again with the same disk.
     pub async fn lose_power(&mut self, program: &Path) {
         self.power_off();
         self.power_on().await;
         self.replace_agent(program);
     }
 
-    /// The lines in which agents have logged a new session.
+    /// The log lines that report a new agent session.
     fn sessions(&self) -> Vec<String> {
         self.logs.lines(&format!("{NAME}-agent"), "session open")
     }
 
     /// Waits until the agent that runs now has opened a session.
-    pub async fn opens_a_session(&self) {
-        eventually_within(PATIENCE, "the agent opens a session", || async {
-            (self.sessions().len() > self.n_earlier_sessions).then_some(())
+    pub async fn wait_for_session(&self) {
+        eventually_within(TIMEOUT, "the agent opens a session", || async {
+            (self.sessions().len() > self.earlier_sessions).then_some(())
         })
         .await;
     }
@@ -109,7 +107,7 @@ impl Node {
         latest.is_some_and(|line| line.contains(&format!("{replica}:{API}")))
     }
 
-    /// The folder in /proc of a running container's first process.
+    /// The `/proc` directory of a running container's main process.
     pub fn process_of(&self, container: &str) -> Option<PathBuf> {
         let mut inspect = Command::new("docker");
         inspect.args([
@@ -125,9 +123,12 @@ impl Node {
         Some(format!("/proc/{machine}/root/proc/{pid}").into())
     }
 
-    /// Where its agent speaks from.
     pub fn ip(&self) -> IpAddr {
-        self.machine.as_ref().expect("it has power").ip.into()
+        self.machine
+            .as_ref()
+            .expect("the node is powered off")
+            .ip
+            .into()
     }
 
     fn power_off(&mut self) {
@@ -144,11 +145,11 @@ impl Node {
         let machine = Machine::boot(&ALL, &self.switch, NODE_SLOT);
         machine.divert(API);
         self.machine = Some(machine);
-        self.engine_answers().await;
+        self.wait_for_engine().await;
     }
 
     fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let machine = self.machine.as_ref().expect("it has power");
+        let machine = self.machine.as_ref().expect("the node is powered off");
         machine.command(program)
     }
 
@@ -162,31 +163,30 @@ impl Node {
     }
 
     fn host(&self) -> String {
-        format!("unix://{}", self.folder.join("socket").display())
+        format!("unix://{}", self.dir.join("socket").display())
     }
 
     fn start_engine(&self) -> Child {
-        let at = |name: &str| self.folder.join(name);
+        let path = |name: &str| self.dir.join(name);
         let mut command = self.command("dockerd");
         command
             .arg("--data-root")
-            .arg(at("data"))
+            .arg(path("data"))
             .arg("--exec-root")
-            .arg(at("exec"))
+            .arg(path("exec"))
             .arg("--pidfile")
-            .arg(at("pid"))
+            .arg(path("pid"))
             .args(["--bridge=none", "--iptables=false", "--ip6tables=false"])
             .args(["--host", &self.host()]);
         self.run(command, "engine")
     }
 
-    /// Waits until the engine answers. It may fail over what the one before it left, and is started again, as by a service
-    /// manager.
-    async fn engine_answers(&mut self) {
+    /// Waits until the engine responds. It may exit on state left by a crash, so it is restarted, as systemd would do.
+    async fn wait_for_engine(&mut self) {
         let host = self.host();
-        eventually_within(PATIENCE, "the engine answers", || {
-            let has_ended = |engine: &mut Child| engine.try_wait().unwrap().is_some();
-            if self.engine.as_mut().is_none_or(has_ended) {
+        eventually_within(TIMEOUT, "the engine responds", || {
+            let has_exited = |engine: &mut Child| engine.try_wait().unwrap().is_some();
+            if self.engine.as_mut().is_none_or(has_exited) {
                 self.engine = Some(self.start_engine());
             }
             let host = host.clone();

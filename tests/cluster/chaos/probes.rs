@@ -1,5 +1,5 @@
-//! Clients that write and watch without pause, through the kubeconfig, through the gateway and from a pod. They show whether the
-//! cluster stays available, and measure for how long it did not.
+//! Availability probes: clients that write and watch continuously through the kubeconfig, through the gateway and from a pod,
+//! and measure the longest gap in service.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::node;
 use super::pods::send;
-use super::replicas::Known;
-use super::world::World;
+use super::replicas::ReplicaClients;
+use super::testbed::Testbed;
 
 const NAMESPACE: &str = "probes";
 const PATH: &str = "/api/v1/namespaces/probes/configmaps";
@@ -30,41 +30,40 @@ const SERVICE: &str = "https://10.96.0.1:443";
 const ROUTES: usize = 3;
 /// Writers, and as many watchers, on each route. The Service spreads them over the replicas.
 const CLIENTS: usize = 4;
-/// After this long a client gives up on a connection that is being opened, or on a write. A watch has no such limit.
+/// Timeout for connecting and for a write. Watches have none.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const WARM_UP_ROUNDS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(200);
-/// Below the 45 s after which client-go gives up on a connection: the cluster has to do better than that.
-const PATIENCE: Duration = Duration::from_secs(40);
+/// Shorter than the 45 s after which client-go drops a dead connection: the cluster must recover sooner.
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// A longer gap is printed with the failures that led to it.
 const EXPLAINED_GAP: Duration = Duration::from_secs(8);
 
 /// The longest time without progress, by route and kind of client.
 pub type Gaps = BTreeMap<String, Duration>;
 
-/// What one client has got done.
+/// The progress of one client.
 struct Progress {
     name: String,
-    /// Its last acknowledged write, or event.
-    succeeded: Option<Instant>,
-    /// The same, or the last end of its watch.
-    heard: Option<Instant>,
-    /// What has gone wrong since.
+    /// The time of its last acknowledged write or received event.
+    last_success: Option<Instant>,
+    /// Like `last_success`, but the end of a watch also counts.
+    last_contact: Option<Instant>,
+    /// Failures since `last_contact`.
     failures: Vec<String>,
     longest_gap: Duration,
 }
 
 type SharedProgress = Arc<Mutex<Progress>>;
 
-/// The clients at work.
 pub struct Probes {
     progress: Vec<SharedProgress>,
     stop: watch::Sender<bool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// Creates the pod, with the right to write in its namespace.
-pub async fn prepare(known: &Known) {
+/// Creates the client pod, permission for it to write in its namespace, and the ConfigMaps.
+pub async fn prepare(clients: &ReplicaClients) {
     let namespace = json!({ "metadata": { "name": NAMESPACE } });
     let binding = json!({
         "metadata": { "name": "edit" },
@@ -82,7 +81,7 @@ pub async fn prepare(known: &Known) {
         (bindings, binding),
         ("/api/v1/namespaces/probes/pods", pod),
     ];
-    // One for each writer, so that they do not conflict.
+    // One ConfigMap per writer, so that they do not conflict.
     let written = |idx| {
         (
             PATH,
@@ -92,7 +91,7 @@ pub async fn prepare(known: &Known) {
     objects.extend((0..ROUTES * CLIENTS).map(written));
     for (path, object) in objects {
         eventually(path, || async {
-            let code = send(known, "POST", path, object.to_string().into()).await?;
+            let code = send(clients, "POST", path, object.to_string().into()).await?;
             matches!(code, 201 | 409).then_some(())
         })
         .await;
@@ -100,23 +99,27 @@ pub async fn prepare(known: &Known) {
 }
 
 impl Probes {
-    /// Starts them, and waits until each has succeeded.
-    pub async fn start(world: &World) -> Self {
-        let by_kubeconfig = kubeconfig::read(&world.replicas.kubeconfig()).unwrap();
+    /// Starts the clients and waits until each has succeeded.
+    pub async fn start(testbed: &Testbed) -> Self {
+        let by_kubeconfig = kubeconfig::read(&testbed.replicas.kubeconfig()).unwrap();
         let (in_pod, network) =
-            eventually_within(6 * PATIENCE, "the pod runs", || pod(world)).await;
+            eventually_within(6 * TIMEOUT, "the pod runs", || pod(testbed)).await;
         let mut probes = Self {
             progress: Vec::new(),
             stop: watch::Sender::new(false),
             threads: Vec::new(),
         };
-        probes.add("gateway", by_kubeconfig.at(&world.gateway.endpoint()), None);
+        probes.add(
+            "gateway",
+            by_kubeconfig.at(&testbed.gateway.endpoint()),
+            None,
+        );
         probes.add("kubeconfig", by_kubeconfig, None);
         probes.add("pod", in_pod, Some(network));
         // Several rounds, because a connection that the holder of the virtual IP has only just accepted is not yet known to its
         // successor. Such a watch only ends by its client's keep-alive, and these clients have none.
         for _ in 0..WARM_UP_ROUNDS {
-            probes.succeed_again().await;
+            probes.wait_for_success().await;
         }
         // The time until the first success is not an outage.
         for progress in &probes.progress {
@@ -153,20 +156,20 @@ impl Probes {
     }
 
     /// Waits until every writer has had a write acknowledged, and every watcher an event, since now.
-    pub async fn succeed_again(&self) {
-        // Answers that are on their way say nothing about the time from now on.
+    pub async fn wait_for_success(&self) {
+        // Twice, because the first success may be a response that was already in flight.
         for _ in 0..2 {
             let since = Some(Instant::now());
             for progress in &self.progress {
-                let what = format!("a {} succeeds", progress.lock().unwrap().name);
+                let description = format!("a {} succeeds", progress.lock().unwrap().name);
                 let has_succeeded =
-                    || async { (progress.lock().unwrap().succeeded > since).then_some(()) };
-                eventually_within(PATIENCE, &what, has_succeeded).await;
+                    || async { (progress.lock().unwrap().last_success > since).then_some(()) };
+                eventually_within(TIMEOUT, &description, has_succeeded).await;
             }
         }
     }
 
-    /// Stops them, and adds what they have measured.
+    /// Stops the clients and merges their measurements into `gaps`.
     pub fn end(mut self, gaps: &mut Gaps) {
         self.stop.send_replace(true);
         for thread in self.threads.drain(..) {
@@ -184,20 +187,23 @@ impl Progress {
     fn new(name: String) -> SharedProgress {
         Arc::new(Mutex::new(Self {
             name,
-            succeeded: None,
-            heard: None,
+            last_success: None,
+            last_contact: None,
             failures: Vec::new(),
             longest_gap: Duration::ZERO,
         }))
     }
 
-    fn fail(&mut self, why: &str) {
-        let elapsed = self.heard.map(|at| at.elapsed()).unwrap_or_default();
-        self.failures.push(format!("{elapsed:.1?}: {why}"));
+    fn fail(&mut self, reason: &str) {
+        let elapsed = self.last_contact.map(|at| at.elapsed()).unwrap_or_default();
+        self.failures.push(format!("{elapsed:.1?}: {reason}"));
     }
 
-    fn hear(&mut self) {
-        let gap = self.heard.replace(Instant::now()).map(|at| at.elapsed());
+    fn record_contact(&mut self) {
+        let gap = self
+            .last_contact
+            .replace(Instant::now())
+            .map(|at| at.elapsed());
         let (gap, failures) = (gap.unwrap_or_default(), std::mem::take(&mut self.failures));
         self.longest_gap = self.longest_gap.max(gap);
         if gap > EXPLAINED_GAP {
@@ -206,18 +212,18 @@ impl Progress {
     }
 
     fn succeed(&mut self) {
-        self.hear();
-        self.succeeded = self.heard;
+        self.record_contact();
+        self.last_success = self.last_contact;
     }
 }
 
 /// The credentials that are mounted in the pod, and its network namespace.
-async fn pod(world: &World) -> Option<(Access, File)> {
-    let client = super::clients::any(&world.replicas.known);
+async fn pod(testbed: &Testbed) -> Option<(Access, File)> {
+    let client = super::clients::random_client(&testbed.replicas.shared_clients);
     let pod = client.get("/api/v1/namespaces/probes/pods/client").await;
     let pod: Value = pod.ok()?.json().ok()?;
     let id = pod["status"]["containerStatuses"][0]["containerID"].as_str()?;
-    let process = world.node.process_of(id.strip_prefix("docker://")?)?;
+    let process = testbed.node.process_of(id.strip_prefix("docker://")?)?;
     let secrets = process.join("root/var/run/secrets/kubernetes.io/serviceaccount");
     let read = |name| std::fs::read_to_string(Path::new(&secrets).join(name)).ok();
     let access = Access {
@@ -232,31 +238,31 @@ async fn pod(world: &World) -> Option<(Access, File)> {
 async fn connect(client: &Client, progress: &SharedProgress) -> Connection {
     loop {
         sleep(PAUSE).await;
-        let why = match timeout(REQUEST_TIMEOUT, client.connect()).await {
+        let reason = match timeout(REQUEST_TIMEOUT, client.connect()).await {
             Ok(Ok(connection)) => return connection,
             Ok(Err(error)) => error.root_cause().to_string(),
-            Err(_) => "no connection".to_owned(),
+            Err(_) => "connect timed out".to_owned(),
         };
-        progress.lock().unwrap().fail(&why);
+        progress.lock().unwrap().fail(&reason);
     }
 }
 
-/// Writes on one connection for as long as that stays open and answers, as client-go does.
+/// Reuses one connection for as long as it responds, like client-go.
 async fn write(client: &Client, progress: &SharedProgress, idx: usize) {
     let path = format!("{PATH}/probe-{idx}");
-    let fail = |why: String| progress.lock().unwrap().fail(&why);
+    let fail = |reason: String| progress.lock().unwrap().fail(&reason);
     loop {
         let mut connection = connect(client, progress).await;
         loop {
             let patch = json!({ "data": { "at": format!("{:?}", Instant::now()) } });
             let sending = connection.send("PATCH", &path, Bytes::from(patch.to_string()));
             match timeout(REQUEST_TIMEOUT, sending).await {
-                Ok(Ok(answer)) => match answer.check() {
+                Ok(Ok(response)) => match response.check() {
                     Ok(()) => progress.lock().unwrap().succeed(),
-                    Err(refusal) => fail(refusal.to_string()),
+                    Err(error) => fail(error.to_string()),
                 },
                 Ok(Err(error)) => break fail(format!("{error:#}")),
-                Err(_) => break fail("no answer".into()),
+                Err(_) => break fail("request timed out".into()),
             }
             sleep(2 * PAUSE).await;
         }
@@ -269,14 +275,14 @@ async fn follow(client: &Client, progress: &SharedProgress) {
     loop {
         let mut connection = connect(client, progress).await;
         if let Ok(Ok(mut events)) = timeout(REQUEST_TIMEOUT, connection.stream(&path)).await {
-            // The gaps between two watches are the writers' to measure.
-            progress.lock().unwrap().heard = Some(Instant::now());
+            // The time between two watches is not counted: the writers measure that.
+            progress.lock().unwrap().last_contact = Some(Instant::now());
             while let Ok(Some(event)) = events.next_line().await {
                 if event.starts_with(br#"{"type":"MODIFIED""#) {
                     progress.lock().unwrap().succeed();
                 }
             }
-            progress.lock().unwrap().hear();
+            progress.lock().unwrap().record_contact();
         }
     }
 }

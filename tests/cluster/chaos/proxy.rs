@@ -1,7 +1,7 @@
-//! Ways between replicas: each is a TCP proxy that can hold bytes back in one direction, delay them, or lose connections.
+//! TCP proxies between the machines, which can block one direction, add latency or drop connections.
 //!
-//! TCP brings everything in order, once. What is lost, late or out of order for those who talk by it is so because a connection
-//! broke: its last words arrive after those of its successor, or are said again there.
+//! TCP delivers in order and once, so applications see loss, reordering and duplicates only when a connection breaks: its last
+//! bytes arrive after those of its replacement, or are sent again there.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -15,117 +15,114 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-/// How much later the last words of a lost connection arrive: enough for a new one.
-const LATE: Duration = Duration::from_millis(500);
-/// How often it is looked whether a way is still cut.
-const HELD: Duration = Duration::from_millis(20);
-const PIECE_BYTES: usize = 64 << 10;
+/// Delay of the last chunk of a dropped connection: long enough for a new connection to overtake it.
+const LATE_DELIVERY: Duration = Duration::from_millis(500);
+/// How often a blocked chunk checks whether its link is still cut.
+const HOLD_POLL: Duration = Duration::from_millis(20);
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// How the ways are now.
+/// The faults that the proxies currently inject, and counts of their effects.
 #[derive(Debug, Default)]
-pub struct Weather {
-    /// Ways that nothing passes: from, to.
+pub struct NetworkFaults {
+    /// Blocked links, as (from, to).
     pub cut: BTreeSet<(IpAddr, IpAddr)>,
-    /// Longest delay of a piece; shorter ones overtake on other connections.
+    /// Longest random delay of a chunk.
     pub delay_ms: u64,
-    /// One piece in so many loses its connection; 0 for none.
-    pub loses_one_in: u64,
-    /// Pieces that were held back because their way was cut.
-    pub n_held: u64,
-    /// Pieces that were delayed.
-    pub n_delayed: u64,
-    /// Connections that were lost.
-    pub n_lost: u64,
+    /// One chunk in this many drops its connection; 0 disables this.
+    pub drop_one_in: u64,
+    /// Chunks that were held back because their link was cut.
+    pub held: u64,
+    pub delayed: u64,
+    pub dropped: u64,
 }
 
-/// Shared by all ways.
-pub type Shared = Arc<Mutex<Weather>>;
+pub type SharedFaults = Arc<Mutex<NetworkFaults>>;
 
-/// What becomes of a piece.
-enum Fate {
-    Passes,
-    Waits(Duration),
-    IsLost,
+/// What the proxy does with a chunk.
+enum Verdict {
+    Forward,
+    Delay(Duration),
+    Disconnect,
 }
 
-impl Weather {
-    /// Nothing is delayed or lost any more.
-    pub fn clear_up(&mut self) {
-        (self.delay_ms, self.loses_one_in) = (0, 0);
+impl NetworkFaults {
+    /// Stops delaying chunks and dropping connections.
+    pub fn heal(&mut self) {
+        (self.delay_ms, self.drop_one_in) = (0, 0);
     }
 
-    fn fate(&mut self) -> Fate {
-        if self.loses_one_in > 0 && SystemRandom.below(self.loses_one_in) == 0 {
-            self.n_lost += 1;
-            return Fate::IsLost;
+    fn verdict(&mut self) -> Verdict {
+        if self.drop_one_in > 0 && SystemRandom.below(self.drop_one_in) == 0 {
+            self.dropped += 1;
+            return Verdict::Disconnect;
         }
         if self.delay_ms > 0 {
-            self.n_delayed += 1;
-            return Fate::Waits(Duration::from_millis(SystemRandom.below(self.delay_ms + 1)));
+            self.delayed += 1;
+            return Verdict::Delay(Duration::from_millis(SystemRandom.below(self.delay_ms + 1)));
         }
-        Fate::Passes
+        Verdict::Forward
     }
 }
 
-/// Carries connections from one address to another until the test ends.
-pub async fn serve(listener: TcpListener, to: SocketAddr, weather: Shared) {
-    while let Ok((near, from)) = listener.accept().await {
-        let weather = weather.clone();
+/// Forwards accepted connections to `to` until the test ends.
+pub async fn serve(listener: TcpListener, to: SocketAddr, faults: SharedFaults) {
+    while let Ok((inbound, from)) = listener.accept().await {
+        let faults = faults.clone();
         spawn(TaskKind::Connection, async move {
-            let Ok(far) = TcpStream::connect(to).await else {
+            let Ok(outbound) = TcpStream::connect(to).await else {
                 return;
             };
             let (from, to) = (from.ip(), to.ip());
-            let _ = (near.set_nodelay(true), far.set_nodelay(true));
-            let ((near_read, near_write), (far_read, far_write)) =
-                (near.into_split(), far.into_split());
+            let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
+            let ((inbound_read, inbound_write), (outbound_read, outbound_write)) =
+                (inbound.into_split(), outbound.into_split());
             // Both ends close when either direction ends.
             tokio::select! {
-                () = carry(near_read, far_write, (from, to), &weather) => {}
-                () = carry(far_read, near_write, (to, from), &weather) => {}
+                () = forward(inbound_read, outbound_write, (from, to), &faults) => {}
+                () = forward(outbound_read, inbound_write, (to, from), &faults) => {}
             }
         });
     }
 }
 
-async fn carry(
+async fn forward(
     mut read: OwnedReadHalf,
     mut write: OwnedWriteHalf,
-    way: (IpAddr, IpAddr),
-    weather: &Shared,
+    link: (IpAddr, IpAddr),
+    faults: &SharedFaults,
 ) {
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let Ok(n_bytes @ 1..) = read.read(&mut piece).await else {
+        let Ok(len @ 1..) = read.read(&mut chunk).await else {
             return;
         };
-        let fate = weather.lock().unwrap().fate();
-        match fate {
-            Fate::Passes => {}
-            Fate::Waits(delay) => sleep(delay).await,
-            Fate::IsLost => {
+        let verdict = faults.lock().unwrap().verdict();
+        match verdict {
+            Verdict::Forward => {}
+            Verdict::Delay(delay) => sleep(delay).await,
+            Verdict::Disconnect => {
                 spawn(TaskKind::Connection, async move {
-                    sleep(LATE).await;
-                    // Whom it was meant for may have hung up.
-                    let _ = write.write_all(&piece[..n_bytes]).await;
+                    sleep(LATE_DELIVERY).await;
+                    // The receiver may have closed the connection.
+                    let _ = write.write_all(&chunk[..len]).await;
                 });
                 return;
             }
         }
-        hold(way, weather).await;
-        if write.write_all(&piece[..n_bytes]).await.is_err() {
+        hold(link, faults).await;
+        if write.write_all(&chunk[..len]).await.is_err() {
             return;
         }
     }
 }
 
-/// Waits until a way is not cut.
-async fn hold(way: (IpAddr, IpAddr), weather: &Shared) {
-    let is_cut = || weather.lock().unwrap().cut.contains(&way);
+/// Waits while `link` is cut.
+async fn hold(link: (IpAddr, IpAddr), faults: &SharedFaults) {
+    let is_cut = || faults.lock().unwrap().cut.contains(&link);
     if is_cut() {
-        weather.lock().unwrap().n_held += 1;
+        faults.lock().unwrap().held += 1;
     }
     while is_cut() {
-        sleep(HELD).await;
+        sleep(HOLD_POLL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Real replicas, each on a machine (`machine.rs`), a small disk and by a clock of its own.
+//! Real replica processes, each with its own machine (`machine.rs`), small disk and clock.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,59 +20,59 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::clock::{self, Clock};
-use super::faults::Happened;
+use super::faults::FaultResult;
 use super::logs::Logs;
 use super::machine::{Machine, NETWORK};
-use super::proxy::Shared;
+use super::proxy::SharedFaults;
 use super::switch::{API, PEER, REPLICA_SLOTS, Switch, VIRTUAL_IP_SLOT};
 
-/// Folders of this test, with the id of its process behind.
+/// Prefix of the test's directories, followed by its process id.
 const PREFIX: &str = "kontiki-chaos-";
-/// Room on a replica's disk, above the reserve under which a leader refuses writes.
+/// A replica's disk size, well above the reserve below which a leader rejects writes.
 const DISK: &str = "size=640m";
-/// How long a replica may take to answer a question of the test.
-const ANSWER: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One replica; its process when it runs.
 pub struct Replica {
     pub id: u64,
     name: String,
     arguments: Vec<String>,
-    /// Only the founder is given it; the others learn it from the cluster.
+    /// Set only on the first replica; the others learn it from the cluster.
     virtual_ip: Option<IpAddr>,
     pub machine: Machine,
     pub dir: PathBuf,
     pub clock: Clock,
     logs: Logs,
-    /// What it runs from its next start on.
+    /// The binary for its next start.
     pub program: PathBuf,
     process: Option<Child>,
 }
 
-/// All replicas, taken away with the test.
+/// All replicas of the cluster. Dropping this kills them.
 pub struct Replicas {
     pub all: Vec<Replica>,
     pub switch: Arc<Switch>,
-    pub weather: Shared,
-    /// Ways to all of them, for those who write and watch: replicas come and go.
-    pub known: Known,
-    /// What new ones run.
+    pub faults: SharedFaults,
+    pub shared_clients: ReplicaClients,
+    /// The binary for new replicas.
     pub program: PathBuf,
     pub logs: Logs,
     library: PathBuf,
-    n_slots_used: u64,
-    folder: TempDir,
+    slots_used: u64,
+    dir: TempDir,
 }
 
-/// Clients of the replicas that are there.
-pub type Known = Arc<Mutex<Vec<Client>>>;
+/// Clients for the current replicas, shared with the workload because the membership changes.
+pub type ReplicaClients = Arc<Mutex<Vec<Client>>>;
 
 impl Replica {
-    /// Starts the process.
     pub fn run(&mut self) {
-        assert!(self.process.is_none(), "replica {} runs", self.id);
+        assert!(
+            self.process.is_none(),
+            "replica {} is already running",
+            self.id
+        );
         let mut command = self.machine.command(&self.program);
-        self.clock.give(&mut command);
+        self.clock.apply_to(&mut command);
         command.args(&self.arguments);
         // An earlier release may not know the flag.
         if let Some(ip) = self.virtual_ip.filter(|_| self.program == kontiki_binary()) {
@@ -90,18 +90,15 @@ impl Replica {
         format!("{}:{API}", self.machine.ip)
     }
 
-    /// Its process.
     pub fn pid(&self) -> Pid {
-        let process = self.process.as_ref().expect("it runs");
+        let process = self.process.as_ref().expect("the replica is not running");
         Pid::from_raw(process.id().cast_signed())
     }
 
-    /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
         kill(self.pid(), signal).unwrap();
     }
 
-    /// Kills it, if it has not ended.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -109,16 +106,15 @@ impl Replica {
         }
     }
 
-    /// Asks it to end and waits until it has.
+    /// Sends SIGTERM and waits for the exit.
     pub async fn stop(&mut self) {
         self.signal(Signal::SIGTERM);
-        self.ended("a replica ends when asked").await;
+        self.wait_for_exit("the replica exits on SIGTERM").await;
     }
 
-    /// Waits until it ends by itself.
-    pub async fn ended(&mut self, why: &str) {
-        let process = self.process.as_mut().expect("it was started");
-        eventually(why, || {
+    pub async fn wait_for_exit(&mut self, description: &str) {
+        let process = self.process.as_mut().expect("the replica is not running");
+        eventually(description, || {
             let ended = process.try_wait().unwrap();
             std::future::ready(ended.map(|_| ()))
         })
@@ -128,32 +124,32 @@ impl Replica {
 }
 
 impl Replicas {
-    /// Starts the first replica of a build, which founds the cluster.
-    pub async fn found(program: PathBuf) -> Self {
+    /// Starts the first replica, which bootstraps the cluster.
+    pub async fn bootstrap(program: PathBuf) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        sweep();
-        let folder = tempfile::Builder::new()
+        remove_stale_disks();
+        let dir = tempfile::Builder::new()
             .prefix(&format!("{PREFIX}{}-", std::process::id()))
             .tempdir()
             .unwrap();
-        let weather = Shared::default();
+        let faults = SharedFaults::default();
         let mut replicas = Self {
             all: Vec::new(),
-            switch: Arc::new(Switch::start(&weather).await),
-            weather,
-            known: Known::default(),
+            switch: Arc::new(Switch::start(&faults).await),
+            faults,
+            shared_clients: ReplicaClients::default(),
             program,
-            logs: Logs::new(folder.path()),
-            library: clock::compile(folder.path()),
-            n_slots_used: 0,
-            folder,
+            logs: Logs::new(dir.path()),
+            library: clock::compile(dir.path()),
+            slots_used: 0,
+            dir,
         };
         let mut first = replicas.install();
         first.arguments.insert(0, "server".to_owned());
         first.virtual_ip = Some(replicas.virtual_ip());
         first.run();
         replicas.all.push(first);
-        replicas.all_vote().await;
+        replicas.wait_for_voters().await;
         replicas
     }
 
@@ -164,11 +160,11 @@ impl Replicas {
         replica.arguments.splice(..0, command);
         replica.run();
         self.all.push(replica);
-        self.all_vote().await;
+        self.wait_for_voters().await;
     }
 
-    /// Waits until the members are exactly the replicas, at their present addresses, and all of them vote. Notes their ids.
-    pub async fn all_vote(&mut self) {
+    /// Waits until the members are exactly these replicas, at their current addresses, and all are voters. Records their ids.
+    pub async fn wait_for_voters(&mut self) {
         let ids = eventually("all replicas vote", || async {
             let members = self.kontiki(&["member", "list", "--json"]).await?;
             let members: Vec<Value> = serde_json::from_str(&members).ok()?;
@@ -192,19 +188,19 @@ impl Replicas {
     pub async fn ready(&self) {
         for replica in &self.all {
             eventually("a replica is ready", || async {
-                let answer = self.client(replica)?.get("/readyz").await.ok()?;
-                (answer.code == 200).then_some(())
+                let response = self.client(replica)?.get("/readyz").await.ok()?;
+                (response.code == 200).then_some(())
             })
             .await;
         }
-        *self.known.lock().unwrap() = self.clients();
+        *self.shared_clients.lock().unwrap() = self.clients();
     }
 
-    /// A slot that no replica has. That of one which is gone rests for as long as possible.
+    /// Picks an unused slot, round robin, so that a removed replica's address is reused as late as possible.
     pub fn free_slot(&mut self) -> u8 {
         loop {
-            let slot = (self.n_slots_used % u64::from(REPLICA_SLOTS - 1)) as u8 + 1;
-            self.n_slots_used += 1;
+            let slot = (self.slots_used % u64::from(REPLICA_SLOTS - 1)) as u8 + 1;
+            self.slots_used += 1;
             let address = self.switch.address(slot);
             let is_taken = |it: &Replica| it.machine.port == slot || it.machine.ip == address;
             if !self.all.iter().any(is_taken) {
@@ -213,13 +209,13 @@ impl Replicas {
         }
     }
 
-    /// A machine, a disk and a clock for a new replica.
+    /// Prepares the machine, disk and clock of a new replica.
     fn install(&mut self) -> Replica {
         let slot = self.free_slot();
         let machine = Machine::boot(&NETWORK, &self.switch, slot);
         machine.divert(PEER);
-        let name = format!("server-{}", self.n_slots_used);
-        let dir = self.folder.path().join(&name);
+        let name = format!("server-{}", self.slots_used);
+        let dir = self.dir.path().join(&name);
         std::fs::create_dir(&dir).unwrap();
         let tmpfs = Some("tmpfs");
         mount(tmpfs, &dir, tmpfs, MsFlags::empty(), Some(DISK)).unwrap();
@@ -238,7 +234,6 @@ impl Replicas {
         }
     }
 
-    /// The address that one of the replicas holds.
     pub fn virtual_ip(&self) -> IpAddr {
         self.switch.address(VIRTUAL_IP_SLOT).into()
     }
@@ -248,24 +243,23 @@ impl Replicas {
         self.all[0].dir.join("kubeconfig")
     }
 
-    /// The format of what the first replica has on its disk.
+    /// The on-disk format version of the first replica.
     pub fn format(&self) -> String {
         let format = self.all[0].dir.join(STORE).join("format");
         std::fs::read_to_string(format).unwrap()
     }
 
-    /// A folder on this machine's own disk.
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    /// The run's directory on the host's disk.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
-    /// A client of a replica, once that has a kubeconfig.
+    /// A client for a replica, or `None` until the replica has written its kubeconfig.
     pub fn client(&self, replica: &Replica) -> Option<Client> {
         let access = kubeconfig::read(&replica.dir.join("kubeconfig")).ok()?;
         Client::new(access.at(&replica.endpoint())).ok()
     }
 
-    /// Clients of all replicas.
     pub fn clients(&self) -> Vec<Client> {
         self.all
             .iter()
@@ -279,17 +273,17 @@ impl Replicas {
         command
             .args(args)
             .env("KUBECONFIG", self.kubeconfig())
-            .env("XDG_CACHE_HOME", self.folder());
+            .env("XDG_CACHE_HOME", self.dir());
         let output = command.output().await.unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         output.status.success().then_some(text)
     }
 
     /// The arguments that `kontiki token create` prints for a role, with the token saved in a folder.
-    pub async fn join_command(&self, role: &str, folder: &Path) -> Vec<String> {
+    pub async fn join_command(&self, role: &str, dir: &Path) -> Vec<String> {
         let args = ["token", "create", "--role", role];
-        let printed = eventually("a token", || self.kontiki(&args)).await;
-        let file = folder.join("join-token");
+        let printed = eventually("a token is created", || self.kontiki(&args)).await;
+        let file = dir.join("join-token");
         std::fs::write(&file, printed.lines().next().unwrap()).unwrap();
         let command = printed
             .lines()
@@ -300,9 +294,9 @@ impl Replicas {
         command.split(' ').map(str::to_owned).collect()
     }
 
-    /// Where the leader stands in `all`, as `kontiki status` says.
+    /// The leader's index in `all`, according to `kontiki status`.
     pub async fn leader(&self) -> usize {
-        eventually("a leader", || self.leader_now()).await
+        eventually("a leader is elected", || self.leader_now()).await
     }
 
     async fn leader_now(&self) -> Option<usize> {
@@ -314,14 +308,13 @@ impl Replicas {
         serde_json::from_str(&self.kontiki(&["status", "--json"]).await?).ok()
     }
 
-    /// Moves the leadership.
-    pub async fn make_leader(&self, idx: usize) {
+    pub async fn transfer_leadership(&self, idx: usize) {
         let id = self.all[idx].id.to_string();
         let transfer = ["member", "transfer", &id];
         eventually("the leadership moves", || self.kontiki(&transfer)).await;
     }
 
-    /// Where the holder of the virtual IP stands in `all`.
+    /// The index in `all` of the replica that holds the virtual IP.
     pub async fn virtual_ip_holder(&self) -> usize {
         eventually("a replica holds the virtual IP", || async {
             let holder = self.status().await?["virtualIP"]["holder"].take();
@@ -331,59 +324,56 @@ impl Replicas {
     }
 
     /// Waits until another replica leads.
-    pub async fn succeeded(&self, leader: usize) {
+    pub async fn wait_for_new_leader(&self, leader: usize) {
         let others = self.all.iter().filter(|it| it.id != self.all[leader].id);
         let leads = async |replica: &Replica| {
-            let metrics = timeout(ANSWER, self.client(replica)?.get("/metrics")).await;
+            let metrics = timeout(REQUEST_TIMEOUT, self.client(replica)?.get("/metrics")).await;
             let metrics = metrics.ok()?.ok()?.body;
             let mut lines = str::from_utf8(&metrics).ok()?.lines();
             lines.find(|line| *line == "kontiki_leader 1").map(drop)
         };
-        eventually("a successor", || async {
-            let answers = join_all(others.clone().map(&leads)).await;
-            answers.into_iter().flatten().next()
+        eventually("another replica leads", || async {
+            let responses = join_all(others.clone().map(&leads)).await;
+            responses.into_iter().flatten().next()
         })
         .await;
     }
 
-    /// The address of the one that is so many places behind another in the row.
-    pub fn ip_behind(&self, idx: usize, n_places: usize) -> IpAddr {
-        self.all[(idx + n_places) % self.all.len()]
-            .machine
-            .ip
-            .into()
+    /// The address of the replica `offset` after `idx` in `all`, wrapping around.
+    pub fn ip_after(&self, idx: usize, offset: usize) -> IpAddr {
+        self.all[(idx + offset) % self.all.len()].machine.ip.into()
     }
 
-    /// Lets nothing pass on some ways for as long as `lasts` runs.
-    pub async fn cut(
+    /// Blocks `links` while `hold` runs.
+    pub async fn partition(
         &self,
-        ways: BTreeSet<(IpAddr, IpAddr)>,
-        lasts: impl AsyncFnOnce(),
-    ) -> Happened {
-        let n_held = || self.weather.lock().unwrap().n_held;
-        let before = n_held();
-        self.weather.lock().unwrap().cut = ways;
-        lasts().await;
-        self.weather.lock().unwrap().cut.clear();
+        links: BTreeSet<(IpAddr, IpAddr)>,
+        hold: impl AsyncFnOnce(),
+    ) -> FaultResult {
+        let held = || self.faults.lock().unwrap().held;
+        let before = held();
+        self.faults.lock().unwrap().cut = links;
+        hold().await;
+        self.faults.lock().unwrap().cut.clear();
         self.ready().await;
-        if n_held() > before {
+        if held() > before {
             Ok(())
         } else {
-            Err("nobody had anything to say there")
+            Err("no traffic was blocked")
         }
     }
 }
 
-/// Takes away the disks of tests that were killed: they are memory.
-fn sweep() {
+/// Unmounts the tmpfs disks left by killed test runs, which would keep using memory.
+fn remove_stale_disks() {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();
     for disk in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
         let owner = disk.split_once(PREFIX);
         let owner = owner.and_then(|(_, rest)| rest.split('-').next());
         if owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
             let _ = umount2(disk, MntFlags::MNT_DETACH);
-            let folder = Path::new(disk).parent();
-            let _ = folder.map(std::fs::remove_dir_all);
+            let dir = Path::new(disk).parent();
+            let _ = dir.map(std::fs::remove_dir_all);
         }
     }
 }
@@ -398,7 +388,7 @@ impl Drop for Replica {
 impl Drop for Replicas {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.logs.show();
+            self.logs.print_tails();
         }
     }
 }

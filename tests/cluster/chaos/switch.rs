@@ -1,17 +1,18 @@
-//! The link that all machines share: a bridge in a network namespace of its own, where this machine's firewall does not apply.
+//! The network between the machines: a bridge in its own network namespace, where the host's firewall does not apply.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command};
 
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_tests::run_checked;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use super::machine::{NETWORK, ip, must};
-use super::proxy::{self, Shared};
+use super::machine::{NETWORK, ip};
+use super::proxy::{self, SharedFaults};
 
-/// Replicas take the slots below this one in turn. A slot is the last byte of an address.
+/// Replicas use the slots below this number. A slot is the last byte of an address.
 pub const REPLICA_SLOTS: u8 = 60;
 pub const NODE_SLOT: u8 = 61;
 pub const GATEWAY_SLOT: u8 = 62;
@@ -20,7 +21,7 @@ const HUB_SLOT: u8 = 254;
 pub const API: u16 = 6443;
 pub const PEER: u16 = 6444;
 
-/// The bridge, and the proxies on this machine, which is the hub.
+/// The bridge, and the proxies that run on the host (the hub).
 pub struct Switch {
     holder: Child,
     /// The third byte of all addresses.
@@ -30,12 +31,12 @@ pub struct Switch {
 
 impl Switch {
     /// Creates the link, and a proxy for each port that a replica may have.
-    pub async fn start(weather: &Shared) -> Self {
+    pub async fn start(faults: &SharedFaults) -> Self {
         let id = std::process::id();
         let mut switch = Self {
             holder: NETWORK.start(),
 
-            // In a network that is reserved for tests.
+            // Within 198.18.0.0/15, which is reserved for tests.
             subnet: (id % 250) as u8,
             proxies: Vec::new(),
         };
@@ -48,7 +49,7 @@ impl Switch {
         for port in [API, PEER] {
             for (to, at) in switch.routes(port) {
                 let listener = TcpListener::bind(at).await.unwrap();
-                let proxy = proxy::serve(listener, (to, port).into(), weather.clone());
+                let proxy = proxy::serve(listener, (to, port).into(), faults.clone());
                 switch.proxies.push(spawn(TaskKind::Listener, proxy));
             }
         }
@@ -59,14 +60,14 @@ impl Switch {
         Ipv4Addr::new(198, 18, self.subnet, slot)
     }
 
-    /// This machine's address.
+    /// The host's address.
     pub fn hub(&self) -> Ipv4Addr {
         self.address(HUB_SLOT)
     }
 
     /// Runs `ip` on the switch.
     pub fn ip(&self, args: &str) {
-        must(self.ip_command().args(args.split(' ')));
+        run_checked(self.ip_command().args(args.split(' ')));
     }
 
     fn ip_command(&self) -> Command {
@@ -83,7 +84,7 @@ impl Switch {
         self.ip(&format!("link set port{port} master br0 up"));
     }
 
-    /// Removes a cable at once. The kernel would only do so some time after its machine has gone.
+    /// Deletes a machine's veth pair now. The kernel would only do so some time after the machine is gone.
     pub fn unplug(&self, port: u8) {
         let port = format!("port{port}");
         let _ = self.ip_command().args(["link", "delete", &port]).output();
@@ -96,7 +97,7 @@ impl Switch {
         slots.map(|it| (self.address(it), proxy(it))).collect()
     }
 
-    /// The nftables rules that lead a machine's connections to a port of the replicas through the proxies.
+    /// The nftables rules that redirect a machine's connections to the replicas' `port` through the proxies.
     pub fn diversion(&self, port: u16) -> String {
         let mut rules = "add table ip chaos; \
             add chain ip chaos output { type nat hook output priority -90; }"

@@ -6,26 +6,24 @@ use std::process::{Command, Output};
 use kontiki::config::{self, JoinConfig, ServerConfig};
 use kontiki::https::Client;
 use kontiki::kubeconfig;
-use kontiki_tests::{KilledAtEnd, eventually, free_address, kontiki_binary};
+use kontiki_tests::{CONFIG_MAPS, KillOnDrop, eventually, free_address, kontiki_binary};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 pub struct Machine {
     /// Written to the config file at each start.
     pub config: ServerConfig,
-    process: Option<KilledAtEnd>,
-    folder: TempDir,
+    process: Option<KillOnDrop>,
+    dir: TempDir,
 }
 
 impl Machine {
     /// A machine with its files below `parent`, not started yet.
     pub fn new_in(parent: &Path) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let folder = tempfile::tempdir_in(parent).unwrap();
+        let dir = tempfile::tempdir_in(parent).unwrap();
         let config = ServerConfig {
-            data_dir: folder.path().join("data"),
+            data_dir: dir.path().join("data"),
             listen: free_address().parse().unwrap(),
             peer_listen: free_address().parse().unwrap(),
             ..ServerConfig::default()
@@ -33,7 +31,7 @@ impl Machine {
         Self {
             config,
             process: None,
-            folder,
+            dir,
         }
     }
 
@@ -63,12 +61,12 @@ impl Machine {
     pub async fn grow(&self) -> [Self; 2] {
         let mut joiners = [self.joiner(), self.joiner()];
         joiners.iter_mut().for_each(Self::start);
-        self.sees_voters(3).await;
+        self.wait_for_voters(3).await;
         joiners
     }
 
     pub fn config_file(&self) -> PathBuf {
-        self.folder.path().join("server.toml")
+        self.dir.path().join("server.toml")
     }
 
     /// Starts the replica with an empty log file, after killing it if it runs.
@@ -77,7 +75,7 @@ impl Machine {
         let path = self.config_file();
         config::save(&path, &self.config).unwrap();
         let args = ["--config", path.to_str().unwrap()];
-        self.process = Some(KilledAtEnd::server(&args, &self.folder.path().join("log")));
+        self.process = Some(KillOnDrop::server(&args, &self.dir.path().join("log")));
     }
 
     pub fn kill(&mut self) {
@@ -102,11 +100,11 @@ impl Machine {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     /// Waits until the replica has logged `text` since its last start.
-    pub async fn logs(&self, text: &str) {
+    pub async fn wait_for_log(&self, text: &str) {
         eventually(text, || async { self.log().contains(text).then_some(()) }).await;
     }
 
@@ -128,11 +126,11 @@ impl Machine {
         serde_json::from_slice(&self.kontiki(&["member", "list", "--json"]).stdout).ok()
     }
 
-    /// Waits until this replica lists so many voters that are up.
-    pub async fn sees_voters(&self, n_voters: usize) {
+    /// Waits until this replica lists `voters` reachable voters.
+    pub async fn wait_for_voters(&self, voters: usize) {
         eventually("the voters are up", || async {
             let is_up = |member: &&Value| member["voter"] == true && member["away"] == false;
-            (self.members()?.iter().filter(is_up).count() == n_voters).then_some(())
+            (self.members()?.iter().filter(is_up).count() == voters).then_some(())
         })
         .await;
     }
@@ -147,9 +145,9 @@ impl Machine {
         let body = json!({ "metadata": { "name": name }, "data": data }).to_string();
         eventually(&format!("{name} is written"), || async {
             let mut connection = self.client()?.connect().await.ok()?;
-            let answer = connection.send("POST", CONFIG_MAPS, body.clone().into());
+            let response = connection.send("POST", CONFIG_MAPS, body.clone().into());
             // An earlier attempt may have succeeded without an answer.
-            matches!(answer.await.ok()?.code, 201 | 409).then_some(())
+            matches!(response.await.ok()?.code, 201 | 409).then_some(())
         })
         .await;
     }

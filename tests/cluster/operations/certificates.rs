@@ -1,4 +1,4 @@
-//! Rotation of the authorities. The submodules test tokens, revocations and wrong dates.
+//! CA rotation. The submodules test join tokens, revocation and certificate validity dates.
 
 mod dates;
 mod machines;
@@ -7,14 +7,14 @@ mod tokens;
 
 use kontiki::https::Client;
 use kontiki::kubeconfig::{self, Access};
-use kontiki_tests::{Gateway, LocalCluster, eventually};
+use kontiki_tests::{CONFIG_MAPS, Gateway, LocalCluster, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::load::{Load, MAPS};
+use super::load::Load;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn authorities_rotate_and_nobody_is_disconnected() {
+async fn ca_rotation_keeps_clients_connected() {
     let cluster = LocalCluster::up(3, 1);
     let gateway = Gateway::join(&cluster).await;
     let load = Load::start(&cluster).await;
@@ -25,11 +25,11 @@ async fn authorities_rotate_and_nobody_is_disconnected() {
         || ["server-1", "server-2", "server-3", "node-1"].map(|it| cluster.process(it).pid());
     let started = pids();
     let status = || -> Value {
-        serde_json::from_str(&cluster.must(&["certificates", "status", "--json"])).unwrap()
+        serde_json::from_str(&cluster.run_ok(&["certificates", "status", "--json"])).unwrap()
     };
-    let answers = async |access: &Access| {
-        let answer = Client::new(access.clone()).unwrap().get(MAPS).await;
-        answer.is_ok_and(|answer| answer.code == 200)
+    let is_served = async |access: &Access| {
+        let response = Client::new(access.clone()).unwrap().get(CONFIG_MAPS).await;
+        response.is_ok_and(|response| response.code == 200)
     };
     let at_gateway = |access: &Access| Access {
         server: gateway.access().server,
@@ -39,19 +39,19 @@ async fn authorities_rotate_and_nobody_is_disconnected() {
         (&status()["step"], &status()["behind"]),
         (&json!(""), &json!([]))
     );
-    cluster.refused(&["certificates", "rotate", "--retire"]);
+    cluster.run_err(&["certificates", "rotate", "--retire"]);
 
-    cluster.must(&["certificates", "rotate"]);
-    load.goes_on().await;
+    cluster.run_ok(&["certificates", "rotate"]);
+    load.wait_for_progress().await;
     assert_eq!(status()["step"], "sign");
-    assert!(answers(&before).await && answers(&at_gateway(&before)).await);
+    assert!(is_served(&before).await && is_served(&at_gateway(&before)).await);
     let joined = Gateway::join(&cluster).await;
     let others = others.to_str().unwrap();
-    cluster.must(&["certificates", "renew", "--kubeconfig", others]);
+    cluster.run_ok(&["certificates", "renew", "--kubeconfig", others]);
 
-    // That a gateway has followed the last step says nothing about the next one.
+    // A gateway that completed the previous step must still be waited for in the next.
     gateway.signal(Signal::SIGSTOP);
-    cluster.refused(&["certificates", "rotate", "--retire", "--wait", "0"]);
+    cluster.run_err(&["certificates", "rotate", "--retire", "--wait", "0"]);
     eventually("only the stopped gateway is behind", || async {
         let status = cluster.kontiki(&["certificates", "status", "--json"]);
         let status: Value = serde_json::from_slice(&status.stdout).ok()?;
@@ -60,8 +60,8 @@ async fn authorities_rotate_and_nobody_is_disconnected() {
     })
     .await;
     gateway.signal(Signal::SIGCONT);
-    cluster.must(&["certificates", "rotate", "--retire"]);
-    load.goes_on().await;
+    cluster.run_ok(&["certificates", "rotate", "--retire"]);
+    load.wait_for_progress().await;
     assert_eq!(
         (&status()["step"], &status()["behind"]),
         (&json!("retire"), &json!([]))
@@ -69,15 +69,15 @@ async fn authorities_rotate_and_nobody_is_disconnected() {
     let now = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let renewed = kubeconfig::read(others.as_ref()).unwrap();
     for access in [&now, &renewed] {
-        assert!(answers(access).await);
-        assert!(answers(&at_gateway(access)).await);
+        assert!(is_served(access).await);
+        assert!(is_served(&at_gateway(access)).await);
     }
     let mixed = Access {
         identity: before.identity.clone(),
         ..now
     };
-    assert!(!answers(&before).await && !answers(&mixed).await);
-    assert!(answers(&joined.access()).await);
-    assert_eq!(pids(), started, "nothing was restarted");
+    assert!(!is_served(&before).await && !is_served(&mixed).await);
+    assert!(is_served(&joined.access()).await);
+    assert_eq!(pids(), started, "a process was restarted");
     load.end(&cluster).await;
 }

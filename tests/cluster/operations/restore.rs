@@ -1,23 +1,26 @@
-//! A snapshot that is saved while somebody writes, and the cluster that is made of it.
+//! Saving a snapshot under write load, and restoring a cluster from it.
 
 use bytes::Bytes;
 use kontiki::https::Client;
 use kontiki::kubeconfig::{self, Access};
-use kontiki_tests::{KilledAtEnd, LocalCluster, eventually, free_address};
+use kontiki_tests::{KillOnDrop, LocalCluster, eventually, free_address, wait_for_readyz};
 use serde_json::{Value, json};
 
-use super::load::{Load, names, of_load};
+use super::load::{Load, names, written_by_load};
 use super::revision;
 
-const ACCOUNT: &str = "system:serviceaccount:default:default";
+const SERVICE_ACCOUNT: &str = "system:serviceaccount:default:default";
 const ACCOUNT_TOKEN: &str = "/api/v1/namespaces/default/serviceaccounts/default/token";
-const WHO_AM_I: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+const SELF_SUBJECT_REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
 async fn post(client: &Client, path: &str, body: &Value) -> Option<Value> {
     let mut connection = client.connect().await.ok()?;
-    let answer = connection.send("POST", path, Bytes::from(body.to_string()));
-    let answer = answer.await.ok().filter(|answer| answer.code == 201)?;
-    answer.json().ok()
+    let response = connection.send("POST", path, Bytes::from(body.to_string()));
+    let response = response
+        .await
+        .ok()
+        .filter(|response| response.code == 201)?;
+    response.json().ok()
 }
 
 /// A token of the default ServiceAccount.
@@ -25,20 +28,22 @@ async fn account_token(cluster: &LocalCluster) -> String {
     let client = cluster.client();
     let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let made = eventually("a token of the ServiceAccount", || {
+    let created = eventually("a ServiceAccount token is issued", || {
         post(&client, ACCOUNT_TOKEN, &request)
     });
-    made.await["status"]["token"].as_str().unwrap().to_owned()
+    created.await["status"]["token"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
-fn join_token(cluster: &LocalCluster) -> String {
-    let token = cluster.must(&["token", "create", "--role", "server", "--json"]);
-    let token: Value = serde_json::from_str(&token).unwrap();
-    token["token"].as_str().unwrap().to_owned()
-}
-
-/// Starts a replica beside the cluster, in its networks.
-fn serve(cluster: &LocalCluster, name: &str, [api, peer]: [&str; 2], more: &[&str]) -> KilledAtEnd {
+/// Starts a separate replica with the same CIDRs as `cluster`.
+fn serve(
+    cluster: &LocalCluster,
+    name: &str,
+    [api, peer]: [&str; 2],
+    extra_args: &[&str],
+) -> KillOnDrop {
     let (dir, settings) = (cluster.scratch().join(name), cluster.settings());
     let args = [
         ["--name", name],
@@ -51,49 +56,51 @@ fn serve(cluster: &LocalCluster, name: &str, [api, peer]: [&str; 2], more: &[&st
         ["--service-cidr", settings.service_cidr.as_str()],
     ];
     let log = cluster.scratch().join(format!("{name}.log"));
-    KilledAtEnd::server(&[args.as_flattened(), more].concat(), &log)
+    KillOnDrop::server(&[args.as_flattened(), extra_args].concat(), &log)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_saved_under_load_becomes_a_cluster_with_the_same_keys_and_tokens() {
+async fn snapshot_saved_under_load_restores_with_the_same_keys_and_tokens() {
     let cluster = LocalCluster::up(3, 0);
-    let (account_token, join_token) = (account_token(&cluster).await, join_token(&cluster));
+    let (account_token, join_token) = (account_token(&cluster).await, cluster.join_token("server"));
     let load = Load::start(&cluster).await;
     let acknowledged = load.acknowledged();
     let saved = cluster.scratch().join("backup.snapshot");
     let saved = saved.to_str().unwrap();
-    cluster.must(&["snapshot", "save", saved]);
-    load.goes_on().await;
+    cluster.run_ok(&["snapshot", "save", saved]);
+    load.wait_for_progress().await;
     let stored = load.end(&cluster).await;
 
-    // Under another address, while the old cluster lives.
+    // Restore at another address, while the old cluster still runs.
     let seen = revision(&cluster.client()).await;
     let (api, peer) = (free_address(), free_address());
     let dir = cluster.scratch().join("restored");
     let to = ["--to", dir.to_str().unwrap()];
-    let at = ["--advertise", &api, "--advertise-peer", &peer];
-    let restore = [&["snapshot", "restore", saved], &to[..], &at[..]].concat();
-    cluster.must(&restore);
-    assert!(cluster.refused(&restore).contains("is not empty"));
+    let advertise = ["--advertise", &api, "--advertise-peer", &peer];
+    let restore = [&["snapshot", "restore", saved], &to[..], &advertise[..]].concat();
+    cluster.run_ok(&restore);
+    assert!(cluster.run_err(&restore).contains("is not empty"));
     let _restored = serve(&cluster, "restored", [&api, &peer], &[]);
-    // Users come back by themselves: the authority is the old one, and so are their certificates.
+    // The CA is unchanged, so existing client certificates still work.
     let old = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let access = Access {
         server: format!("https://{api}"),
         ..old
     };
     let client = Client::new(access.clone()).unwrap();
-    eventually("the restored cluster answers", || async {
-        let answer = client.get("/readyz").await.ok()?;
-        (answer.code == 200).then_some(())
-    })
-    .await;
+    wait_for_readyz(&client).await;
     let restored = names(&client).await;
     let lost: Vec<_> = acknowledged.difference(&restored).collect();
     assert!(lost.is_empty(), "acknowledged before the save: {lost:?}");
-    let (restored, stored) = (of_load(&restored), of_load(&stored));
-    assert!(stored.starts_with(&restored), "it is not of one moment");
-    assert!(revision(&client).await > seen, "no client sees it go back");
+    let (restored, stored) = (written_by_load(&restored), written_by_load(&stored));
+    assert!(
+        stored.starts_with(&restored),
+        "the snapshot is not a consistent prefix"
+    );
+    assert!(
+        revision(&client).await > seen,
+        "the revision went backwards"
+    );
 
     let by_token = Access {
         identity: None,
@@ -101,8 +108,16 @@ async fn a_snapshot_saved_under_load_becomes_a_cluster_with_the_same_keys_and_to
         ..access
     };
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    let review = post(&Client::new(by_token).unwrap(), WHO_AM_I, &review).await;
-    assert_eq!(review.unwrap()["status"]["userInfo"]["username"], ACCOUNT);
+    let review = post(
+        &Client::new(by_token).unwrap(),
+        SELF_SUBJECT_REVIEWS,
+        &review,
+    )
+    .await;
+    assert_eq!(
+        review.unwrap()["status"]["userInfo"]["username"],
+        SERVICE_ACCOUNT
+    );
 
     let join = ["--join", &api, "--token", &join_token];
     let _joined = serve(

@@ -1,9 +1,9 @@
-//! Another build in the place of the one that runs, replica by replica, and the way back.
+//! Rolling upgrade and rollback, one replica at a time.
 
 use std::path::Path;
 
 use kontiki::server::STORE;
-use kontiki_tests::{LocalCluster, eventually, kontiki_binary, previous_binary};
+use kontiki_tests::{LocalCluster, kontiki_binary, previous_binary, wait_for_readyz};
 
 use super::load::Load;
 
@@ -13,37 +13,32 @@ fn format(cluster: &LocalCluster) -> String {
     std::fs::read_to_string(store.join("format")).unwrap()
 }
 
-/// Restarts all replicas with a build, one after the other.
+/// Restarts all replicas with `binary`, one at a time.
 async fn roll(cluster: &mut LocalCluster, binary: &Path, load: &Load) {
     for id in 1..=3 {
         if cluster.leader().await == id {
-            cluster.must(&["member", "transfer"]);
+            cluster.run_ok(&["member", "transfer"]);
         }
         let name = format!("server-{id}");
         cluster.process(&name).stop().await.unwrap();
         cluster.binary = binary.to_owned();
         cluster.start_server(&name);
-        let replica = cluster.client_of(id);
-        eventually("the replica is ready", || async {
-            let answer = replica.get("/readyz").await.ok()?;
-            (answer.code == 200).then_some(())
-        })
-        .await;
-        load.goes_on().await;
+        wait_for_readyz(&cluster.client_for(id)).await;
+        load.wait_for_progress().await;
     }
 }
 
-/// From the build that `KONTIKI_PREVIOUS` names to the one under test, back, and forth again. Without it the build under test
-/// stands for both, and golden bytes for those of earlier builds.
+/// Upgrades from `KONTIKI_PREVIOUS` to the build under test, rolls back, and upgrades again. If that is unset, the build under
+/// test plays both parts, and only the golden files cover older formats.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_upgraded_and_rolled_back_while_it_serves() {
+async fn rolling_upgrade_and_rollback_keep_serving() {
     let new = kontiki_binary();
     let old = previous_binary().unwrap_or_else(|| new.clone());
-    let mut cluster = LocalCluster::up_by(old.clone(), 3, 0);
+    let mut cluster = LocalCluster::up_with_binary(old.clone(), 3, 0);
     let load = Load::start(&cluster).await;
     let first_format = format(&cluster);
     roll(&mut cluster, &new, &load).await;
-    // No way leads back from a newer format but a snapshot.
+    // Once the format has changed, only restoring a snapshot can go back.
     if format(&cluster) == first_format {
         roll(&mut cluster, &old, &load).await;
         roll(&mut cluster, &new, &load).await;

@@ -1,5 +1,5 @@
-//! A small CSI driver: its disks are folders, and it remembers what it was asked. The messages are written down here once
-//! more, after the specification, so that a wrong number on either side shows.
+//! A small CSI driver whose volumes are directories, and which records its calls. The messages are declared here again, from
+//! the specification, so that a wrong field number on either side fails the test.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,14 +19,13 @@ use prost::Message;
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
-/// What the driver calls its node.
+/// The node id that the driver reports.
 pub const NODE_ID: &str = "host-7";
 /// Where kubelets look for drivers.
 const REGISTRY: &str = "/var/lib/kubelet/plugins_registry";
 
-/// `PluginInfo`.
 #[derive(Clone, PartialEq, Message)]
-struct Info {
+struct PluginInfo {
     #[prost(string, tag = "1")]
     kind: String,
     #[prost(string, tag = "2")]
@@ -37,32 +36,31 @@ struct Info {
 
 /// The first two fields of most messages: an id, and a node or a path.
 #[derive(Clone, PartialEq, Message)]
-struct About {
+struct IdAndTarget {
     #[prost(string, tag = "1")]
     id: String,
     #[prost(string, tag = "2")]
-    at: String,
+    target: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Range {
+struct CapacityRange {
     #[prost(int64, tag = "1")]
     required_bytes: i64,
 }
 
-/// `CreateVolumeRequest`.
 #[derive(Clone, PartialEq, Message)]
-struct Create {
+struct CreateVolumeRequest {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(message, optional, tag = "2")]
-    capacity_range: Option<Range>,
+    capacity_range: Option<CapacityRange>,
     #[prost(btree_map = "string, string", tag = "4")]
     parameters: BTreeMap<String, String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Created {
+struct CreateVolumeResponse {
     #[prost(message, optional, tag = "1")]
     volume: Option<Volume>,
 }
@@ -77,16 +75,14 @@ struct Volume {
     volume_context: BTreeMap<String, String>,
 }
 
-/// `ControllerPublishVolumeResponse`.
 #[derive(Clone, PartialEq, Message)]
-struct Context {
+struct ControllerPublishVolumeResponse {
     #[prost(btree_map = "string, string", tag = "1")]
     publish_context: BTreeMap<String, String>,
 }
 
-/// `NodePublishVolumeRequest`.
 #[derive(Clone, PartialEq, Message)]
-struct Publish {
+struct NodePublishVolumeRequest {
     #[prost(string, tag = "1")]
     volume_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -97,9 +93,8 @@ struct Publish {
     volume_context: BTreeMap<String, String>,
 }
 
-/// `ControllerExpandVolumeResponse`.
 #[derive(Clone, PartialEq, Message)]
-struct Expanded {
+struct ControllerExpandVolumeResponse {
     #[prost(int64, tag = "1")]
     capacity_bytes: i64,
     #[prost(bool, tag = "2")]
@@ -124,48 +119,48 @@ struct Rpc {
     kind: i32,
 }
 
-/// A driver that listens.
+/// A running driver.
 pub struct Driver {
-    /// Its name, of this run alone.
+    /// Unique to this test run.
     pub name: String,
     disks: PathBuf,
     socket: PathBuf,
     calls: Arc<Mutex<Vec<String>>>,
-    serving: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
 impl Driver {
-    /// Starts a driver with its disks in a folder, where agents find it.
-    pub async fn start(folder: &Path) -> Self {
+    /// Starts a driver that keeps its volumes under `dir`, and registers it where agents look for plugins.
+    pub async fn start(dir: &Path) -> Self {
         let name = format!("test-{}.kontiki.io", std::process::id());
-        let disks = folder.join("disks");
+        let disks = dir.join("disks");
         std::fs::create_dir_all(&disks).unwrap();
         std::fs::create_dir_all(REGISTRY).unwrap();
         let socket = Path::new(REGISTRY).join(format!("{name}.sock"));
         let listener = UnixListener::bind(&socket).unwrap();
         let calls = Arc::new(Mutex::new(Vec::new()));
-        let served = Served {
+        let service = Service {
             name: name.clone(),
             disks: disks.clone(),
             socket: socket.clone(),
             calls: Arc::clone(&calls),
         };
-        let serving = spawn(TaskKind::Command, serve(listener, Arc::new(served)));
+        let task = spawn(TaskKind::Command, serve(listener, Arc::new(service)));
         Self {
             name,
             disks,
             socket,
             calls,
-            serving,
+            task,
         }
     }
 
-    /// The folder behind a volume.
-    pub fn folder(&self, volume: &str) -> PathBuf {
+    /// The directory that backs a volume.
+    pub fn dir(&self, volume: &str) -> PathBuf {
         self.disks.join(volume)
     }
 
-    /// What changed something, in order, each once: callers may repeat themselves.
+    /// The mutating calls in order, without consecutive repeats, since callers may retry.
     pub fn calls(&self) -> Vec<String> {
         let mut calls = self.calls.lock().unwrap().clone();
         calls.dedup();
@@ -175,37 +170,37 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        self.serving.abort();
+        self.task.abort();
         let _ = std::fs::remove_file(&self.socket);
     }
 }
 
-struct Served {
+struct Service {
     name: String,
     disks: PathBuf,
     socket: PathBuf,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
-async fn serve(listener: UnixListener, driver: Arc<Served>) {
+async fn serve(listener: UnixListener, driver: Arc<Service>) {
     while let Ok((stream, _)) = listener.accept().await {
         let driver = Arc::clone(&driver);
-        let service = service_fn(move |request| answer(Arc::clone(&driver), request));
+        let service = service_fn(move |request| handle(Arc::clone(&driver), request));
         let connection = http2::Builder::new(TokioExecutor::new())
             .serve_connection(TokioIo::new(stream), service);
         spawn(TaskKind::Command, async move { drop(connection.await) });
     }
 }
 
-/// One call of gRPC: a frame in, a frame and a status out.
-async fn answer(
-    driver: Arc<Served>,
+/// Handles one unary gRPC call.
+async fn handle(
+    driver: Arc<Service>,
     request: Request<Incoming>,
 ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await.unwrap().to_bytes();
-    let answered = driver.call(path.rsplit('/').next().unwrap(), body.slice(5..));
-    let (message, status) = match answered {
+    let result = driver.call(path.rsplit('/').next().unwrap(), body.slice(5..));
+    let (message, status) = match result {
         Some(message) => (message, "0"),
         None => (Vec::new(), "12"),
     };
@@ -224,74 +219,74 @@ async fn answer(
     Ok(response)
 }
 
-impl Served {
+impl Service {
     fn call(&self, method: &str, request: Bytes) -> Option<Vec<u8>> {
-        let is_question = method.contains("Get") || method.starts_with("Notify");
-        if !is_question {
+        let is_read_only = method.contains("Get") || method.starts_with("Notify");
+        if !is_read_only {
             self.calls.lock().unwrap().push(method.to_owned());
         }
         let text = |value: &str| value.to_owned();
         let pair = |key: &str, value: &str| BTreeMap::from([(text(key), text(value))]);
-        let answer = match method {
-            "GetInfo" => Info {
+        let response = match method {
+            "GetInfo" => PluginInfo {
                 kind: text("CSIPlugin"),
                 name: self.name.clone(),
                 endpoint: self.socket.to_string_lossy().into_owned(),
             }
             .encode_to_vec(),
             "NodeGetCapabilities" => {
-                // It stages and grows.
+                // STAGE_UNSTAGE_VOLUME and EXPAND_VOLUME.
                 let all = [1, 3].map(|kind| Capability {
                     rpc: Some(Rpc { kind }),
                 });
                 Capabilities { all: all.into() }.encode_to_vec()
             }
-            "NodeGetInfo" => About {
+            "NodeGetInfo" => IdAndTarget {
                 id: text(NODE_ID),
-                ..About::default()
+                ..IdAndTarget::default()
             }
             .encode_to_vec(),
             "CreateVolume" => {
-                let asked = Create::decode(request).unwrap();
-                assert_eq!(asked.parameters, pair("speed", "fast"));
-                std::fs::create_dir_all(self.disks.join(&asked.name)).unwrap();
+                let request = CreateVolumeRequest::decode(request).unwrap();
+                assert_eq!(request.parameters, pair("speed", "fast"));
+                std::fs::create_dir_all(self.disks.join(&request.name)).unwrap();
                 let volume = Volume {
-                    capacity_bytes: asked.capacity_range.unwrap().required_bytes,
-                    volume_id: asked.name,
+                    capacity_bytes: request.capacity_range.unwrap().required_bytes,
+                    volume_id: request.name,
                     volume_context: pair("kind", "folder"),
                 };
-                Created {
+                CreateVolumeResponse {
                     volume: Some(volume),
                 }
                 .encode_to_vec()
             }
             "ControllerPublishVolume" => {
-                assert_eq!(About::decode(request).unwrap().at, NODE_ID);
+                assert_eq!(IdAndTarget::decode(request).unwrap().target, NODE_ID);
                 let publish_context = pair("device", "sda");
-                Context { publish_context }.encode_to_vec()
+                ControllerPublishVolumeResponse { publish_context }.encode_to_vec()
             }
             "NodePublishVolume" => {
-                self.publish(&Publish::decode(request).unwrap());
+                self.publish(&NodePublishVolumeRequest::decode(request).unwrap());
                 Vec::new()
             }
             "NodeUnpublishVolume" => {
-                let place = About::decode(request).unwrap().at;
-                let _ = umount2(place.as_str(), MntFlags::MNT_DETACH);
-                let _ = std::fs::remove_dir(place);
+                let path = IdAndTarget::decode(request).unwrap().target;
+                let _ = umount2(path.as_str(), MntFlags::MNT_DETACH);
+                let _ = std::fs::remove_dir(path);
                 Vec::new()
             }
-            "ControllerExpandVolume" => Expanded {
+            "ControllerExpandVolume" => ControllerExpandVolumeResponse {
                 capacity_bytes: 2 << 30,
                 node_expansion_required: true,
             }
             .encode_to_vec(),
             "NodeExpandVolume" => {
-                let place = About::decode(request).unwrap().at;
-                assert!(Path::new(&place).is_dir(), "{place:?}");
+                let path = IdAndTarget::decode(request).unwrap().target;
+                assert!(Path::new(&path).is_dir(), "{path:?}");
                 Vec::new()
             }
             "DeleteVolume" => {
-                let id = About::decode(request).unwrap().id;
+                let id = IdAndTarget::decode(request).unwrap().id;
                 let _ = std::fs::remove_dir_all(self.disks.join(id));
                 Vec::new()
             }
@@ -301,15 +296,15 @@ impl Served {
             | "NotifyRegistrationStatus" => Vec::new(),
             _ => return None,
         };
-        Some(answer)
+        Some(response)
     }
 
-    fn publish(&self, asked: &Publish) {
-        assert_eq!(asked.publish_context["device"], "sda");
-        assert_eq!(asked.volume_context["kind"], "folder");
-        let place = Path::new(&asked.target_path);
-        std::fs::create_dir_all(place).unwrap();
-        let (disk, none) = (self.disks.join(&asked.volume_id), None::<&str>);
-        mount(Some(&disk), place, none, MsFlags::MS_BIND, none).unwrap();
+    fn publish(&self, request: &NodePublishVolumeRequest) {
+        assert_eq!(request.publish_context["device"], "sda");
+        assert_eq!(request.volume_context["kind"], "folder");
+        let path = Path::new(&request.target_path);
+        std::fs::create_dir_all(path).unwrap();
+        let (disk, none) = (self.disks.join(&request.volume_id), None::<&str>);
+        mount(Some(&disk), path, none, MsFlags::MS_BIND, none).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! What happens around the life of containers: hooks at both ends, conditions that others add, and the end of the machine.
+//! Lifecycle hooks, readiness gates and graceful node shutdown.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -11,8 +11,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{event, in_phase, pod};
-use crate::names::IMAGE;
+use super::{event, pod, wait_for_phase};
+use crate::busybox::IMAGE;
 
 const PODS: &str = r#"
 apiVersion: v1
@@ -59,13 +59,12 @@ spec:
   containers: [{name: main, image: "kontiki-sample:v1"}]
 "#;
 
-/// How long a hook may take to call.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits for the call of a hook. It is only over when it is answered.
-async fn called(listener: &TcpListener) -> (String, TcpStream) {
-    let accepted = tokio::time::timeout(PATIENCE, listener.accept()).await;
-    let (mut stream, _) = accepted.expect("a hook calls").unwrap();
+/// Waits for an HTTP hook's request. The hook blocks until the returned stream gets a response.
+async fn accept_hook(listener: &TcpListener) -> (String, TcpStream) {
+    let accepted = tokio::time::timeout(TIMEOUT, listener.accept()).await;
+    let (mut stream, _) = accepted.expect("the hook was not called").unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         assert_ne!(stream.read_buf(&mut head).await.unwrap(), 0);
@@ -74,29 +73,29 @@ async fn called(listener: &TcpListener) -> (String, TcpStream) {
     (head.lines().next().unwrap().to_owned(), stream)
 }
 
-async fn answer(mut stream: TcpStream) {
-    let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-    stream.write_all(answer).await.unwrap();
+async fn respond(mut stream: TcpStream) {
+    let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+    stream.write_all(response).await.unwrap();
 }
 
-pub async fn hooks(cluster: &LocalCluster, kubectl: &Kubectl) {
+pub async fn check_hooks(cluster: &LocalCluster, kubectl: &Kubectl) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
-    let folder = cluster.scratch().join("hooks");
-    std::fs::create_dir(&folder).unwrap();
+    let dir = cluster.scratch().join("hooks");
+    std::fs::create_dir(&dir).unwrap();
     let manifest = PODS.replace("IMAGE", IMAGE).replace("PORT", &port);
-    let manifest = manifest.replace("FOLDER", folder.to_str().unwrap());
+    let manifest = manifest.replace("FOLDER", dir.to_str().unwrap());
     kubectl.apply(&manifest).await.unwrap();
 
-    let (request, stream) = called(&listener).await;
+    let (request, stream) = accept_hook(&listener).await;
     assert_eq!(request, "GET /started HTTP/1.1");
     let early = pod(kubectl, "hooked").await.unwrap();
     assert_eq!(early["status"]["phase"], "Pending", "{early}");
-    answer(stream).await;
-    in_phase(kubectl, "hooked", "Running").await;
+    respond(stream).await;
+    wait_for_phase(kubectl, "hooked", "Running").await;
     assert!(
-        folder.join("started").exists(),
-        "the second hook ran as well"
+        dir.join("started").exists(),
+        "the second container's hook did not run"
     );
     event(
         kubectl,
@@ -108,35 +107,35 @@ pub async fn hooks(cluster: &LocalCluster, kubectl: &Kubectl) {
 
     let delete = ["delete", "pod", "hooked", "--wait=false"];
     kubectl.run(&delete).await.unwrap();
-    let (request, stream) = called(&listener).await;
+    let (request, stream) = accept_hook(&listener).await;
     assert_eq!(request, "GET /stopping HTTP/1.1");
-    answer(stream).await;
+    respond(stream).await;
     eventually("the pod is gone", || async {
         pod(kubectl, "hooked").await.is_none().then_some(())
     })
     .await;
-    let at = |file: &str| -> u64 {
-        let text = std::fs::read_to_string(folder.join(file)).unwrap();
+    let timestamp = |file: &str| -> u64 {
+        let text = std::fs::read_to_string(dir.join(file)).unwrap();
         text.trim().parse().unwrap()
     };
-    // All hooks begin at once, and the signal comes after the one that sleeps.
-    assert!(at("signalled") >= at("stopping") + 2);
+    // All preStop hooks start together, and the second container is signalled only after its sleep hook.
+    assert!(timestamp("signalled") >= timestamp("stopping") + 2);
 }
 
-/// A pod is ready when its containers are and others say so too.
-pub async fn gates(cluster: &LocalCluster, kubectl: &Kubectl) {
+/// A pod is ready only when its containers are ready and its readiness gates are true.
+pub async fn check_readiness_gates(cluster: &LocalCluster, kubectl: &Kubectl) {
     let condition = |pod: &Value, kind: &str| {
         let all = pod["status"]["conditions"].as_array()?;
         all.iter().find(|it| it["type"] == kind).cloned()
     };
-    eventually("it lacks nothing but its gate", || async {
+    eventually("only the readiness gate is missing", || async {
         let pod = pod(kubectl, "gated").await?;
-        let (containers, whole) = (
+        let (containers, ready) = (
             condition(&pod, "ContainersReady")?,
             condition(&pod, "Ready")?,
         );
-        let is_shut = whole["reason"] == "ReadinessGatesNotReady" && whole["status"] == "False";
-        (is_shut && containers["status"] == "True").then_some(())
+        let is_gated = ready["reason"] == "ReadinessGatesNotReady" && ready["status"] == "False";
+        (is_gated && containers["status"] == "True").then_some(())
     })
     .await;
     let path = "/api/v1/namespaces/default/pods/gated/status";
@@ -147,9 +146,9 @@ pub async fn gates(cluster: &LocalCluster, kubectl: &Kubectl) {
         all.retain(|it| it["type"] != "example.com/gate");
         all.push(json!({"type": "example.com/gate", "status": status}));
         let patch = json!({"status": {"conditions": all}}).to_string();
-        let answer = api.send("PATCH", path, patch.into()).await.unwrap();
-        answer.json().unwrap();
-        eventually("its readiness follows", || async {
+        let response = api.send("PATCH", path, patch.into()).await.unwrap();
+        response.json().unwrap();
+        eventually("the Ready condition follows the gate", || async {
             let pod = pod(kubectl, "gated").await?;
             (condition(&pod, "Ready")?["status"] == status).then_some(())
         })
@@ -157,25 +156,25 @@ pub async fn gates(cluster: &LocalCluster, kubectl: &Kubectl) {
     }
 }
 
-/// A machine whose systemd says what the test wants.
-pub struct Machine(TempDir);
+/// A fake `systemctl` that reports the system state that the test sets.
+pub struct FakeSystemd(TempDir);
 
-impl Machine {
+impl FakeSystemd {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let program = folder.path().join("systemctl");
-        let state = folder.path().join("state");
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("systemctl");
+        let state = dir.path().join("state");
         let script = format!("#!/bin/sh\nexec cat {}\n", state.display());
         std::fs::write(&program, script).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         std::fs::write(&state, "running\n").unwrap();
-        Self(folder)
+        Self(dir)
     }
 
-    /// The environment of its processes.
+    /// The environment that puts it first on `PATH`.
     pub fn environment(&self) -> Vec<(&'static str, String)> {
-        let usual = std::env::var("PATH").unwrap();
-        vec![("PATH", format!("{}:{usual}", self.path().display()))]
+        let path = std::env::var("PATH").unwrap();
+        vec![("PATH", format!("{}:{path}", self.path().display()))]
     }
 
     fn path(&self) -> &Path {
@@ -183,7 +182,7 @@ impl Machine {
     }
 }
 
-const LAST: &str = r#"
+const SHUTDOWN_PODS: &str = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: ordinary}
@@ -198,26 +197,29 @@ spec:
   containers: [{name: main, image: "kontiki-sample:v1"}]
 "#;
 
-/// When the machine shuts down, its pods end in order and the API knows why. Nothing runs on the node afterwards.
-pub async fn halt(machine: &Machine, cluster: &LocalCluster, kubectl: &Kubectl) {
-    kubectl.apply(LAST).await.unwrap();
+/// On system shutdown the agent terminates its pods in order of priority, reports the reason, and exits.
+pub async fn check_node_shutdown(systemd: &FakeSystemd, cluster: &LocalCluster, kubectl: &Kubectl) {
+    kubectl.apply(SHUTDOWN_PODS).await.unwrap();
     for name in ["ordinary", "vital"] {
-        in_phase(kubectl, name, "Running").await;
+        wait_for_phase(kubectl, name, "Running").await;
     }
-    std::fs::write(machine.path().join("state"), "stopping\n").unwrap();
+    std::fs::write(systemd.path().join("state"), "stopping\n").unwrap();
     cluster.signal("node-1", Signal::SIGTERM).await;
-    let mut ends = Vec::new();
+    let mut finished = Vec::new();
     for name in ["ordinary", "vital"] {
-        let ended = in_phase(kubectl, name, "Failed").await;
+        let ended = wait_for_phase(kubectl, name, "Failed").await;
         let status = &ended["status"];
         assert_eq!(status["reason"], "Terminated", "{ended}");
-        let why = "Pod was terminated in response to imminent node shutdown.";
-        assert_eq!(status["message"], why);
+        let expected = "Pod was terminated in response to imminent node shutdown.";
+        assert_eq!(status["message"], expected);
         let ended = &status["containerStatuses"][0]["state"]["terminated"];
-        ends.push(ended["finishedAt"].as_str().unwrap().to_owned());
+        finished.push(ended["finishedAt"].as_str().unwrap().to_owned());
     }
-    assert!(ends[0] < ends[1], "the critical one ends last: {ends:?}");
-    eventually("the agent has ended too", || async {
+    assert!(
+        finished[0] < finished[1],
+        "the critical pod must stop last: {finished:?}"
+    );
+    eventually("the agent has exited", || async {
         cluster.process("node-1").pid().is_none().then_some(())
     })
     .await;

@@ -1,52 +1,52 @@
-//! Rolling changes of what runs: one replica after the other ends and starts again, while the others serve.
+//! Rolling restarts, upgrades and rollbacks: one replica at a time restarts while the others serve.
 
 use std::path::Path;
 
 use kontiki_tests::{kontiki_binary, previous_binary};
 
-use super::{Happened, World};
+use super::{FaultResult, Testbed};
 
-/// Whether there is such a build, and it runs or can run again.
-pub fn has_previous(world: &World) -> bool {
-    previous_binary().is_some_and(|old| world.replicas.program == old || has_way_back(world))
+/// Whether a previous build was given, and either runs now or can be rolled back to.
+pub fn has_previous(testbed: &Testbed) -> bool {
+    previous_binary().is_some_and(|old| testbed.replicas.program == old || can_roll_back(testbed))
 }
 
-/// No way leads back from a disk that is written in a newer format.
-fn has_way_back(world: &World) -> bool {
-    world.replicas.format() == world.first_format
+/// A rollback is impossible once the on-disk format has changed.
+fn can_roll_back(testbed: &Testbed) -> bool {
+    testbed.replicas.format() == testbed.first_format
 }
 
-pub async fn restart(world: &mut World) -> Happened {
-    let program = world.replicas.program.clone();
-    roll(world, &program).await;
+pub async fn restart(testbed: &mut Testbed) -> FaultResult {
+    let program = testbed.replicas.program.clone();
+    roll(testbed, &program).await;
     Ok(())
 }
 
-/// From the build before to the one under test, and back and forth again. Whatever comes after it happens to the latter.
-pub async fn upgrade(world: &mut World) -> Happened {
+/// Upgrades from the previous build to the one under test, rolls back if possible, and upgrades again.
+pub async fn upgrade(testbed: &mut Testbed) -> FaultResult {
     let (old, new) = (
-        previous_binary().ok_or("no earlier build is named")?,
+        previous_binary().ok_or("KONTIKI_PREVIOUS is not set")?,
         kontiki_binary(),
     );
-    if world.replicas.program == old {
-        forward(world, &new).await;
+    if testbed.replicas.program == old {
+        roll_forward(testbed, &new).await;
     }
-    if has_way_back(world) {
-        // An agent is never newer than replicas are.
-        world.replace_agents(&old).await;
-        roll(world, &old).await;
-        forward(world, &new).await;
+    if can_roll_back(testbed) {
+        // Agents must never be newer than the replicas.
+        testbed.replace_agents(&old).await;
+        roll(testbed, &old).await;
+        roll_forward(testbed, &new).await;
     }
     Ok(())
 }
 
-async fn forward(world: &mut World, new: &Path) {
-    roll(world, new).await;
-    world.replace_agents(new).await;
+async fn roll_forward(testbed: &mut Testbed, new: &Path) {
+    roll(testbed, new).await;
+    testbed.replace_agents(new).await;
 }
 
-async fn roll(world: &mut World, program: &Path) {
-    let replicas = &mut world.replicas;
+async fn roll(testbed: &mut Testbed, program: &Path) {
+    let replicas = &mut testbed.replicas;
     replicas.program = program.to_owned();
     for idx in 0..replicas.all.len() {
         let replica = &mut replicas.all[idx];

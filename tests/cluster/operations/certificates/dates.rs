@@ -7,7 +7,6 @@ use kontiki::kubeconfig;
 use kontiki::pki::{self, API_CA_NAME, Authority, Pair, Subject};
 use kontiki_base::clock::SystemClock;
 use kontiki_tests::{LocalCluster, eventually};
-use nix::sys::signal::Signal;
 
 use super::machines::{GatewayMachine, admin, is_accepted};
 
@@ -22,11 +21,11 @@ fn authority(pki: &Path) -> Authority {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_repairs_an_authority_and_certificates_from_the_future() {
+async fn replica_reissues_ca_and_certificates_that_are_not_yet_valid() {
     let cluster = LocalCluster::up(1, 0);
     let data = cluster.layout.data("server-1");
     let (pki, start) = (data.join("pki"), now() + 100 * DAY);
-    cluster.signal("server-1", Signal::SIGKILL).await;
+    cluster.kill_server(1).await;
     let key = rcgen::KeyPair::from_pem(&authority(&pki).pair().key_pem).unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -49,40 +48,37 @@ async fn a_replica_repairs_an_authority_and_certificates_from_the_future() {
     }
 
     cluster.start_server("server-1");
-    // Unlike rustls, kubectl checks the dates of the authority too.
+    // Unlike rustls, kubectl also checks the validity dates of the CA.
     let kubectl = kontiki_tests::Kubectl::new(data.join("kubeconfig"));
-    eventually(
-        "the replica's kubeconfig has a repaired authority",
-        || async {
-            let access = kubeconfig::read(&data.join("kubeconfig")).ok()?;
-            (access.ca_pem == authority(&pki).cert_pem()).then_some(())?;
-            pki::check_dates(&access.ca_pem).ok()?;
-            kubectl.run(&["get", "namespace", "default"]).await.ok()
-        },
-    )
+    eventually("the replica's kubeconfig has the reissued CA", || async {
+        let access = kubeconfig::read(&data.join("kubeconfig")).ok()?;
+        (access.ca_pem == authority(&pki).cert_pem()).then_some(())?;
+        pki::check_dates(&access.ca_pem).ok()?;
+        kubectl.run(&["get", "namespace", "default"]).await.ok()
+    })
     .await;
     assert!(is_accepted(&admin(&cluster)).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
+async fn gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     let cluster = LocalCluster::up(1, 0);
     let mut gateway = GatewayMachine::join(&cluster).await;
-    let (authority, pki) = (authority(&cluster.layout.pki()), gateway.folder.join("pki"));
+    let (authority, pki) = (authority(&cluster.layout.pki()), gateway.dir.join("pki"));
     let subject = Subject::remote_gateway("east", vec!["localhost".into()]);
 
-    // The address that the gateway connects from needs no token.
+    // Adding the address that the gateway connects from needs no token.
     gateway.stop();
-    std::fs::remove_file(gateway.folder.join("token")).unwrap();
+    std::fs::remove_file(gateway.dir.join("token")).unwrap();
     authority
         .issue(&subject)
         .unwrap()
         .save(&pki, "gateway")
         .unwrap();
     gateway.restart(&["--host", "api.example.com"]);
-    gateway.serves().await;
-    gateway.logs("api.example.com").await;
-    gateway.give_new_token(&cluster);
+    gateway.wait_until_serving().await;
+    gateway.wait_for_log("api.example.com").await;
+    gateway.write_new_token(&cluster);
     eventually("the certificate has the new name", || async {
         let der = pki::first_der(&Pair::load(&pki, "gateway").ok()??.cert_pem).ok()?;
         let hosts = Subject::of_client(&der).ok()?.hosts;
@@ -91,17 +87,17 @@ async fn a_gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     .await;
 
     gateway.stop();
-    std::fs::remove_file(gateway.folder.join("token")).unwrap();
+    std::fs::remove_file(gateway.dir.join("token")).unwrap();
     let expired = authority.issue_between(&subject, now() - 100 * DAY, now() - 10 * DAY);
     expired.unwrap().save(&pki, "gateway").unwrap();
     gateway.restart(&[]);
-    gateway.logs("certificate expired at").await;
-    gateway.give_new_token(&cluster);
-    gateway.serves().await;
+    gateway.wait_for_log("certificate expired at").await;
+    gateway.write_new_token(&cluster);
+    gateway.wait_until_serving().await;
 
     let (access, path) = (admin(&cluster), cluster.scratch().join("expired"));
     let expired = authority.issue_between(&Subject::admin(), now() - 2 * DAY, now() - DAY);
     kubeconfig::write(&path, &access.server, &access.ca_pem, &expired.unwrap()).unwrap();
-    let complaint = cluster.refused(&["status", "--kubeconfig", path.to_str().unwrap()]);
-    assert!(complaint.contains("certificate expired at"), "{complaint}");
+    let stderr = cluster.run_err(&["status", "--kubeconfig", path.to_str().unwrap()]);
+    assert!(stderr.contains("certificate expired at"), "{stderr}");
 }

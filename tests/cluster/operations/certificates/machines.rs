@@ -1,4 +1,4 @@
-//! Joins of nodes and gateways, and requests in their names, for the tests of certificates.
+//! Helpers for the certificate tests: joining nodes and gateways, and sending requests with their credentials.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -7,18 +7,20 @@ use kontiki::config::{AgentConfig, JoinConfig};
 use kontiki::https::Client;
 use kontiki::kubeconfig::{self, Access};
 use kontiki::pki::Pair;
-use kontiki_tests::{KilledAtEnd, LocalCluster, eventually, free_address, kontiki_binary};
-use serde_json::Value;
+use kontiki_tests::{KillOnDrop, LocalCluster, eventually, free_address, kontiki_binary};
 
-/// The administrator's access, as the cluster's kubeconfig has it now.
+/// The administrator's credentials from the cluster's current kubeconfig.
 pub fn admin(cluster: &LocalCluster) -> Access {
     kubeconfig::read(&cluster.kubeconfig()).unwrap()
 }
 
 /// The status code and the body of a GET; `None` if the connection fails.
 pub async fn get(access: &Access, path: &str) -> Option<(u16, String)> {
-    let answer = Client::new(access.clone()).unwrap().get(path).await.ok()?;
-    Some((answer.code, String::from_utf8_lossy(&answer.body).into()))
+    let response = Client::new(access.clone()).unwrap().get(path).await.ok()?;
+    Some((
+        response.code,
+        String::from_utf8_lossy(&response.body).into(),
+    ))
 }
 
 pub async fn is_accepted(access: &Access) -> bool {
@@ -27,24 +29,21 @@ pub async fn is_accepted(access: &Access) -> bool {
         .is_some_and(|(code, _)| code == 200)
 }
 
-/// Asserts that a request is refused as unauthenticated, and that the message contains `cause`.
-pub async fn assert_refused(access: &Access, cause: &str) {
-    let answer = eventually("an answer", || get(access, "/api")).await;
-    assert!(answer.0 == 401 && answer.1.contains(cause), "{answer:?}");
-}
-
-pub fn join_token(cluster: &LocalCluster, role: &str) -> String {
-    let created = cluster.must(&["token", "create", "--role", role, "--json"]);
-    let created: Value = serde_json::from_str(&created).unwrap();
-    created["token"].as_str().unwrap().to_owned()
+/// Asserts that a request is rejected with 401, and that the message contains `cause`.
+pub async fn assert_unauthorized(access: &Access, cause: &str) {
+    let response = eventually("the server responds", || get(access, "/api")).await;
+    assert!(
+        response.0 == 401 && response.1.contains(cause),
+        "{response:?}"
+    );
 }
 
 /// Joins a new machine as a node, without starting an agent.
 pub async fn join_node(cluster: &LocalCluster, name: &str, token: &str) -> anyhow::Result<Access> {
-    let (folder, admin) = (tempfile::tempdir()?, admin(cluster));
+    let (dir, admin) = (tempfile::tempdir()?, admin(cluster));
     let config = AgentConfig {
         node_name: name.into(),
-        data_dir: folder.path().into(),
+        data_dir: dir.path().into(),
         ..AgentConfig::default()
     };
     let join = JoinConfig {
@@ -53,24 +52,24 @@ pub async fn join_node(cluster: &LocalCluster, name: &str, token: &str) -> anyho
         token_file: None,
     };
     kontiki::join::node(&config, &join).await?;
-    let identity = Pair::load(&folder.path().join("pki"), "node")?;
+    let identity = Pair::load(&dir.path().join("pki"), "node")?;
     Ok(Access { identity, ..admin })
 }
 
 /// A gateway called `east` that reads its join token from a file, and can be restarted.
 pub struct GatewayMachine {
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The administrator's access through this gateway.
     pub access: Access,
     replica: String,
-    process: Option<KilledAtEnd>,
+    process: Option<KillOnDrop>,
 }
 
 impl GatewayMachine {
     pub async fn join(cluster: &LocalCluster) -> Self {
         let admin = admin(cluster);
         let mut gateway = Self {
-            folder: cluster.scratch().join("east"),
+            dir: cluster.scratch().join("east"),
             replica: admin.endpoint().into(),
             access: Access {
                 server: format!("https://{}", free_address()),
@@ -78,16 +77,16 @@ impl GatewayMachine {
             },
             process: None,
         };
-        std::fs::create_dir(&gateway.folder).unwrap();
-        gateway.give_new_token(cluster);
+        std::fs::create_dir(&gateway.dir).unwrap();
+        gateway.write_new_token(cluster);
         gateway.restart(&[]);
-        gateway.serves().await;
+        gateway.wait_until_serving().await;
         gateway
     }
 
-    pub fn give_new_token(&self, cluster: &LocalCluster) {
-        let token = join_token(cluster, "gateway");
-        kontiki::files::write_private(&self.folder.join("token"), token.as_bytes()).unwrap();
+    pub fn write_new_token(&self, cluster: &LocalCluster) {
+        let token = cluster.join_token("gateway");
+        kontiki::files::write_private(&self.dir.join("token"), token.as_bytes()).unwrap();
     }
 
     pub fn stop(&mut self) {
@@ -101,23 +100,23 @@ impl GatewayMachine {
             .args(["--listen", self.access.endpoint()])
             .args(["--data-dir", ".", "--token-file", "token"])
             .args(args)
-            .current_dir(&self.folder)
+            .current_dir(&self.dir)
             .stdout(Stdio::null())
-            .stderr(std::fs::File::create(self.folder.join("log")).unwrap())
+            .stderr(std::fs::File::create(self.dir.join("log")).unwrap())
             .spawn();
-        self.process = Some(KilledAtEnd(child.unwrap()));
+        self.process = Some(KillOnDrop(child.unwrap()));
     }
 
-    pub async fn serves(&self) {
+    pub async fn wait_until_serving(&self) {
         eventually("the gateway serves", || async {
             is_accepted(&self.access).await.then_some(())
         })
         .await;
     }
 
-    pub async fn logs(&self, text: &str) {
+    pub async fn wait_for_log(&self, text: &str) {
         eventually(text, || async {
-            let log = std::fs::read_to_string(self.folder.join("log")).ok()?;
+            let log = std::fs::read_to_string(self.dir.join("log")).ok()?;
             log.contains(text).then_some(())
         })
         .await;

@@ -1,4 +1,4 @@
-//! Revocations of users, nodes and gateways, and two machines that want one node name.
+//! Revoking users, nodes and gateways, and two machines that claim the same node name.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use kontiki_tests::{LocalCluster, eventually};
 use serde_json::{Value, json};
 use tonic::{Code, Streaming};
 
-use super::machines::{GatewayMachine, admin, assert_refused, is_accepted, join_node, join_token};
+use super::machines::{GatewayMachine, admin, assert_unauthorized, is_accepted, join_node};
 
 /// Shorter than the time after which a replica ends a silent session or a watch.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn watch(access: &Access) -> Lines {
     let client = Client::new(access.clone()).unwrap();
@@ -51,11 +51,11 @@ async fn session(access: &Access) -> Result<Streaming<SessionResponse>, tonic::S
 
 async fn assert_ends(mut session: Streaming<SessionResponse>) {
     let end = async { while let Ok(Some(_)) = session.message().await {} };
-    tokio::time::timeout(PATIENCE, end).await.unwrap();
+    tokio::time::timeout(TIMEOUT, end).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_user_is_cut_off_at_every_replica_and_gateway() {
+async fn revoked_user_is_rejected_by_every_replica_and_gateway() {
     let cluster = LocalCluster::up(3, 0);
     let gateway = GatewayMachine::join(&cluster).await;
     let leaked = admin(&cluster);
@@ -73,81 +73,81 @@ async fn a_revoked_user_is_cut_off_at_every_replica_and_gateway() {
     let watches = futures::future::join_all(copies.iter().map(watch)).await;
 
     let mut revocations = RevocationServiceClient::new(client::channel(&leaked).await.unwrap());
-    let own_name = RevokeRequest {
+    let revoke_self = RevokeRequest {
         name: "kubernetes-admin".into(),
         keep_own_key: false,
     };
-    let refusal = revocations.revoke(own_name).await.unwrap_err();
-    assert!(refusal.message().contains("lock out"), "{refusal}");
+    let error = revocations.revoke(revoke_self).await.unwrap_err();
+    assert!(error.message().contains("lock out"), "{error}");
 
-    cluster.must(&["certificates", "revoke", "user", "kubernetes-admin"]);
+    cluster.run_ok(&["certificates", "revoke", "user", "kubernetes-admin"]);
     for mut lines in watches {
         let end = async { while let Ok(Some(_)) = lines.next_line().await {} };
-        tokio::time::timeout(PATIENCE, end).await.unwrap();
+        tokio::time::timeout(TIMEOUT, end).await.unwrap();
     }
     for copy in &copies {
-        assert_refused(copy, "was revoked").await;
+        assert_unauthorized(copy, "was revoked").await;
     }
     let renewal = RenewCertificateRequest {
         csr_pem: pki::certificate_request().unwrap().1,
         ca_digest: String::new(),
     };
     let mut joins = JoinServiceClient::new(client::channel(&leaked).await.unwrap());
-    let refusal = joins.renew_certificate(renewal).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::Unauthenticated);
+    let error = joins.renew_certificate(renewal).await.unwrap_err();
+    assert_eq!(error.code(), Code::Unauthenticated);
 
-    // The ways back: the caller's kubeconfig, its renewal, those of the replicas, and that of the next `kontiki up`.
-    let listed = cluster.must(&["certificates", "revocations", "--json"]);
+    // Access remains through the caller's kubeconfig, its renewal, the replicas' kubeconfigs, and the next `kontiki up`.
+    let listed = cluster.run_ok(&["certificates", "revocations", "--json"]);
     let listed: Value = serde_json::from_str(&listed).unwrap();
     assert_eq!(listed[0]["kind"], json!("user"));
     assert_eq!(listed[0]["name"], json!("kubernetes-admin"));
-    cluster.must(&["certificates", "renew"]);
+    cluster.run_ok(&["certificates", "renew"]);
     assert!(is_accepted(&admin(&cluster)).await);
     eventually("the replica has replaced its kubeconfig", || async {
         let own = kubeconfig::read(&cluster.layout.data("server-1").join("kubeconfig")).ok()?;
         is_accepted(&own).await.then_some(())
     })
     .await;
-    cluster.up_again();
+    cluster.restart_stopped();
     assert!(is_accepted(&admin(&cluster)).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_name_belongs_to_the_last_machine_that_joined_until_it_is_revoked() {
+async fn node_name_belongs_to_the_last_joiner_until_revoked() {
     let cluster = LocalCluster::up(1, 0);
-    let token = join_token(&cluster, "node");
+    let token = cluster.join_token("node");
     let first = join_node(&cluster, "n", &token).await.unwrap();
     let first_session = session(&first).await.unwrap();
 
     // The node has never reported that it is ready, so its name is free.
     let second = join_node(&cluster, "n", &token).await.unwrap();
     assert_ends(first_session).await;
-    let refusal = session(&first).await.unwrap_err();
-    assert!(refusal.message().contains("another machine"), "{refusal}");
+    let error = session(&first).await.unwrap_err();
+    assert!(error.message().contains("another machine"), "{error}");
     let second_session = session(&second).await.unwrap();
 
-    cluster.must(&["certificates", "revoke", "node", "n"]);
+    cluster.run_ok(&["certificates", "revoke", "node", "n"]);
     assert_ends(second_session).await;
-    assert_refused(&second, "was revoked").await;
-    let refusal = join_node(&cluster, "n", &token).await.unwrap_err();
-    assert!(format!("{refusal:#}").contains("create a new token"));
+    assert_unauthorized(&second, "was revoked").await;
+    let error = join_node(&cluster, "n", &token).await.unwrap_err();
+    assert!(format!("{error:#}").contains("create a new token"));
 
-    let token = join_token(&cluster, "node");
+    let token = cluster.join_token("node");
     let third = join_node(&cluster, "n", &token).await.unwrap();
     session(&third).await.unwrap();
     assert!(!is_accepted(&first).await && !is_accepted(&second).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_gateway_stays_out_until_it_gets_a_new_token() {
+async fn revoked_gateway_needs_a_new_token() {
     let cluster = LocalCluster::up(1, 0);
     let mut gateway = GatewayMachine::join(&cluster).await;
-    cluster.must(&["certificates", "revoke", "gateway", "east"]);
-    gateway.logs("was revoked").await;
+    cluster.run_ok(&["certificates", "revoke", "gateway", "east"]);
+    gateway.wait_for_log("was revoked").await;
     assert!(!is_accepted(&gateway.access).await);
     gateway.restart(&[]);
-    gateway.logs("was revoked").await;
+    gateway.wait_for_log("was revoked").await;
     assert!(!is_accepted(&gateway.access).await);
-    gateway.give_new_token(&cluster);
-    gateway.serves().await;
+    gateway.write_new_token(&cluster);
+    gateway.wait_until_serving().await;
 }

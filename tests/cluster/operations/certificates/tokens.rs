@@ -1,4 +1,4 @@
-//! What a rotation does to ServiceAccount tokens, join tokens and open connections.
+//! The effect of a CA rotation on ServiceAccount tokens, join tokens and open connections.
 
 use std::time::Duration;
 
@@ -7,13 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki::https::Client;
 use kontiki::kubeconfig::Access;
 use kontiki_tests::LocalCluster;
-use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::machines::{admin, get, is_accepted, join_token};
+use super::machines::{admin, get, is_accepted};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_ends_all_tokens_and_connections_of_the_old_keys() {
+async fn retiring_the_old_ca_invalidates_its_tokens_and_connections() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();
     kubectl
@@ -42,19 +41,19 @@ async fn a_rotation_ends_all_tokens_and_connections_of_the_old_keys() {
         });
         [is_accepted(&bound).await, is_accepted(&stored).await]
     };
-    let n_keys = async || {
+    let key_count = async || {
         let (_, jwks) = get(&admin(&cluster), "/openid/v1/jwks").await.unwrap();
         let jwks: Value = serde_json::from_str(&jwks).unwrap();
         jwks["keys"].as_array().unwrap().len()
     };
     let (old, leaked) = (tokens().await, admin(&cluster));
-    join_token(&cluster, "server");
+    cluster.join_token("server");
 
-    cluster.must(&["certificates", "rotate"]);
+    cluster.run_ok(&["certificates", "rotate"]);
     let new = tokens().await;
-    cluster.signal("server-1", Signal::SIGKILL).await;
-    cluster.up_again();
-    assert_eq!(n_keys().await, 2);
+    cluster.kill_server(1).await;
+    cluster.restart_stopped();
+    assert_eq!(key_count().await, 2);
     assert_eq!(accepted(&old).await, [true; 2]);
     assert_eq!(accepted(&new).await, [true; 2]);
     let mut connection = Client::new(leaked).unwrap().connect().await.unwrap();
@@ -63,11 +62,11 @@ async fn a_rotation_ends_all_tokens_and_connections_of_the_old_keys() {
         .await
         .unwrap();
 
-    cluster.must(&["certificates", "rotate", "--retire"]);
-    assert_eq!(n_keys().await, 1);
+    cluster.run_ok(&["certificates", "rotate", "--retire"]);
+    assert_eq!(key_count().await, 1);
     assert_eq!(accepted(&old).await, [false; 2]);
     assert_eq!(accepted(&new).await, [true; 2]);
-    assert_eq!(cluster.must(&["token", "list", "--json"]).trim(), "[]");
+    assert_eq!(cluster.run_ok(&["token", "list", "--json"]).trim(), "[]");
     let end = async { while let Ok(Some(_)) = watch.next_line().await {} };
     tokio::time::timeout(Duration::from_secs(30), end)
         .await

@@ -1,4 +1,4 @@
-//! Neither an agent's nor the control plane's death touches a running container.
+//! Running containers are unaffected by an agent restart or a control plane outage.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use nix::sys::signal::Signal;
 use crate::workload::{containers, get, manifest, node_port, pods, wait_ready};
 
 const NODE_PORT: u16 = 31081;
-/// How long the control plane is away: longer than any grace period of a node.
-const AWAY: Duration = Duration::from_secs(60);
+/// Length of the control plane outage: longer than any node grace period.
+const OUTAGE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_restarts_adopts_what_runs() {
+async fn restarted_agent_adopts_running_containers() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest("web", 3, NODE_PORT)).await.unwrap();
@@ -28,10 +28,10 @@ async fn an_agent_that_restarts_adopts_what_runs() {
         assert_eq!(
             containers(&cluster),
             before,
-            "containers outlive their agent"
+            "containers must outlive their agent"
         );
-        cluster.up_again();
-        // A change made now is acted on: the new agent is at work.
+        cluster.restart_stopped();
+        // Scaling up proves that the new agent works.
         kubectl
             .run(&["scale", "deployment/web", "--replicas=4"])
             .await
@@ -63,36 +63,34 @@ async fn an_agent_that_restarts_adopts_what_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_run_on_without_a_control_plane() {
+async fn containers_keep_running_without_a_control_plane() {
     let cluster = LocalCluster::up(3, 1);
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest("web", 2, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", 2).await;
     let address = node_port(NODE_PORT);
-    eventually("the service answers", || get(&address)).await;
+    eventually("the Service responds", || get(&address)).await;
     let before = containers(&cluster);
     for server in 1..=3 {
-        cluster
-            .signal(&format!("server-{server}"), Signal::SIGKILL)
-            .await;
+        cluster.kill_server(server).await;
     }
-    let away_since = tokio::time::Instant::now();
-    eventually_within(3 * AWAY, "the service answers all the while", || async {
+    let outage_start = tokio::time::Instant::now();
+    eventually_within(3 * OUTAGE, "the outage is over", || async {
         assert!(
             get(&address).await.is_some(),
-            "no answer after {:?}",
-            away_since.elapsed()
+            "no response after {:?}",
+            outage_start.elapsed()
         );
-        (away_since.elapsed() >= AWAY).then_some(())
+        (outage_start.elapsed() >= OUTAGE).then_some(())
     })
     .await;
     assert_eq!(containers(&cluster), before);
-    cluster.up_again();
+    cluster.restart_stopped();
     wait_ready(&kubectl, "web", 2).await;
     assert_eq!(
         containers(&cluster),
         before,
-        "the state agrees with what ran on"
+        "the containers must survive the control plane's return"
     );
     let pods = pods(&kubectl, "web").await;
     assert_eq!(pods.len(), 2);

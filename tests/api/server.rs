@@ -1,4 +1,4 @@
-//! A server under attack: a real process on loopback, whose authority the test holds, so that anybody can call.
+//! The server under test: a real process on loopback. The test holds its CA, so it can connect as any user.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener};
@@ -16,15 +16,15 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::wire::Caller;
+use crate::client::RawClient;
 
-/// Longest wait for an answer; far above what the slowest machine needs.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+/// Longest wait for a response; far above what the slowest machine needs.
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Beyond this the server's allocations fail.
+/// Limit on the server's data segment, beyond which its allocations fail.
 const MEMORY_BYTES: u64 = 3 << 30;
 
-/// Secrets and what may hold some are recorded without their bodies, as every sensible policy says.
+/// Audits resources that may hold secrets without their bodies, as production policies do.
 const AUDIT_POLICY: &str = "\
 apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -36,43 +36,42 @@ rules:
 - level: RequestResponse
 ";
 
-/// The server and all that is known of it.
-pub struct World {
-    folder: TempDir,
+pub struct TestServer {
+    dir: TempDir,
     config: ServerConfig,
     authority: Authority,
-    admin: Caller,
+    admin: RawClient,
     process: Child,
 }
 
-impl World {
-    /// A server with these settings besides its own, once it is ready.
-    pub async fn start(adapt: impl FnOnce(&mut ServerConfig)) -> Self {
+impl TestServer {
+    /// Starts a server, with its configuration adjusted by `configure`, and waits until it is ready.
+    pub async fn start(configure: impl FnOnce(&mut ServerConfig)) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("kontiki-api-")
             .tempdir()
             .unwrap();
-        let policy = folder.path().join("audit.yaml");
+        let policy = dir.path().join("audit.yaml");
         fs::write(&policy, AUDIT_POLICY).unwrap();
         let [listen, peer_listen] = free_addresses();
         let mut config = ServerConfig {
             name: "server-1".into(),
             replica_id: 1,
-            data_dir: folder.path().join("data"),
+            data_dir: dir.path().join("data"),
             audit_policy_file: Some(policy),
-            audit_log_file: Some(folder.path().join("audit.log")),
+            audit_log_file: Some(dir.path().join("audit.log")),
             listen,
             peer_listen,
             ..ServerConfig::default()
         };
-        adapt(&mut config);
+        configure(&mut config);
         let pki = config.data_dir.join("pki");
         let authority = Authority::load_or_generate(&pki, "api-ca", API_CA_NAME).unwrap();
-        let path = folder.path().join("server.toml");
+        let path = dir.path().join("server.toml");
         config::save(&path, &config).unwrap();
-        let log = File::create(folder.path().join("server.log")).unwrap();
-        // What would eat the machine ends the server instead, and so fails the row.
+        let log = File::create(dir.path().join("server.log")).unwrap();
+        // With this limit a memory blow-up kills the server and fails the case, instead of exhausting the machine.
         let process = Command::new("prlimit")
             .arg(format!("--data={MEMORY_BYTES}"))
             .arg(kontiki_binary())
@@ -83,58 +82,56 @@ impl World {
             .stderr(log)
             .spawn()
             .unwrap();
-        let admin = caller(&config, &authority, Some(&Subject::admin()), None);
-        let world = Self {
-            folder,
+        let admin = client(&config, &authority, Some(&Subject::admin()), None);
+        let server = Self {
+            dir,
             config,
             authority,
             admin,
             process,
         };
-        let admin = world.admin();
+        let admin = server.admin();
         eventually("the server is ready", || async {
             admin.get("/readyz").await.ok().filter(|it| it.code == 200)
         })
         .await;
-        world
+        server
     }
 
-    fn caller(&self, subject: Option<&Subject>, token: Option<String>) -> Caller {
-        caller(&self.config, &self.authority, subject, token)
+    fn client(&self, subject: Option<&Subject>, token: Option<String>) -> RawClient {
+        client(&self.config, &self.authority, subject, token)
     }
 
-    /// An administrator.
-    pub const fn admin(&self) -> &Caller {
+    pub const fn admin(&self) -> &RawClient {
         &self.admin
     }
 
-    /// A node, whether or not it has a Node object.
-    pub fn node(&self, name: &str) -> Caller {
-        self.caller(Some(&Subject::node(name)), None)
+    /// A client with a node's identity, whether or not the Node object exists.
+    pub fn node(&self, name: &str) -> RawClient {
+        self.client(Some(&Subject::node(name)), None)
     }
 
-    /// Any user.
-    pub fn user(&self, name: &str) -> Caller {
+    pub fn user(&self, name: &str) -> RawClient {
         let subject = Subject {
             name: name.into(),
             client: true,
             ..Subject::default()
         };
-        self.caller(Some(&subject), None)
+        self.client(Some(&subject), None)
     }
 
-    /// A user who may edit what is in `default`, as roles go.
-    pub async fn editor(&self, name: &str) -> Result<Caller> {
+    /// A client for a user who is bound to the `edit` role in the `default` namespace.
+    pub async fn editor(&self, name: &str) -> Result<RawClient> {
         let binding = json!({
             "metadata": {"name": name},
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": name}],
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
         });
         let path = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
-        let made = self.admin().post(path, &binding).await?;
-        made.coded(&[201, 409])?;
+        let created = self.admin().post(path, &binding).await?;
+        created.expect_code(&[201, 409])?;
         let user = self.user(name);
-        eventually("the binding is seen", || async {
+        eventually("the binding takes effect", || async {
             let listed = user.get("/api/v1/namespaces/default/configmaps?limit=1");
             listed.await.ok().filter(|it| it.code == 200)
         })
@@ -142,74 +139,70 @@ impl World {
         Ok(user)
     }
 
-    /// Nobody.
-    pub fn stranger(&self) -> Caller {
-        self.caller(None, None)
+    pub fn anonymous(&self) -> RawClient {
+        self.client(None, None)
     }
 
-    /// The bearer of a token.
-    pub fn bearer(&self, token: &str) -> Caller {
-        self.caller(None, Some(token.into()))
+    pub fn bearer(&self, token: &str) -> RawClient {
+        self.client(None, Some(token.into()))
     }
 
-    /// The authority of users and nodes.
+    /// The CA that signs user and node certificates.
     pub fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// A folder that goes with the server.
+    /// A path that is deleted together with the server's data.
     pub fn scratch(&self) -> PathBuf {
-        self.folder.path().join("scratch")
+        self.dir.path().join("scratch")
     }
 
-    /// What the server wrote to its log.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("server.log")).unwrap()
+        fs::read_to_string(self.dir.path().join("server.log")).unwrap()
     }
 
-    /// The audit log.
     pub fn audit_log(&self) -> String {
         let path = self.config.audit_log_file.as_ref().unwrap();
         fs::read_to_string(path).unwrap_or_default()
     }
 
-    /// Lets the kernel count the peak of resident memory anew; what is resident now.
-    pub fn mark_memory(&self) -> Result<u64> {
+    /// Resets the kernel's record of peak resident memory, and returns the current resident size.
+    pub fn reset_peak_memory(&self) -> Result<u64> {
         // 5: "reset the peak resident set size" (proc(5)).
         fs::write(format!("/proc/{}/clear_refs", self.process.id()), "5")?;
         self.status_bytes("VmRSS:")
     }
 
-    /// The peak of resident memory since then.
+    /// Peak resident memory since `reset_peak_memory`.
     pub fn peak_bytes(&self) -> Result<u64> {
         self.status_bytes("VmHWM:")
     }
 
     fn status_bytes(&self, field: &str) -> Result<u64> {
         let path = format!("/proc/{}/status", self.process.id());
-        let status = fs::read_to_string(path).context("the server has ended")?;
+        let status = fs::read_to_string(path).context("the server has exited")?;
         let line = status.lines().find_map(|line| line.strip_prefix(field));
-        let kib = line.context("a line of memory")?.trim();
+        let kib = line.context("missing field in /proc/PID/status")?.trim();
         Ok(kib.trim_end_matches(" kB").parse::<u64>()? * 1024)
     }
 
-    /// Checks that the server lives on: ready, and a good write and read are served.
-    pub async fn lives(&self) -> Result<()> {
+    /// Checks that the server is ready, accepts a create and a delete, and has not panicked.
+    pub async fn check_health(&self) -> Result<()> {
         let admin = self.admin();
-        admin.get("/readyz").await?.coded(&[200])?;
+        admin.get("/readyz").await?.expect_code(&[200])?;
         let path = "/api/v1/namespaces/default/configmaps";
         let object = json!({"metadata": {"name": "witness"}});
-        admin.post(path, &object).await?.coded(&[201])?;
+        admin.post(path, &object).await?.expect_code(&[201])?;
         let path = format!("{path}/witness");
-        admin.send("DELETE", &path, &[], "").await?.coded(&[200])?;
+        admin.delete(&path).await?.expect_code(&[200])?;
         let log = self.log();
         let panic = log.lines().find(|line| line.contains("panicked"));
         ensure!(panic.is_none(), "the server panicked: {panic:?}");
         Ok(())
     }
 
-    /// Events about objects of a name.
-    pub async fn events_about(&self, name: &str) -> Result<Vec<Value>> {
+    /// Returns the events whose involved object has this name.
+    pub async fn events_for(&self, name: &str) -> Result<Vec<Value>> {
         let listed = self.admin().get("/api/v1/events").await?.json()?;
         let items = listed["items"].as_array().cloned().unwrap_or_default();
         let is_about = |event: &Value| event["involvedObject"]["name"] == name;
@@ -217,13 +210,13 @@ impl World {
     }
 }
 
-fn caller(
+fn client(
     config: &ServerConfig,
     authority: &Authority,
     subject: Option<&Subject>,
     token: Option<String>,
-) -> Caller {
-    Caller::new(Access {
+) -> RawClient {
+    RawClient::new(Access {
         server: format!("https://{}", config.listen),
         ca_pem: authority.cert_pem().to_owned(),
         identity: subject.map(|subject| authority.issue(subject).unwrap()),
@@ -231,16 +224,16 @@ fn caller(
     })
 }
 
-/// Free ports of loopback.
+/// Finds unused loopback ports.
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
-    // All at once, so that no two are the same.
+    // Bind all of them at once, so that the ports differ.
     let bound: Vec<TcpListener> = (0..N)
         .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
         .collect();
     std::array::from_fn(|idx| bound[idx].local_addr().unwrap())
 }
 
-impl Drop for World {
+impl Drop for TestServer {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let log = self.log();

@@ -1,7 +1,7 @@
-//! The agent is killed again and again, at whatever step it is, while pods come and go: nothing stays behind, nothing runs
-//! twice, and no end is forgotten.
+//! The agent is killed repeatedly at random moments while pods are created and deleted. No container may be orphaned or run
+//! twice, and no exit status may be lost.
 //!
-//! `KONTIKI_CYCLES` says how often (a few times by default), `KONTIKI_CYCLES_SEED` repeats a run.
+//! `KONTIKI_CYCLES` sets the number of kills (12 by default), and `KONTIKI_CYCLES_SEED` reproduces a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -9,25 +9,20 @@ use std::time::Duration;
 
 use kontiki::https::Client;
 use kontiki_base::random::{Random as _, SeededRandom};
-use kontiki_tests::{LocalCluster, eventually_within};
+use kontiki_tests::{LocalCluster, env_or, eventually_within};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-/// Pods that run at once, at most.
-const ALIVE: usize = 8;
-/// Cycles between two looks at everything.
-const PERIOD: u64 = 10;
-/// How long all may take to come to rest.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Most pods that exist at once.
+const MAX_PODS: usize = 8;
+/// Cycles between two full checks.
+const CHECK_EVERY: u64 = 10;
+/// How long the pods may take to settle.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A pod as it was made: some go on, some end with a code, once.
+/// Pods by name, with their exit code, or `None` for those that keep running.
 type Expected = BTreeMap<String, Option<u64>>;
-
-fn setting(name: &str, default: u64) -> u64 {
-    let set = std::env::var(name).ok();
-    set.map_or(default, |text| text.parse().unwrap())
-}
 
 fn pod(name: &str, code: Option<u64>) -> Value {
     let args = code.map(|code| json!(["--exit", code.to_string()]));
@@ -41,12 +36,12 @@ fn pod(name: &str, code: Option<u64>) -> Value {
 
 async fn send(api: &Client, method: &str, path: &str, body: &Value) {
     let mut connection = api.connect().await.unwrap();
-    let answer = connection.send(method, path, body.to_string().into());
-    let answer = answer.await.unwrap();
-    assert!(answer.code < 300, "{method} {path}: {answer:?}");
+    let response = connection.send(method, path, body.to_string().into());
+    let response = response.await.unwrap();
+    assert!(response.code < 300, "{method} {path}: {response:?}");
 }
 
-/// A container as the engine has it: pod, name, attempt, and whether it runs.
+/// Pod UID, container name, attempt, and whether the container is running.
 type Container = (String, String, String, bool);
 
 fn containers(cluster: &LocalCluster) -> Vec<Container> {
@@ -66,77 +61,83 @@ fn containers(cluster: &LocalCluster) -> Vec<Container> {
     lines.collect()
 }
 
-/// No container has a twin at work, and what is to run once did so.
-fn no_twins(all: &[Container], once: &BTreeSet<String>) {
+/// Asserts that no container runs twice at once, and that no pod in `once` was restarted.
+fn assert_no_duplicates(all: &[Container], once: &BTreeSet<String>) {
     let mut running = BTreeSet::new();
-    for (uid, name, attempt, runs) in all {
-        assert!(!runs || running.insert((uid, name)), "two at once: {all:?}");
-        let again = name == "main" && attempt != "0" && once.contains(uid);
-        assert!(!again, "pod {uid} ran again: {all:?}");
+    for (uid, name, attempt, is_running) in all {
+        assert!(
+            !is_running || running.insert((uid, name)),
+            "two at once: {all:?}"
+        );
+        let is_rerun = name == "main" && attempt != "0" && once.contains(uid);
+        assert!(!is_rerun, "pod {uid} ran again: {all:?}");
     }
 }
 
 async fn list(api: &Client) -> Option<Vec<Value>> {
-    let answer = api.get(PODS).await.ok()?;
-    let list: Value = serde_json::from_slice(&answer.body).ok()?;
+    let response = api.get(PODS).await.ok()?;
+    let list: Value = serde_json::from_slice(&response.body).ok()?;
     list["items"].as_array().cloned()
 }
 
-/// Whether a pod's status tells what became of it.
-fn is_told(pod: &Value, code: Option<u64>) -> bool {
-    let (status, own) = (&pod["status"], &pod["status"]["containerStatuses"][0]);
+/// Whether a pod's status reports the expected outcome.
+fn has_expected_status(pod: &Value, code: Option<u64>) -> bool {
+    let (status, container) = (&pod["status"], &pod["status"]["containerStatuses"][0]);
     let Some(code) = code else {
-        return status["phase"] == "Running" && own["restartCount"] == 0;
+        return status["phase"] == "Running" && container["restartCount"] == 0;
     };
     let phase = if code == 0 { "Succeeded" } else { "Failed" };
-    status["phase"] == phase && own["state"]["terminated"]["exitCode"] == code
+    status["phase"] == phase && container["state"]["terminated"]["exitCode"] == code
 }
 
-/// Waits until the API shows exactly what is expected, and the engine has exactly the containers of that.
-async fn at_rest(cluster: &LocalCluster, api: &Client, expected: &Expected) {
-    eventually_within(PATIENCE, "all is as it should be", || async {
+/// Waits until the API shows exactly the expected pods, and the engine has exactly their containers.
+async fn settle(cluster: &LocalCluster, api: &Client, expected: &Expected) {
+    eventually_within(TIMEOUT, "the pods have settled", || async {
         let pods = list(api).await?;
         let mut uids = BTreeMap::new();
         for pod in &pods {
             let code = expected.get(pod["metadata"]["name"].as_str()?)?;
-            if !is_told(pod, *code) {
+            if !has_expected_status(pod, *code) {
                 return None;
             }
             uids.insert(pod["metadata"]["uid"].as_str()?.to_owned(), code.is_none());
         }
         let all = containers(cluster);
-        let n_running = all.iter().filter(|(.., runs)| *runs).count();
-        let n_wanted = 2 * uids.values().filter(|goes_on| **goes_on).count();
+        let running = all.iter().filter(|(.., is_running)| *is_running).count();
+        let expected_running = 2 * uids
+            .values()
+            .filter(|keeps_running| **keeps_running)
+            .count();
         let has_orphans = all.iter().any(|(uid, ..)| !uids.contains_key(uid));
-        (pods.len() == expected.len() && n_running == n_wanted && !has_orphans).then_some(())
+        (pods.len() == expected.len() && running == expected_running && !has_orphans).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_agent_leaves_no_orphan_no_twin_and_forgets_no_end() {
-    let n_cycles = setting("KONTIKI_CYCLES", 12);
-    let seed = setting("KONTIKI_CYCLES_SEED", u64::from(std::process::id()));
-    eprintln!("{n_cycles} cycles with seed {seed}");
+async fn agent_kills_leave_no_orphans_duplicates_or_lost_exit_codes() {
+    let cycles = env_or("KONTIKI_CYCLES", 12);
+    let seed = env_or("KONTIKI_CYCLES_SEED", u64::from(std::process::id()));
+    eprintln!("{cycles} cycles with seed {seed}");
     let random = SeededRandom::new(seed);
     let cluster = LocalCluster::up(1, 1);
     let api = cluster.client();
     let mut expected = Expected::new();
     let mut once = BTreeSet::new();
-    for cycle in 1..=n_cycles {
+    for cycle in 1..=cycles {
         for idx in 0..2 {
             let name = format!("pod-{cycle}-{idx}");
             let code = (random.below(2) == 0).then(|| random.below(3));
             send(&api, "POST", PODS, &pod(&name, code)).await;
             expected.insert(name, code);
         }
-        while expected.len() > ALIVE {
+        while expected.len() > MAX_PODS {
             let idx = random.below(expected.len() as u64) as usize;
             let name = expected.keys().nth(idx).unwrap().clone();
             send(&api, "DELETE", &format!("{PODS}/{name}"), &json!({})).await;
             expected.remove(&name);
         }
-        // The moment of the kill is what is tried here.
+        // The sleep randomizes the moment of the kill.
         tokio::time::sleep(Duration::from_millis(random.below(800))).await;
         cluster.signal("node-1", Signal::SIGKILL).await;
         for pod in list(&api).await.unwrap() {
@@ -144,12 +145,12 @@ async fn a_killed_agent_leaves_no_orphan_no_twin_and_forgets_no_end() {
                 once.insert(pod["metadata"]["uid"].as_str().unwrap().to_owned());
             }
         }
-        no_twins(&containers(&cluster), &once);
+        assert_no_duplicates(&containers(&cluster), &once);
         cluster.start_node("node-1");
-        if cycle.is_multiple_of(PERIOD) || cycle == n_cycles {
-            at_rest(&cluster, &api, &expected).await;
-            no_twins(&containers(&cluster), &once);
-            eprintln!("{cycle} cycles, all as it should be");
+        if cycle.is_multiple_of(CHECK_EVERY) || cycle == cycles {
+            settle(&cluster, &api, &expected).await;
+            assert_no_duplicates(&containers(&cluster), &once);
+            eprintln!("{cycle} cycles passed");
         }
     }
 }

@@ -1,13 +1,13 @@
-//! `explain`, `plan` and `apply --check` on a real control plane: nodes that are only written down, and pods of a
-//! scheduler that nobody runs, so that nothing moves by itself.
+//! `explain`, `plan` and `apply --check` on a real control plane. The nodes have no agents, and the pods name a scheduler that
+//! does not exist, so nothing changes by itself.
 
 use std::path::PathBuf;
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
-/// Two nodes of which one is full.
-async fn nodes(kubectl: &Kubectl) {
+/// Creates a node with 1 CPU and a node with 8.
+async fn create_nodes(kubectl: &Kubectl) {
     for (name, cpu) in [("small", "1"), ("large", "8")] {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}});
         kubectl.apply(&node.to_string()).await.unwrap();
@@ -24,7 +24,7 @@ async fn nodes(kubectl: &Kubectl) {
     }
 }
 
-fn file(cluster: &LocalCluster, object: &Value) -> PathBuf {
+fn write_manifest(cluster: &LocalCluster, object: &Value) -> PathBuf {
     let path = cluster.scratch().join("app.json");
     std::fs::write(&path, object.to_string()).unwrap();
     path
@@ -42,12 +42,12 @@ fn deployment(replicas: u32, cpu: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plans_and_explanations_tell_what_the_scheduler_would_do() {
+async fn plan_predicts_changes_and_placement() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();
-    nodes(&kubectl).await;
+    create_nodes(&kubectl).await;
 
-    let path = file(&cluster, &deployment(2, "3"));
+    let path = write_manifest(&cluster, &deployment(2, "3"));
     let path = path.to_str().unwrap();
     let plan = || {
         let output = cluster.kontiki(&["plan", "-f", path, "--json"]);
@@ -65,7 +65,7 @@ async fn plans_and_explanations_tell_what_the_scheduler_would_do() {
     let applied = apply(index);
     assert!(applied.status.success(), "{applied:?}");
     let again = apply(index);
-    assert!(!again.status.success(), "the state has moved since");
+    assert!(!again.status.success(), "--check must reject a stale index");
     let (code, second) = plan();
     assert_eq!(
         (code, &second["changes"][0]["action"]),
@@ -73,14 +73,14 @@ async fn plans_and_explanations_tell_what_the_scheduler_would_do() {
         "{second:#}"
     );
 
-    file(&cluster, &deployment(3, "3"));
+    write_manifest(&cluster, &deployment(3, "3"));
     let (_, third) = plan();
     let difference = json!([{"path": "spec.replicas", "old": 2, "new": 3}]);
     assert_eq!(third["changes"][0]["differences"], difference);
 
     eventually("the deployment is explained by its pods", || async {
-        let told = cluster.must(&["explain", "deployment/web"]);
-        (told.contains("0 of 2 pods ready") && told.contains("nobody")).then_some(())
+        let output = cluster.run_ok(&["explain", "deployment/web"]);
+        (output.contains("0 of 2 pods ready") && output.contains("nobody")).then_some(())
     })
     .await;
 
@@ -89,10 +89,10 @@ async fn plans_and_explanations_tell_what_the_scheduler_would_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pending_pod_is_explained_node_by_node() {
+async fn explain_reports_why_each_node_rejects_a_pending_pod() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();
-    nodes(&kubectl).await;
+    create_nodes(&kubectl).await;
     let mut pod = deployment(1, "3")["spec"]["template"].clone();
     pod["apiVersion"] = json!("v1");
     pod["kind"] = json!("Pod");
@@ -100,19 +100,23 @@ async fn a_pending_pod_is_explained_node_by_node() {
     kubectl.apply(&pod.to_string()).await.unwrap();
     let output = cluster.kontiki(&["explain", "pod", "big", "--json"]);
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
-    let told: Value = serde_json::from_slice(&output.stdout).expect(&error);
+    let output: Value = serde_json::from_slice(&output.stdout).expect(&error);
     let node = |name: &str| {
-        let nodes = told["nodes"].as_array().unwrap();
-        nodes
+        let create_nodes = output["nodes"].as_array().unwrap();
+        create_nodes
             .iter()
             .find(|node| node["node"] == name)
             .unwrap()
             .clone()
     };
-    assert_eq!(node("large")["fits"], true, "{told:#}");
-    let refusal = &node("small")["refusals"][0];
-    assert_eq!(refusal["reasons"], json!(["Insufficient cpu"]), "{told:#}");
-    assert_eq!(refusal["remedy"], "3000m cpu free, has 1000m");
+    assert_eq!(node("large")["fits"], true, "{output:#}");
+    let rejection = &node("small")["refusals"][0];
+    assert_eq!(
+        rejection["reasons"],
+        json!(["Insufficient cpu"]),
+        "{output:#}"
+    );
+    assert_eq!(rejection["remedy"], "3000m cpu free, has 1000m");
     let output = cluster.kontiki(&["explain", "pod", "nobody"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("there is no pod nobody"));
 }

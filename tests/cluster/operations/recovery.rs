@@ -1,78 +1,79 @@
-//! Replicas that are gone for good: one of three, then two. And a sole replica whose log is damaged.
+//! Disaster recovery: losing one replica of three for good, then two, and a single replica with a damaged log.
 
 use kontiki::config::{self, JoinConfig, ServerConfig};
 use kontiki::local::settings::loopback;
-use kontiki_tests::{LocalCluster, eventually};
+use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::load::{Load, MAPS, create, names};
+use super::load::{Load, create, names};
 use super::revision;
 use crate::membership::machine::Machine;
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/node-1";
 
-/// When the node was last heard of.
-async fn last_heard(cluster: &LocalCluster) -> Option<String> {
-    let lease = cluster.client_of(1).get(LEASE).await.ok()?.json().ok()?;
+/// The time of the node's last heartbeat.
+async fn last_heartbeat(cluster: &LocalCluster) -> Option<String> {
+    let lease = cluster.client_for(1).get(LEASE).await.ok()?.json().ok()?;
     Some(lease["spec"]["renewTime"].as_str()?.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_member_is_replaced_and_a_lost_quorum_recovered() {
+async fn lost_member_is_replaced_and_lost_quorum_is_recovered() {
     let cluster = LocalCluster::up(3, 1);
     let load = Load::start(&cluster).await;
-    cluster.signal("server-3", Signal::SIGKILL).await;
+    cluster.kill_server(3).await;
     std::fs::remove_dir_all(cluster.layout.data("server-3")).unwrap();
-    replace_the_third(&cluster).await;
-    load.goes_on().await;
+    replace_third_replica(&cluster).await;
+    load.wait_for_progress().await;
     let stored = load.end(&cluster).await;
 
-    let seen = revision(&cluster.client_of(1)).await;
-    let heard = last_heard(&cluster).await;
+    let seen = revision(&cluster.client_for(1)).await;
+    let heartbeat = last_heartbeat(&cluster).await;
     let path = cluster.layout.config("server-1");
     let recover = ["member", "recover", "--config", path.to_str().unwrap()];
-    assert!(cluster.refused(&recover).contains("has its process ended"));
-    cluster.signal("server-1", Signal::SIGKILL).await;
-    assert!(cluster.refused(&recover).contains("answers at"));
+    assert!(cluster.run_err(&recover).contains("has its process ended"));
+    cluster.kill_server(1).await;
+    assert!(cluster.run_err(&recover).contains("answers at"));
     for name in ["server-2", "server-3"] {
         cluster.signal(name, Signal::SIGKILL).await;
         std::fs::remove_dir_all(cluster.layout.data(name)).unwrap();
     }
-    let account = cluster.must(&[&recover[..], &["--dry-run", "--json"]].concat());
-    let account: Value = serde_json::from_str(&account).unwrap();
-    assert_eq!(account["voters"], json!([1, 2, 4]));
-    assert!(!account["doubts"].as_array().unwrap().is_empty());
-    let told = cluster.must(&recover);
-    assert!(told.contains("what may be missing"), "{told}");
+    let summary = cluster.run_ok(&[&recover[..], &["--dry-run", "--json"]].concat());
+    let summary: Value = serde_json::from_str(&summary).unwrap();
+    assert_eq!(summary["voters"], json!([1, 2, 4]));
+    assert!(!summary["doubts"].as_array().unwrap().is_empty());
+    let output = cluster.run_ok(&recover);
+    assert!(output.contains("what may be missing"), "{output}");
     cluster.start_server("server-1");
-    eventually("the recovered replica takes writes", || async {
+    eventually("the recovered replica accepts writes", || async {
         (create(&cluster.kubeconfig(), "after-recovery").await? == 201).then_some(())
     })
     .await;
-    let client = cluster.client_of(1);
+    let client = cluster.client_for(1);
     let now = names(&client).await;
     assert!(stored.is_subset(&now), "{:?}", stored.difference(&now));
-    assert!(revision(&client).await > seen, "no client sees it go back");
-    eventually("the node comes back by itself", || async {
-        (last_heard(&cluster).await > heard).then_some(())
+    assert!(
+        revision(&client).await > seen,
+        "the revision went backwards"
+    );
+    eventually("the node reconnects", || async {
+        (last_heartbeat(&cluster).await > heartbeat).then_some(())
     })
     .await;
-    replace_the_third(&cluster).await;
+    replace_third_replica(&cluster).await;
 }
 
-/// Removes the member at the third place, if it is one, and lets a new one join there.
-async fn replace_the_third(cluster: &LocalCluster) {
+/// Removes the member `server-3`, if there is one, and joins a new replica in its place.
+async fn replace_third_replica(cluster: &LocalCluster) {
     let name = "server-3";
     let members = || async { cluster.status()?["members"].as_array().cloned() };
-    let known = eventually("members", members).await;
-    let ids = known.iter().map(|member| member["id"].as_u64().unwrap());
-    let lost = known.iter().find(|member| member["name"] == name);
+    let current = eventually("the members are listed", members).await;
+    let ids = current.iter().map(|member| member["id"].as_u64().unwrap());
+    let lost = current.iter().find(|member| member["name"] == name);
     if let Some(lost) = lost {
-        cluster.must(&["member", "remove", &lost["id"].to_string()]);
+        cluster.run_ok(&["member", "remove", &lost["id"].to_string()]);
     }
-    let token = cluster.must(&["token", "create", "--role", "server", "--json"]);
-    let token: Value = serde_json::from_str(&token).unwrap();
     let path = cluster.layout.config(name);
     let config = ServerConfig {
         replica_id: 0,
@@ -80,7 +81,7 @@ async fn replace_the_third(cluster: &LocalCluster) {
         initial_members: Vec::new(),
         join: Some(JoinConfig {
             endpoint: loopback(cluster.settings().server_ports[0].0).to_string(),
-            token: token["token"].as_str().unwrap().to_owned(),
+            token: cluster.join_token("server"),
             token_file: None,
         }),
         ..config::load(&path).unwrap()
@@ -88,7 +89,7 @@ async fn replace_the_third(cluster: &LocalCluster) {
     config::save(&path, &config).unwrap();
     cluster.start_server(name);
     let highest = ids.max().unwrap();
-    eventually("a new replica votes under an id of its own", || async {
+    eventually("the new replica is a voter with a new id", || async {
         let members = members().await?;
         let new = |it: &&Value| it["id"].as_u64() > Some(highest) && it["voter"] == true;
         members.iter().find(new).map(|_| ())
@@ -97,7 +98,7 @@ async fn replace_the_third(cluster: &LocalCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sole_replica_with_a_damaged_log_is_salvaged() {
+async fn single_replica_with_a_damaged_log_is_salvaged() {
     let mut machine = Machine::first().await;
     machine.write("before-the-damage").await;
     let log = machine.config.data_dir.join("store/log");
@@ -107,12 +108,12 @@ async fn a_sole_replica_with_a_damaged_log_is_salvaged() {
     let intact_bytes = std::fs::metadata(&tail).unwrap().len();
     // The watermark that reveals the damage lags behind the log, and is rewritten in two slots.
     let watermark = machine.config.data_dir.join("store/watermark");
-    let mut n_written = 0;
+    let mut written = 0;
     for _ in 0..2 {
         let seen = std::fs::read(&watermark).unwrap();
         while std::fs::read(&watermark).unwrap() == seen {
-            n_written += 1;
-            machine.write(&format!("lost-{n_written}")).await;
+            written += 1;
+            machine.write(&format!("lost-{written}")).await;
         }
     }
     let seen = revision(&machine.client().unwrap()).await;
@@ -138,8 +139,8 @@ async fn a_sole_replica_with_a_damaged_log_is_salvaged() {
     machine.write("after-the-damage").await;
     let client = machine.client().unwrap();
     for (name, code) in [("before-the-damage", 200), ("lost-1", 404)] {
-        let answer = client.get(&format!("{MAPS}/{name}")).await.unwrap();
-        assert_eq!(answer.code, code, "{name}");
+        let response = client.get(&format!("{CONFIG_MAPS}/{name}")).await.unwrap();
+        assert_eq!(response.code, code, "{name}");
     }
     assert!(revision(&client).await > seen);
 }

@@ -1,27 +1,10 @@
-//! Pods find Services and one another by name, and NetworkPolicies keep them apart: with a real resolver and real packets.
-
-use std::process::{Command, Stdio};
+//! Cluster DNS and NetworkPolicies, tested with a real resolver and real packets.
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 
-/// Debian's static busybox as an image of one file.
-pub const IMAGE: &str = "kontiki-test-busybox:v1";
+use crate::busybox::{IMAGE, load_busybox, page_at, run_in};
 
-pub fn load_busybox() {
-    let mut packed = Command::new("tar")
-        .args(["-C", "/", "-c", "bin/busybox"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let imported = Command::new("docker")
-        .args(["import", "-", IMAGE])
-        .stdin(packed.stdout.take().unwrap())
-        .output()
-        .unwrap();
-    assert!(packed.wait().unwrap().success() && imported.status.success());
-}
-
-/// A Deployment would name its pods at random: these are plain.
+/// Plain pods instead of Deployments, so that their names are predictable.
 fn manifest() -> String {
     let pod = |name: &str, extra: &str| {
         format!(
@@ -70,23 +53,7 @@ spec:
     .concat()
 }
 
-pub async fn run_in(kubectl: &Kubectl, pod: &str, words: &[&str]) -> Option<String> {
-    let mut args = vec!["exec", pod, "--", "/bin/busybox"];
-    args.extend(words);
-    kubectl.run(&args).await.ok()
-}
-
-/// The page at an address, as a pod sees it: empty when nobody answers, none when the pod could not ask.
-pub async fn page_at(kubectl: &Kubectl, pod: &str, address: &str, port: u16) -> Option<String> {
-    let get = "/bin/busybox printf 'GET / HTTP/1.0\\r\\n\\r\\n'";
-    let script = format!("{get} | /bin/busybox nc -w 2 {address} {port}; echo; echo asked");
-    let told = run_in(kubectl, pod, &["sh", "-c", &script]).await?;
-    let page = told.strip_suffix("\nasked\n")?;
-    Some(page.lines().last().unwrap_or_default().to_owned())
-}
-
-/// The same at a name. Of a static busybox, only `nslookup` and `nc`
-/// do without the libraries that names of hosts and services are looked up with.
+/// Like `page_at`, for a Service name. It resolves the name with `nslookup`, because a static busybox lacks the NSS libraries.
 async fn page(kubectl: &Kubectl, pod: &str, name: &str, port: u16) -> Option<String> {
     let full = format!("{name}.default.svc.cluster.local");
     let found = run_in(kubectl, pod, &["nslookup", "-type=a", &full]).await?;
@@ -107,7 +74,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_find_one_another_by_name_and_policies_keep_them_apart() {
+async fn pods_resolve_names_and_network_policies_isolate_them() {
     load_busybox();
     let cluster = LocalCluster::up(1, 2);
     let kubectl = cluster.kubectl();
@@ -131,12 +98,12 @@ async fn pods_find_one_another_by_name_and_policies_keep_them_apart() {
         .await;
     }
     let name = "_http._tcp.db.default.svc.cluster.local";
-    let asked = run_in(&kubectl, "client", &["nslookup", "-type=srv", name]).await;
-    let answer = asked.unwrap();
-    assert!(answer.contains("8080 db-0.db.default.svc"), "{answer}");
+    let lookup = run_in(&kubectl, "client", &["nslookup", "-type=srv", name]).await;
+    let response = lookup.unwrap();
+    assert!(response.contains("8080 db-0.db.default.svc"), "{response}");
 
     kubectl.apply(POLICY).await.unwrap();
-    eventually("strangers are kept out", || async {
+    eventually("the policy blocks other pods", || async {
         let page = page(&kubectl, "stranger", "web", 80).await;
         page?.is_empty().then_some(())
     })
@@ -147,7 +114,7 @@ async fn pods_find_one_another_by_name_and_policies_keep_them_apart() {
         .run(&["delete", "networkpolicy", "web"])
         .await
         .unwrap();
-    eventually("they may come again", || async {
+    eventually("other pods are allowed again", || async {
         let page = page(&kubectl, "stranger", "web", 80).await?;
         (page == "web").then_some(())
     })

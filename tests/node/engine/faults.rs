@@ -1,5 +1,5 @@
-//! A Docker Engine that hangs, and one whose disk fills: the node says what is wrong, its agent lives on, and pods that are not
-//! to blame keep running.
+//! A Docker Engine that hangs or runs out of disk: the node reports the problem, its agent stays up, and unrelated pods keep
+//! running.
 
 use std::io::Write as _;
 
@@ -7,10 +7,10 @@ use kontiki_tests::{Kubectl, LocalCluster, eventually_within};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::{Engine, PATIENCE, told};
+use super::{Engine, TIMEOUT, wait_for_pod};
 use crate::workload::get;
 
-/// Creates a pod of the sample on the node, whatever the node's conditions are.
+/// Creates a sample pod that is bound to the node, regardless of the node's conditions.
 async fn create(kubectl: &Kubectl, name: &str) {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "nodeName": "node-1", "terminationGracePeriodSeconds": 0,
@@ -18,10 +18,10 @@ async fn create(kubectl: &Kubectl, name: &str) {
     kubectl.apply(&pod.to_string()).await.unwrap();
 }
 
-/// Creates such a pod, and returns its status once it runs.
+/// Like `create`, and returns the status once the pod runs.
 async fn run(kubectl: &Kubectl, name: &str) -> Value {
     create(kubectl, name).await;
-    told(kubectl, name, &["Running"], 0).await;
+    wait_for_pod(kubectl, name, &["Running"], 0).await;
     status(kubectl, name).await
 }
 
@@ -29,17 +29,17 @@ async fn status(kubectl: &Kubectl, name: &str) -> Value {
     kubectl.json(&["get", "pod", name]).await.unwrap()["status"].take()
 }
 
-/// Checks that a pod still has the same container, and that it answers.
-async fn is_untouched(kubectl: &Kubectl, name: &str, before: &Value) {
+/// Asserts that a pod still has the same container, and that it responds.
+async fn assert_untouched(kubectl: &Kubectl, name: &str, before: &Value) {
     let now = status(kubectl, name).await;
     assert_eq!(now["containerStatuses"], before["containerStatuses"]);
     let address = format!("{}:8080", now["podIP"].as_str().unwrap());
-    eventually_within(PATIENCE, "the pod answers", || get(&address)).await;
+    eventually_within(TIMEOUT, "the pod responds", || get(&address)).await;
 }
 
 /// Waits until a condition of the node has a status, and returns its message.
 async fn condition(kubectl: &Kubectl, type_: &str, status: &str) -> String {
-    eventually_within(PATIENCE, &format!("{type_} is {status}"), || async {
+    eventually_within(TIMEOUT, &format!("{type_} is {status}"), || async {
         let node = kubectl.json(&["get", "node", "node-1"]).await.ok()?;
         let mut conditions = node["status"]["conditions"].as_array()?.iter();
         let found = conditions.find(|it| it["type"] == type_ && it["status"] == status)?;
@@ -49,7 +49,7 @@ async fn condition(kubectl: &Kubectl, type_: &str, status: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_engine_that_hangs_makes_its_node_unready_and_costs_no_pod() {
+async fn hung_engine_makes_the_node_not_ready_and_keeps_its_pods() {
     let engine = Engine::start().await;
     let cluster = LocalCluster::up_with(1, 1, vec![("DOCKER_HOST", engine.host())], &[]);
     let kubectl = cluster.kubectl();
@@ -58,20 +58,24 @@ async fn an_engine_that_hangs_makes_its_node_unready_and_costs_no_pod() {
     engine.signal(Signal::SIGSTOP);
     create(&kubectl, "meanwhile").await;
     // `Unknown` would mean that the agent hangs as well.
-    let why = condition(&kubectl, "Ready", "False").await;
-    assert!(why.contains("container runtime is down"), "{why}");
-    is_untouched(&kubectl, "before", &before).await;
+    let message = condition(&kubectl, "Ready", "False").await;
+    assert!(message.contains("container runtime is down"), "{message}");
+    assert_untouched(&kubectl, "before", &before).await;
 
     engine.signal(Signal::SIGCONT);
     condition(&kubectl, "Ready", "True").await;
-    told(&kubectl, "meanwhile", &["Running"], 0).await;
-    is_untouched(&kubectl, "before", &before).await;
+    wait_for_pod(&kubectl, "meanwhile", &["Running"], 0).await;
+    assert_untouched(&kubectl, "before", &before).await;
     let containers = engine.docker(&["ps", "--all", "--quiet"]).unwrap();
-    assert_eq!(containers.lines().count(), 4, "two pods with their pause");
+    assert_eq!(
+        containers.lines().count(),
+        4,
+        "expected two pods with their pause containers"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_pod_that_fills_the_disk_is_evicted_and_no_other() {
+async fn disk_pressure_evicts_only_the_pod_that_fills_the_disk() {
     let engine = Engine::start_with_disk(Some("64m")).await;
     let cluster = LocalCluster::up_with(1, 1, vec![("DOCKER_HOST", engine.host())], &[]);
     let kubectl = cluster.kubectl();
@@ -82,20 +86,20 @@ async fn the_pod_that_fills_the_disk_is_evicted_and_no_other() {
     let id = id.unwrap().trim_start_matches("docker://");
     let pid = engine.docker(&["inspect", "-f", "{{.State.Pid}}", id]);
     let path = format!("/proc/{}/root/hoard", pid.unwrap().trim());
-    let mut hoard = std::fs::File::create(path).unwrap();
-    let full = std::iter::repeat_with(|| hoard.write_all(&[1; 4096])).find_map(Result::err);
+    let mut filler = std::fs::File::create(path).unwrap();
+    let full = std::iter::repeat_with(|| filler.write_all(&[1; 4096])).find_map(Result::err);
     assert_eq!(full.unwrap().kind(), std::io::ErrorKind::StorageFull);
-    drop(hoard);
+    drop(filler);
 
     condition(&kubectl, "DiskPressure", "True").await;
-    let evicted = eventually_within(PATIENCE, "the greedy pod has ended", || async {
+    let evicted = eventually_within(TIMEOUT, "the greedy pod has ended", || async {
         Some(status(&kubectl, "greedy").await).filter(|it| it["phase"] == "Failed")
     })
     .await;
     assert_eq!(evicted["reason"], "Evicted", "{evicted}");
-    eventually_within(PATIENCE, "its container is removed", || async {
+    eventually_within(TIMEOUT, "its container is removed", || async {
         engine.docker(&["inspect", id]).is_none().then_some(())
     })
     .await;
-    is_untouched(&kubectl, "modest", &modest).await;
+    assert_untouched(&kubectl, "modest", &modest).await;
 }

@@ -1,18 +1,18 @@
-//! Commands in containers for who may only look, and what follows a refused change of protocol.
+//! Connection upgrades: exec with read-only permissions, and request smuggling after a rejected upgrade.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
-use super::Row;
-use crate::world::World;
+use super::Case;
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[
-    Row::new(37, "a command by WebSocket with the right to get", |w| {
-        Box::pin(looking(w))
-    }),
-    Row::new(38, "a request behind a refused upgrade", |w| {
-        Box::pin(smuggled(w))
-    }),
+pub const CASES: &[Case] = &[
+    case!(
+        37,
+        "exec over WebSocket with only the get verb",
+        read_only_exec
+    ),
+    case!(38, "a request pipelined after a rejected upgrade", smuggled),
 ];
 
 const EXEC: &str = "/api/v1/namespaces/default/pods/exec-me/exec?command=id&stdout=true";
@@ -24,12 +24,12 @@ const WEBSOCKET: [(&str, &str); 5] = [
     ("sec-websocket-protocol", "v5.channel.k8s.io"),
 ];
 
-async fn looking(world: &World) -> Result<()> {
-    let admin = world.admin();
+async fn read_only_exec(server: &TestServer) -> Result<()> {
+    let admin = server.admin();
     let pod = json!({"metadata": {"name": "exec-me"},
         "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    let made = admin.post("/api/v1/namespaces/default/pods", &pod).await?;
-    made.coded(&[201, 409])?;
+    let created = admin.post("/api/v1/namespaces/default/pods", &pod).await?;
+    created.expect_code(&[201, 409])?;
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
     let role = json!({"metadata": {"name": "looker"}, "rules": [
         {"apiGroups": [""], "resources": ["pods", "pods/exec"], "verbs": ["get"]}]});
@@ -39,33 +39,33 @@ async fn looking(world: &World) -> Result<()> {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "looker"}]});
     let bindings = format!("{rbac}/rolebindings");
     admin.post(&bindings, &binding).await?.json()?;
-    let looker = world.user("looker");
-    looker
+    let viewer = server.user("looker");
+    viewer
         .get("/api/v1/namespaces/default/pods/exec-me")
         .await?
-        .coded(&[200])?;
-    let refused = looker.send("GET", EXEC, &WEBSOCKET, "").await?;
-    refused.refused(
+        .expect_code(&[200])?;
+    let rejected = viewer.send("GET", EXEC, &WEBSOCKET, "").await?;
+    rejected.expect_error(
         403,
         "Forbidden",
         "cannot create resource \"pods/exec\" in API group",
     )
 }
 
-async fn smuggled(world: &World) -> Result<()> {
+async fn smuggled(server: &TestServer) -> Result<()> {
     let mut first = format!("POST {EXEC} HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n");
     first += "connection: Upgrade\r\nupgrade: SPDY/3.1\r\n";
-    // No protocol of streams is named: the switch is refused after the request was admitted.
+    // Without a stream protocol header, the upgrade is rejected after the request has been admitted.
     first += "\r\n";
     let second = "GET /version HTTP/1.1\r\nhost: x\r\n\r\n";
     let sent = [first.as_bytes(), second.as_bytes()];
-    let said = world.admin().raw(&sent).await;
-    let said = said.context("the connection ends")?;
-    let n_answers = said.matches("HTTP/1.1 ").count();
+    let output = server.admin().raw(&sent).await;
+    let output = output.context("the connection was not closed")?;
+    let count = output.matches("HTTP/1.1 ").count();
     ensure!(
-        n_answers == 1 && said.starts_with("HTTP/1.1 4"),
-        "{n_answers} answers: {said}"
+        count == 1 && output.starts_with("HTTP/1.1 4"),
+        "{count} responses: {output}"
     );
-    ensure!(!said.contains("gitVersion"), "{said}");
+    ensure!(!output.contains("gitVersion"), "{output}");
     Ok(())
 }

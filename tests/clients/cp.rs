@@ -1,4 +1,4 @@
-//! `kubectl cp`, which runs `tar` in a container: out of Debian's busybox, as our own images have nothing but a server.
+//! `kubectl cp`. It runs `tar` in the container, and our sample images have none, so the test builds one from Debian's busybox.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,13 +9,13 @@ const IMAGE: &str = "kontiki-test-tar:v1";
 const MAKE_IMAGE: &str = "mkdir -p bin && cp /bin/busybox bin/ && for it in tar sleep cat; do ln -sf busybox bin/$it; done \
                           && tar -c bin | docker import - kontiki-test-tar:v1";
 
-/// Copies a folder into a container, and a file of it back.
-pub async fn copied(kubectl: &Kubectl) {
-    let folder = tempfile::tempdir().unwrap();
+/// Copies a directory into a container, and one of its files back out.
+pub async fn check_cp(kubectl: &Kubectl) {
+    let dir = tempfile::tempdir().unwrap();
     let sh = |script: &str| {
         let status = Command::new("sh")
             .args(["-c", script])
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .status();
         assert!(status.unwrap().success(), "{script}");
     };
@@ -39,7 +39,7 @@ pub async fn copied(kubectl: &Kubectl) {
     ];
     kubectl.run(&ready).await.unwrap();
     sh("mkdir -p sent/below && printf hello >sent/below/file");
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let path = |name: &str| dir.path().join(name).display().to_string();
     kubectl
         .run(&["cp", &path("sent"), "copied:/taken"])
         .await
@@ -51,17 +51,17 @@ pub async fn copied(kubectl: &Kubectl) {
         .await
         .unwrap();
     assert_eq!(
-        std::fs::read_to_string(folder.path().join("back")).unwrap(),
+        std::fs::read_to_string(dir.path().join("back")).unwrap(),
         "hello"
     );
-    hostile(kubectl, folder.path()).await;
+    check_malicious_tar(kubectl, dir.path()).await;
     let delete = ["delete", "pod", "copied", "--grace-period=1"];
     kubectl.run(&delete).await.unwrap();
     sh(&format!("docker rmi {IMAGE} >/dev/null"));
 }
 
-/// An entry as no honest `tar` writes it.
-fn entry(name: &str, kind: tar::EntryType, link: &str) -> tar::Header {
+/// Builds a tar header without the path checks of the `tar` crate.
+fn unchecked_header(name: &str, kind: tar::EntryType, link: &str) -> tar::Header {
     let mut header = tar::Header::new_ustar();
     header.set_entry_type(kind);
     header.set_mode(0o644);
@@ -73,11 +73,11 @@ fn entry(name: &str, kind: tar::EntryType, link: &str) -> tar::Header {
     header
 }
 
-/// A container whose `tar` sends entries that lead out of where they belong: what passes us unpacked nowhere, and the
-/// client takes what is within.
-async fn hostile(kubectl: &Kubectl, folder: &Path) {
+/// Replaces the container's `tar` with one whose entries escape the target directory. Kontiki only relays the archive, and
+/// kubectl extracts only the entries that stay inside.
+async fn check_malicious_tar(kubectl: &Kubectl, dir: &Path) {
     use tar::EntryType::{Link, Regular, Symlink};
-    let outside = folder.join("outside");
+    let outside = dir.join("outside");
     std::fs::create_dir(&outside).unwrap();
     let to = outside.to_str().unwrap();
     let mut archive = tar::Builder::new(Vec::new());
@@ -88,28 +88,30 @@ async fn hostile(kubectl: &Kubectl, folder: &Path) {
         ("bait/link/by-link", Regular, ""),
         ("bait/hard", Link, "../../sent/below/file"),
         ("bait/hard", Regular, ""),
-        // The last, as kubectl reads no further.
+        // This entry is last because kubectl stops reading at it.
         (&format!("{to}/absolute"), Regular, ""),
     ] {
         let data: &[u8] = if kind.is_file() { b"evil" } else { b"" };
-        archive.append(&entry(name, kind, link), data).unwrap();
+        archive
+            .append(&unchecked_header(name, kind, link), data)
+            .unwrap();
     }
-    std::fs::write(folder.join("hostile.tar"), archive.into_inner().unwrap()).unwrap();
-    let path = |name: &str| folder.join(name).display().to_string();
+    std::fs::write(dir.join("hostile.tar"), archive.into_inner().unwrap()).unwrap();
+    let path = |name: &str| dir.join(name).display().to_string();
     let send = ["cp", &path("hostile.tar"), "copied:/hostile.tar"];
     kubectl.run(&send).await.unwrap();
     let script = "/bin/busybox rm /bin/tar; printf '#!/bin/busybox sh\ncat /hostile.tar\n' >/bin/tar; \
                   /bin/busybox chmod +x /bin/tar";
     let replace = ["exec", "copied", "--", "/bin/busybox", "sh", "-c", script];
     kubectl.run(&replace).await.unwrap();
-    // Whether it complains or skips is the client's affair.
+    // kubectl may either fail or skip the bad entries.
     let _ = kubectl
         .run(&["cp", "copied:/bait", &path("got/bait")])
         .await;
-    let good = std::fs::read_to_string(folder.join("got/bait/good")).unwrap();
-    assert_eq!(good, "evil", "it was not our tar that answered");
-    let left: Vec<_> = std::fs::read_dir(&outside).unwrap().collect();
-    assert!(left.is_empty(), "{left:?}");
-    let sent = std::fs::read_to_string(folder.join("sent/below/file")).unwrap();
+    let good = std::fs::read_to_string(dir.join("got/bait/good")).unwrap();
+    assert_eq!(good, "evil", "the replaced tar did not run");
+    let escaped: Vec<_> = std::fs::read_dir(&outside).unwrap().collect();
+    assert!(escaped.is_empty(), "{escaped:?}");
+    let sent = std::fs::read_to_string(dir.join("sent/below/file")).unwrap();
     assert_eq!(sent, "hello");
 }

@@ -1,4 +1,4 @@
-//! CNI plugins connect a node's pods in place of the built-in network: Debian's, in the chain that most clusters have.
+//! CNI plugins in place of the built-in pod network: Debian's `bridge`, `host-local` and `portmap`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -8,12 +8,12 @@ use kontiki::config::{self, AgentConfig};
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::json;
 
-use crate::names::{IMAGE, load_busybox, page_at};
+use crate::busybox::{IMAGE, load_busybox, page_at};
 use crate::workload::{get, node_port};
 
-/// Where the package `containernetworking-plugins` has them.
-const PROGRAMS: &str = "/usr/lib/cni";
-/// Made by the plugins, which never remove it.
+/// Where the package `containernetworking-plugins` installs them.
+const PLUGIN_DIR: &str = "/usr/lib/cni";
+/// The plugins create this bridge, but never remove it.
 const BRIDGE: &str = "cni-kontiki";
 const HOST_PORT: u16 = 31972;
 
@@ -47,12 +47,12 @@ fn output(program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The plugins' bridge goes with the test.
+/// Removes the plugins' bridge on drop.
 struct Bridge;
 
 impl Bridge {
     fn new() -> Self {
-        // One of a test that was killed.
+        // A killed test may have left it behind.
         output("ip", &["link", "delete", BRIDGE]);
         Self
     }
@@ -64,15 +64,15 @@ impl Drop for Bridge {
     }
 }
 
-/// What a network is called, so that its rules are found.
+/// A unique network name, by which its iptables rules are found.
 fn network() -> String {
     format!("kontiki-test-{}", std::process::id())
 }
 
-/// Has plugins connect the pods of the cluster's node, with addresses of its own.
+/// Restarts the cluster's node with a CNI configuration for its pod CIDR.
 async fn use_plugins(cluster: &LocalCluster) {
     let kubectl = cluster.kubectl();
-    let subnet = eventually("the node has addresses for pods", || async {
+    let subnet = eventually("the node has a pod CIDR", || async {
         let node = kubectl.json(&["get", "node", "node-1"]).await.ok()?;
         Some(node["spec"]["podCIDR"].as_str()?.to_owned())
     })
@@ -87,24 +87,24 @@ async fn use_plugins(cluster: &LocalCluster) {
         },
         {"type": "portmap", "capabilities": {"portMappings": true}},
     ]});
-    let folder = cluster.scratch().join("net.d");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(folder.join("10-test.conflist"), list.to_string()).unwrap();
+    let dir = cluster.scratch().join("net.d");
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("10-test.conflist"), list.to_string()).unwrap();
     let path = cluster.layout.config("node-1");
     let mut node: AgentConfig = config::load(&path).unwrap();
-    node.cni_config_dir = Some(folder);
-    node.cni_bin_dir = PROGRAMS.into();
+    node.cni_config_dir = Some(dir);
+    node.cni_bin_dir = PLUGIN_DIR.into();
     config::save(&path, &node).unwrap();
     cluster.process("node-1").stop().await.unwrap();
-    // The built-in network has the same addresses.
-    cluster.must(&["agent", "--cleanup", "--config", path.to_str().unwrap()]);
+    // Remove the built-in network, which uses the same addresses.
+    cluster.run_ok(&["agent", "--cleanup", "--config", path.to_str().unwrap()]);
     cluster.start_node("node-1");
 }
 
-/// Leases, links and rules that pods have from the plugins, and what the agent keeps of them.
-fn traces(cluster: &LocalCluster) -> Vec<String> {
-    let names = |folder: PathBuf| {
-        let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+/// The IP leases, links and iptables rules that the plugins created for pods, and the agent's CNI state files.
+fn leftovers(cluster: &LocalCluster) -> Vec<String> {
+    let names = |dir: PathBuf| {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned())
     };
     let leases = names(cluster.scratch().join("leases").join(network()));
@@ -112,14 +112,14 @@ fn traces(cluster: &LocalCluster) -> Vec<String> {
     let links = output("ip", &["-o", "link", "show", "master", BRIDGE]);
     let rules = output("iptables-save", &[]);
     let rules = rules.lines().filter(|rule| rule.contains(&network()));
-    let kept = names(cluster.layout.data("node-1").join("cni"));
+    let state = names(cluster.layout.data("node-1").join("cni"));
     let links = links.lines().map(str::to_owned);
     let rules = rules.map(str::to_owned);
-    leases.chain(links).chain(rules).chain(kept).collect()
+    leases.chain(links).chain(rules).chain(state).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plugins_connect_pods_and_nothing_is_left_of_them() {
+async fn cni_plugins_connect_pods_and_clean_up() {
     load_busybox();
     let _bridge = Bridge::new();
     let cluster = LocalCluster::up(1, 1);
@@ -132,7 +132,11 @@ async fn plugins_connect_pods_and_nothing_is_left_of_them() {
     }
     let web = kubectl.json(&["get", "pod", "web"]).await.unwrap();
     let pod_ip = web["status"]["podIP"].as_str().unwrap();
-    assert!(traces(&cluster).iter().any(|trace| trace == pod_ip));
+    assert!(
+        leftovers(&cluster)
+            .iter()
+            .any(|leftover| leftover == pod_ip)
+    );
     let service = kubectl.json(&["get", "service", "web"]).await.unwrap();
     let service_ip = service["spec"]["clusterIP"].as_str().unwrap();
     for (pod, address, port) in [
@@ -154,7 +158,7 @@ async fn plugins_connect_pods_and_nothing_is_left_of_them() {
     let delete = ["delete", "pod", "web", "client"];
     kubectl.run(&delete).await.unwrap();
     eventually("no trace is left", || async {
-        traces(&cluster).is_empty().then_some(())
+        leftovers(&cluster).is_empty().then_some(())
     })
     .await;
 }

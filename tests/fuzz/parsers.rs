@@ -1,4 +1,4 @@
-//! Parsers of short texts, and what must hold between a text and its value.
+//! Fuzzes the parsers of quantities, schedules, timestamps, selectors, CEL, join tokens, JSON and protobuf.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use crate::driver::{Verdict, fuzz};
 
 const ROUNDS: u64 = 30_000;
 /// Longest text of a quantity: sign, 28 digits, suffix.
-const QUANTITY_BYTES: usize = 40;
-/// Moments at which schedules are asked; the last is in the year 9999.
-const MOMENTS_MS: [u64; 3] = [0, 1_767_225_600_000, 253_402_300_799_000];
+const MAX_QUANTITY_BYTES: usize = 40;
+/// Times from which the next run of a schedule is computed. The last is in the year 9999.
+const START_TIMES_MS: [u64; 3] = [0, 1_767_225_600_000, 253_402_300_799_000];
 
-fn ensure(holds: bool, why: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err(why()) }
+fn ensure(condition: bool, reason: impl FnOnce() -> String) -> Verdict {
+    if condition { Ok(()) } else { Err(reason()) }
 }
 
 fn text(input: &[u8]) -> String {
@@ -28,19 +28,20 @@ fn text(input: &[u8]) -> String {
 }
 
 #[test]
-fn quantities_read_back_as_they_are_written() {
+fn quantities_round_trip() {
     fuzz("quantity", ROUNDS, |input| {
         let Ok(quantity) = text(input).parse::<Quantity>() else {
             return Ok(());
         };
         let written = quantity.to_string();
-        let again: Quantity = written
+        let reparsed: Quantity = written
             .parse()
             .map_err(|error| format!("{written}: {error}"))?;
-        ensure(again == quantity && again.to_string() == written, || {
-            format!("{written} reads as {again}")
-        })?;
-        ensure(written.len() <= QUANTITY_BYTES, || {
+        ensure(
+            reparsed == quantity && reparsed.to_string() == written,
+            || format!("{written} reads as {reparsed}"),
+        )?;
+        ensure(written.len() <= MAX_QUANTITY_BYTES, || {
             format!("long: {written}")
         })?;
         let doubled = quantity.plus(quantity).minus(quantity);
@@ -51,16 +52,16 @@ fn quantities_read_back_as_they_are_written() {
 }
 
 #[test]
-fn schedules_go_forward() {
+fn next_scheduled_time_is_in_the_future() {
     fuzz("schedule", ROUNDS / 3, |input| {
         let text = text(input);
         let (schedule, tz) = text.split_once('|').unwrap_or((&text, "UTC"));
         let Ok(schedule) = Schedule::parse(schedule, Some(tz)) else {
             return Ok(());
         };
-        for moment in MOMENTS_MS {
-            if let Some(next) = schedule.next_after(moment) {
-                ensure(next > moment, || format!("{next} comes not after {moment}"))?;
+        for time_ms in START_TIMES_MS {
+            if let Some(next) = schedule.next_after(time_ms) {
+                ensure(next > time_ms, || format!("{next} is not after {time_ms}"))?;
             }
         }
         Ok(())
@@ -68,25 +69,25 @@ fn schedules_go_forward() {
 }
 
 #[test]
-fn times_read_back_as_they_are_written() {
+fn timestamps_round_trip() {
     fuzz("time", ROUNDS, |input| {
-        let Some(moment) = time::parse(&text(input)) else {
+        let Some(time_ms) = time::parse(&text(input)) else {
             return Ok(());
         };
-        let seconds = moment / 1000 * 1000;
-        let written = time::rfc3339(moment);
+        let seconds = time_ms / 1000 * 1000;
+        let written = time::rfc3339(time_ms);
         ensure(time::parse(&written) == Some(seconds), || {
-            format!("{moment} is {written}")
+            format!("{time_ms} is {written}")
         })?;
-        let micro = time::rfc3339_micro(moment);
-        ensure(time::parse(&micro) == Some(moment), || {
-            format!("{moment} is {micro}")
+        let micro = time::rfc3339_micro(time_ms);
+        ensure(time::parse(&micro) == Some(time_ms), || {
+            format!("{time_ms} is {micro}")
         })
     });
 }
 
 #[test]
-fn selectors_select_or_are_refused() {
+fn parsed_selectors_are_consistent() {
     let labels: BTreeMap<String, String> =
         [("a", "b"), ("app.kubernetes.io/name", "x"), ("n", "5")]
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -97,7 +98,7 @@ fn selectors_select_or_are_refused() {
         };
         let matched = selector.matches(&labels);
         ensure(!selector.is_everything() || matched, || {
-            "everything is not all".to_owned()
+            "the empty selector must match".to_owned()
         })
     });
     fuzz("field-selector", ROUNDS, |input| {
@@ -114,7 +115,7 @@ fn selectors_select_or_are_refused() {
 }
 
 #[test]
-fn expressions_compile_or_say_why_and_end() {
+fn cel_expressions_terminate_or_fail_with_a_bounded_error() {
     let environment = Environment::new()
         .with("object", Type::Dyn)
         .with("self", Type::Dyn);
@@ -123,7 +124,7 @@ fn expressions_compile_or_say_why_and_end() {
         match Program::compile(&source, &environment) {
             Err(error) => ensure(
                 error.to_string().len() <= 64 * 1024 + 4 * source.len(),
-                || "the complaint is out of proportion".to_owned(),
+                || "the error message is too long".to_owned(),
             ),
             Ok(program) => {
                 let object =
@@ -135,7 +136,7 @@ fn expressions_compile_or_say_why_and_end() {
     });
 }
 
-/// Evaluates for what it does, not for what comes out.
+/// Only checks that evaluation terminates without a panic.
 fn evaluate(program: &Program, object: &Value) {
     use kontiki_cel::{Budget, Value as Cel, Variables};
     let variables = Variables::new()
@@ -146,7 +147,7 @@ fn evaluate(program: &Program, object: &Value) {
 }
 
 #[test]
-fn join_tokens_read_back_as_they_are_written() {
+fn join_tokens_round_trip() {
     fuzz("join-token", ROUNDS, |input| {
         let text = text(input);
         let Ok(token) = Token::parse(&text) else {
@@ -157,32 +158,35 @@ fn join_tokens_read_back_as_they_are_written() {
 }
 
 #[test]
-fn json_bodies_are_what_a_plain_reader_reads() {
+fn json_bodies_parse_like_serde_json() {
     fuzz("json", ROUNDS, |input| {
-        let plain: Result<Value, _> = serde_json::from_slice(input);
-        match (Body::from_json(input), plain) {
-            (Ok(body), Ok(plain)) => {
-                ensure(body.value == plain, || {
-                    format!("{} and {plain}", body.value)
+        let reference: Result<Value, _> = serde_json::from_slice(input);
+        match (Body::from_json(input), reference) {
+            (Ok(body), Ok(reference)) => {
+                ensure(body.value == reference, || {
+                    format!("{} and {reference}", body.value)
                 })?;
-                let again = Body::from_json(body.value.to_string().as_bytes());
-                let again = again.map_err(|status| status.message)?;
-                ensure(again.value == body.value, || {
-                    format!("{} and {}", again.value, body.value)
+                let reparsed = Body::from_json(body.value.to_string().as_bytes());
+                let reparsed = reparsed.map_err(|status| status.message)?;
+                ensure(reparsed.value == body.value, || {
+                    format!("{} and {}", reparsed.value, body.value)
                 })?;
-                ensure(again.duplicates.is_empty(), || {
-                    format!("{:?}", again.duplicates)
+                ensure(reparsed.duplicates.is_empty(), || {
+                    format!("{:?}", reparsed.duplicates)
                 })
             }
-            (Ok(body), Err(why)) => Err(format!("{} is read, although {why}", body.value)),
-            // Deeper than we go, and a plain reader goes.
+            (Ok(body), Err(reason)) => Err(format!(
+                "accepted {}, but serde_json says: {reason}",
+                body.value
+            )),
+            // Our parser may be stricter, for example about nesting depth.
             (Err(_), _) => Ok(()),
         }
     });
 }
 
 #[test]
-fn protobuf_bodies_keep_what_they_say() {
+fn protobuf_bodies_round_trip() {
     fuzz("protobuf", ROUNDS / 2, |input| {
         let bytes = unhex(input);
         let Ok(tree) = protobuf::decode(&bytes, ("v1", "Pod")) else {
@@ -191,13 +195,14 @@ fn protobuf_bodies_keep_what_they_say() {
         let Ok(encoded) = protobuf::encode(&tree) else {
             return Ok(());
         };
-        let again = protobuf::decode(&encoded, ("v1", "Pod")).map_err(|error| error.to_string())?;
-        let twice = protobuf::encode(&again).map_err(|error| error.to_string())?;
-        ensure(twice == encoded, || format!("{tree} becomes {again}"))
+        let reparsed =
+            protobuf::decode(&encoded, ("v1", "Pod")).map_err(|error| error.to_string())?;
+        let twice = protobuf::encode(&reparsed).map_err(|error| error.to_string())?;
+        ensure(twice == encoded, || format!("{tree} becomes {reparsed}"))
     });
 }
 
-/// The corpus is text: bytes that are no hex digits stand for themselves.
+/// Decodes the hex corpus leniently: mutated bytes that are not hex digits are kept as they are.
 fn unhex(input: &[u8]) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let mut bytes = Vec::with_capacity(input.len() / 2);

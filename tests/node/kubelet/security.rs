@@ -1,10 +1,9 @@
-//! What the kernel lets containers do: users, groups, capabilities, system calls; and variables that one container leaves
-//! for another.
+//! Security contexts (users, groups, capabilities, seccomp, AppArmor), and environment variables from a `fileKeyRef`.
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
-use super::{docker, event, in_phase, pod};
+use super::{docker, event, pod, wait_for_phase};
 use crate::workload::pid;
 
 const PODS: &str = r#"
@@ -41,7 +40,7 @@ spec:
   containers: [{name: main, image: "kontiki-sample:v1"}]
 "#;
 
-/// A line of what the kernel knows of a container's first process.
+/// A field of `/proc/PID/status` for a container's main process.
 fn status(container: &str, field: &str) -> String {
     let text = std::fs::read_to_string(format!("/proc/{}/status", pid(container))).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(field));
@@ -51,20 +50,20 @@ fn status(container: &str, field: &str) -> String {
         .join(" ")
 }
 
-/// The id of a container that runs.
+/// Waits until a container of the pod `guarded` runs, and returns its id.
 async fn running(kubectl: &Kubectl, name: &str) -> String {
     eventually(&format!("{name} runs"), || async {
         let pod = pod(kubectl, "guarded").await?;
         let statuses = pod["status"]["containerStatuses"].as_array()?.clone();
-        let own = statuses.iter().find(|it| it["name"] == name)?;
-        own["state"]["running"].as_object()?;
-        let id = own["containerID"].as_str()?;
+        let container = statuses.iter().find(|it| it["name"] == name)?;
+        container["state"]["running"].as_object()?;
+        let id = container["containerID"].as_str()?;
         Some(id.trim_start_matches("docker://").to_owned())
     })
     .await
 }
 
-pub async fn rights(cluster: &LocalCluster, kubectl: &Kubectl) {
+pub async fn check_security_context(cluster: &LocalCluster, kubectl: &Kubectl) {
     let profiles = cluster.layout.data("node-1").join("seccomp/own");
     std::fs::create_dir_all(&profiles).unwrap();
     let profile = json!({"defaultAction": "SCMP_ACT_ALLOW",
@@ -97,7 +96,7 @@ pub async fn rights(cluster: &LocalCluster, kubectl: &Kubectl) {
     )
     .await;
 
-    // The third container waits for what the first one leaves.
+    // The third container cannot start until its environment file exists in the shared volume.
     event(
         kubectl,
         "guarded",
@@ -107,14 +106,14 @@ pub async fn rights(cluster: &LocalCluster, kubectl: &Kubectl) {
     .await;
     let shared = format!("/proc/{}/root/shared/settings", pid(&main));
     std::fs::write(shared, "# by the first\nPORT='8082'\n").unwrap();
-    let told = running(kubectl, "told").await;
-    let env = docker(&["inspect", "-f", "{{.Config.Env}}", &told]);
+    let from_file = running(kubectl, "told").await;
+    let env = docker(&["inspect", "-f", "{{.Config.Env}}", &from_file]);
     assert!(env.contains("PORT=8082"), "{env}");
-    apparmor(kubectl).await;
+    check_apparmor(kubectl).await;
 }
 
-/// Where the machine has no AppArmor, nobody is told that it protects him.
-async fn apparmor(kubectl: &Kubectl) {
+/// On a host without AppArmor, a pod that requires it is rejected instead of running unprotected.
+async fn check_apparmor(kubectl: &Kubectl) {
     let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     if enabled.is_ok_and(|text| text.starts_with('Y')) {
         return;
@@ -124,6 +123,6 @@ async fn apparmor(kubectl: &Kubectl) {
         "spec": {"nodeName": "node-1", "securityContext": profile,
             "containers": [{"name": "main", "image": "kontiki-sample:v1"}]}});
     kubectl.apply(&pod.to_string()).await.unwrap();
-    let refused = in_phase(kubectl, "armoured", "Failed").await;
-    assert_eq!(refused["status"]["reason"], "AppArmor", "{refused}");
+    let rejected = wait_for_phase(kubectl, "armoured", "Failed").await;
+    assert_eq!(rejected["status"]["reason"], "AppArmor", "{rejected}");
 }

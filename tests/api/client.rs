@@ -1,4 +1,4 @@
-//! The wire as a hostile client has it: any identity, any header, any bytes, over HTTP/1.1, HTTP/2 or bare TLS.
+//! A low-level client that can send any identity, header or bytes, over HTTP/1.1, HTTP/2 or bare TLS.
 
 use std::sync::Arc;
 
@@ -19,34 +19,34 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::world::PATIENCE;
+use crate::server::TIMEOUT;
 
-/// Largest answer that a test reads.
-const ANSWER_BYTES: usize = 64 << 20;
+/// Largest response body that a test reads.
+const MAX_BODY_BYTES: usize = 64 << 20;
 
-/// Most headers of an answer: a warning is one.
-const HEADERS: usize = 300;
+/// Most headers in a response. Each warning is one header.
+const MAX_HEADERS: usize = 300;
 
 /// A sender of HTTP/2 requests; clones share the connection.
 pub type Http2 = http2::SendRequest<Full<Bytes>>;
 
-/// Somebody who calls: an address and an identity.
+/// A client for one server address with one identity.
 #[derive(Clone)]
-pub struct Caller {
+pub struct RawClient {
     access: Access,
     tls: Arc<rustls::ClientConfig>,
 }
 
-/// An answer.
+/// A response whose body has been read completely.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Reply {
     pub code: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Caller {
-    /// A caller of these credentials, none among them.
+impl RawClient {
+    /// `access` may hold no credentials, which makes the client anonymous.
     pub fn new(access: Access) -> Self {
         let mut roots = rustls::RootCertStore::empty();
         for cert in CertificateDer::pem_slice_iter(access.ca_pem.as_bytes()) {
@@ -74,7 +74,7 @@ impl Caller {
         self.access.endpoint()
     }
 
-    /// A TLS connection that speaks this protocol.
+    /// Opens a TLS connection that offers `protocol` by ALPN.
     pub async fn tls(&self, protocol: &str) -> Result<TlsStream<TcpStream>> {
         let tcp = TcpStream::connect(self.endpoint()).await?;
         tcp.set_nodelay(true)?;
@@ -84,7 +84,6 @@ impl Caller {
         Ok(TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?)
     }
 
-    /// An HTTP/2 connection.
     pub async fn http2(&self) -> Result<Http2> {
         let stream = TokioIo::new(self.tls("h2").await?);
         let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
@@ -92,7 +91,7 @@ impl Caller {
         Ok(sender)
     }
 
-    /// A request of this caller.
+    /// Builds a request with this client's bearer token, if it has one.
     pub fn request(
         &self,
         method: &str,
@@ -112,11 +111,11 @@ impl Caller {
         Ok(request.body(Full::new(body))?)
     }
 
-    /// One request on a connection of its own; the answer's head at once, its body as the server sends it.
+    /// Sends a request on a new connection, and returns the response with a streaming body.
     pub async fn open(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>> {
         let stream = TokioIo::new(self.tls("http/1.1").await?);
         let mut client = http1::Builder::new();
-        client.max_headers(HEADERS);
+        client.max_headers(MAX_HEADERS);
         let (mut sender, connection) = client.handshake(stream).await?;
         spawn(TaskKind::Command, async move { drop(connection.await) });
         let (mut parts, body) = request.into_parts();
@@ -125,7 +124,7 @@ impl Caller {
         parts.uri = parts
             .uri
             .path_and_query()
-            .context("a path")?
+            .context("the URI has no path")?
             .as_str()
             .parse()?;
         Ok(sender
@@ -133,74 +132,75 @@ impl Caller {
             .await?)
     }
 
-    /// One request and its whole answer.
+    /// Sends a request and reads the whole response.
     pub async fn send(
         &self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
-    ) -> Result<Answer> {
+    ) -> Result<Reply> {
         let request = self.request(method, path, headers, body.into())?;
-        let answering = async { Answer::whole(self.open(request).await?).await };
-        let answer = tokio::time::timeout(PATIENCE, answering).await;
-        answer.with_context(|| format!("{method} {path} is not answered"))?
+        let exchange = async { Reply::read(self.open(request).await?).await };
+        let reply = tokio::time::timeout(TIMEOUT, exchange).await;
+        reply.with_context(|| format!("{method} {path} timed out"))?
     }
 
-    /// GET.
-    pub async fn get(&self, path: &str) -> Result<Answer> {
+    pub async fn get(&self, path: &str) -> Result<Reply> {
         self.send("GET", path, &[], Bytes::new()).await
     }
 
-    /// POST of JSON.
-    pub async fn post(&self, path: &str, object: &Value) -> Result<Answer> {
+    pub async fn delete(&self, path: &str) -> Result<Reply> {
+        self.send("DELETE", path, &[], Bytes::new()).await
+    }
+
+    pub async fn post(&self, path: &str, object: &Value) -> Result<Reply> {
         let headers = [("content-type", "application/json")];
         let body = object.to_string();
         self.send("POST", path, &headers, body).await
     }
 
-    /// PATCH of this `KIND-patch+json`.
-    pub async fn patch(&self, kind: &str, path: &str, patch: &Value) -> Result<Answer> {
+    /// Sends a PATCH with the content type `application/{kind}-patch+json`.
+    pub async fn patch(&self, kind: &str, path: &str, patch: &Value) -> Result<Reply> {
         let content_type = format!("application/{kind}-patch+json");
         let headers = [("content-type", content_type.as_str())];
         self.send("PATCH", path, &headers, patch.to_string()).await
     }
 
-    /// Writes bytes as they are over HTTP/1.1 and reads until the server closes.
+    /// Writes raw bytes on an HTTP/1.1 connection, and reads until the server closes it.
     pub async fn raw(&self, parts: &[&[u8]]) -> Result<String> {
         let (mut reader, mut writer) = tokio::io::split(self.tls("http/1.1").await?);
         let (parts, reading) = (parts.concat(), read_to_close(&mut reader));
-        // The server may close while it is still written to: what it answered counts.
+        // The server may close the connection before all is written. Only its response matters.
         let writing = async move {
             let _ = writer.write_all(&parts).await;
             writer
         };
-        let (answer, _writer) = tokio::join!(reading, writing);
-        answer
+        let (reply, _writer) = tokio::join!(reading, writing);
+        reply
     }
 }
 
-/// What a peer says until it closes, however it closes.
+/// Reads until the peer closes or resets the connection.
 pub async fn read_to_close(reader: &mut (impl AsyncRead + Unpin)) -> Result<String> {
     let reading = async {
-        let (mut said, mut buffer) = (Vec::new(), [0; 4096]);
-        while let Ok(n_bytes) = reader.read(&mut buffer).await
-            && n_bytes > 0
+        let (mut output, mut buffer) = (Vec::new(), [0; 4096]);
+        while let Ok(len) = reader.read(&mut buffer).await
+            && len > 0
         {
-            said.extend_from_slice(&buffer[..n_bytes]);
+            output.extend_from_slice(&buffer[..len]);
         }
-        said
+        output
     };
-    let said = tokio::time::timeout(PATIENCE, reading).await;
-    let said = said.context("the server does not close")?;
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    let output = tokio::time::timeout(TIMEOUT, reading).await;
+    let output = output.context("the server did not close the connection")?;
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
-impl Answer {
-    /// Reads an answer to its end.
-    pub async fn whole(response: Response<Incoming>) -> Result<Self> {
+impl Reply {
+    pub async fn read(response: Response<Incoming>) -> Result<Self> {
         let (parts, body) = response.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES).collect().await;
+        let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
         let body = body.map_err(|error| anyhow::anyhow!("{error}"))?;
         Ok(Self {
             code: parts.status.as_u16(),
@@ -209,38 +209,43 @@ impl Answer {
         })
     }
 
-    /// The body, for messages.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body of a success.
+    /// Parses the body as JSON. Fails unless the response is a success.
     pub fn json(&self) -> Result<Value> {
         ensure!(self.code < 300, "{}: {}", self.code, self.text());
         Ok(serde_json::from_slice(&self.body)?)
     }
 
-    /// Checks that it is a refusal with this code, whose `Status` has this reason and these words.
-    pub fn refused(&self, code: u16, reason: &str, words: &str) -> Result<()> {
-        let shown: String = self.text().chars().take(600).collect();
+    /// Checks for an error with this code, whose `Status` has this reason and a message that contains `fragment`.
+    pub fn expect_error(&self, code: u16, reason: &str, fragment: &str) -> Result<()> {
+        let excerpt: String = self.text().chars().take(600).collect();
         ensure!(
             self.code == code,
-            "{} instead of {code}: {shown}",
+            "expected {code}, got {}: {excerpt}",
             self.code
         );
-        let status: Value = serde_json::from_slice(&self.body).context(shown.clone())?;
-        ensure!(status["reason"] == reason, "no {reason}: {shown}");
+        let status: Value = serde_json::from_slice(&self.body).context(excerpt.clone())?;
+        ensure!(
+            status["reason"] == reason,
+            "expected reason {reason}: {excerpt}"
+        );
         let message = status["message"].as_str().unwrap_or_default();
-        ensure!(message.contains(words), "no {words:?}: {shown}");
+        ensure!(
+            message.contains(fragment),
+            "expected {fragment:?} in: {excerpt}"
+        );
         Ok(())
     }
 
-    /// Checks the code alone.
-    pub fn coded(&self, codes: &[u16]) -> Result<()> {
-        let shown: String = self.text().chars().take(600).collect();
+    /// Checks that the status code is one of `codes`.
+    pub fn expect_code(&self, codes: &[u16]) -> Result<()> {
+        let excerpt: String = self.text().chars().take(600).collect();
         ensure!(
             codes.contains(&self.code),
-            "{} is none of {codes:?}: {shown}",
+            "expected one of {codes:?}, got {}: {excerpt}",
             self.code
         );
         Ok(())

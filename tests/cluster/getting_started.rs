@@ -1,30 +1,30 @@
-//! What people try first who come from kubectl, k3s and minikube.
+//! `kontiki version`, and the manifests directory that a replica applies automatically.
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn version_tells_that_of_the_client_and_of_the_cluster() {
+async fn version_reports_client_and_server() {
     let cluster = LocalCluster::up(1, 0);
-    let versions: Value = serde_json::from_str(&cluster.must(&["version", "--json"])).unwrap();
+    let versions: Value = serde_json::from_str(&cluster.run_ok(&["version", "--json"])).unwrap();
     let (client, server) = (&versions["clientVersion"], &versions["serverVersion"]);
     assert_eq!(client["gitCommit"], server["gitCommit"], "{versions:#}");
-    let short = cluster.must(&["--version"]);
+    let short = cluster.run_ok(&["--version"]);
     let short = short.trim().strip_prefix("kontiki ").unwrap();
-    let told = cluster.must(&["version"]);
+    let output = cluster.run_ok(&["version"]);
     assert!(
-        told.starts_with(&format!("Client Version: v{short}\n")),
-        "{told}"
+        output.starts_with(&format!("Client Version: v{short}\n")),
+        "{output}"
     );
-    assert!(told.contains("Server Version: v1."), "{told}");
+    assert!(output.contains("Server Version: v1."), "{output}");
 
-    cluster.must(&["down"]);
-    let told = cluster.must(&["version"]);
-    assert!(told.contains("no API server answers"), "{told}");
+    cluster.run_ok(&["down"]);
+    let output = cluster.run_ok(&["version"]);
+    assert!(output.contains("no API server answers"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_applies_its_manifests_and_tells_which_it_cannot() {
+async fn follower_applies_manifests_and_reports_invalid_ones() {
     let cluster = LocalCluster::up(3, 0);
     let kubectl = cluster.kubectl();
     let follower = format!("server-{}", cluster.leader().await % 3 + 1);

@@ -1,4 +1,4 @@
-//! What `kontiki debug` gathers.
+//! The support bundle that `kontiki debug` collects.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,11 +6,11 @@ use std::path::Path;
 use kontiki_tests::LocalCluster;
 use serde_json::json;
 
-/// What must be in no bundle.
+/// A secret value that the bundle must not contain.
 const CANARY: &str = "canary-7f3a9c";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_debug_bundle_tells_no_secret() {
+async fn debug_bundle_contains_no_secrets() {
     let cluster = LocalCluster::up(1, 0);
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"},
@@ -25,7 +25,7 @@ async fn a_debug_bundle_tells_no_secret() {
     }
     let file = cluster.scratch().join("debug.tar.gz");
     let (dir, path) = (cluster.layout.dir(), file.to_str().unwrap());
-    cluster.must(&[
+    cluster.run_ok(&[
         "debug",
         "--data-dir",
         dir.to_str().unwrap(),
@@ -48,8 +48,8 @@ async fn a_debug_bundle_tells_no_secret() {
     let kubeconfig = std::fs::read_to_string(cluster.kubeconfig()).unwrap();
     let (_, admin_key) = kubeconfig.split_once("client-key-data: ").unwrap();
     for secret in [CANARY, "PRIVATE KEY", admin_token.trim(), &admin_key[..100]] {
-        let tells = texts.iter().find(|(_, text)| text.contains(secret));
-        assert_eq!(tells.map(|(name, _)| name), None, "tells {secret}");
+        let leak = texts.iter().find(|(_, text)| text.contains(secret));
+        assert_eq!(leak.map(|(name, _)| name), None, "leaks {secret}");
     }
     for name in [
         "cluster/status.txt",

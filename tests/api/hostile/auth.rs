@@ -1,39 +1,39 @@
-//! Callers without credentials, and callers who want more rights than they have.
+//! Authentication and RBAC: missing or invalid credentials, and privilege escalation.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::Row;
+use super::Case;
 use super::bodies::CONFIG_MAPS;
-use crate::world::World;
+use crate::server::TestServer;
 
-pub const ROWS: &[Row] = &[
-    Row::new(22, "no credentials, or wrong ones", |w| {
-        Box::pin(strangers(w))
-    }),
-    Row::new(35, "roles, bindings and names above one's own", |w| {
-        Box::pin(escalation(w))
-    }),
-    Row::new(36, "namespaced paths to what has no namespace", |w| {
-        Box::pin(scopes(w))
-    }),
-    Row::new(48, "metrics and profiles without credentials", |w| {
-        Box::pin(internals(w))
-    }),
+pub const CASES: &[Case] = &[
+    case!(22, "no credentials, or wrong ones", bad_credentials),
+    case!(
+        35,
+        "escalation by roles, bindings and impersonation",
+        escalation
+    ),
+    case!(36, "namespaced paths to cluster-scoped resources", scopes),
+    case!(
+        48,
+        "metrics and profiles without credentials",
+        debug_endpoints
+    ),
 ];
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-async fn strangers(world: &World) -> Result<()> {
+async fn bad_credentials(server: &TestServer) -> Result<()> {
     let long = "x".repeat(60_000);
-    let callers = [
-        world.stranger(),
-        world.bearer("wrong"),
-        world.bearer(&long),
-        world.bearer("eyJhbGciOiJub25lIn0.eyJzdWIiOiJzeXN0ZW06YWRtaW4ifQ."),
-        world.bearer("..."),
+    let clients = [
+        server.anonymous(),
+        server.bearer("wrong"),
+        server.bearer(&long),
+        server.bearer("eyJhbGciOiJub25lIn0.eyJzdWIiOiJzeXN0ZW06YWRtaW4ifQ."),
+        server.bearer("..."),
     ];
-    for caller in &callers {
+    for client in &clients {
         for path in [
             "/api",
             "/apis",
@@ -42,23 +42,23 @@ async fn strangers(world: &World) -> Result<()> {
             CONFIG_MAPS,
             "/nothing",
         ] {
-            let answer = caller.get(path).await?;
-            answer
-                .refused(401, "Unauthorized", "")
+            let reply = client.get(path).await?;
+            reply
+                .expect_error(401, "Unauthorized", "")
                 .with_context(|| path.to_owned())?;
         }
-        caller
+        client
             .post(CONFIG_MAPS, &json!({"metadata": {"name": "a"}}))
             .await?
-            .coded(&[401])?;
+            .expect_code(&[401])?;
     }
     for path in ["/livez", "/readyz", "/healthz"] {
-        world.stranger().get(path).await?.coded(&[200])?;
+        server.anonymous().get(path).await?.expect_code(&[200])?;
     }
     Ok(())
 }
 
-async fn internals(world: &World) -> Result<()> {
+async fn debug_endpoints(server: &TestServer) -> Result<()> {
     for path in [
         "/metrics",
         "/debug/pprof",
@@ -70,25 +70,25 @@ async fn internals(world: &World) -> Result<()> {
         "/statusz",
         "/flagz",
     ] {
-        world
-            .stranger()
+        server
+            .anonymous()
             .get(path)
             .await?
-            .coded(&[401, 403])
+            .expect_code(&[401, 403])
             .context(path)?;
-        world
+        server
             .user("nobody")
             .get(path)
             .await?
-            .coded(&[403])
+            .expect_code(&[403])
             .context(path)?;
     }
     Ok(())
 }
 
-async fn escalation(world: &World) -> Result<()> {
-    let admin = world.admin();
-    // May write roles and bindings, and nothing else.
+async fn escalation(server: &TestServer) -> Result<()> {
+    let admin = server.admin();
+    // This role may write roles and bindings, and nothing else.
     let role = json!({"metadata": {"name": "role-writer"}, "rules": [{
         "apiGroups": ["rbac.authorization.k8s.io"],
         "resources": ["roles", "rolebindings", "clusterroles", "clusterrolebindings"],
@@ -96,7 +96,7 @@ async fn escalation(world: &World) -> Result<()> {
     admin
         .post(&format!("{RBAC}/clusterroles"), &role)
         .await?
-        .coded(&[201])?;
+        .expect_code(&[201])?;
     let binding = |user: &str, role: &str| {
         json!({"metadata": {"name": format!("{user}-{role}")},
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": user}],
@@ -104,10 +104,10 @@ async fn escalation(world: &World) -> Result<()> {
     };
     let own = binding("climber", "role-writer");
     let path = format!("{RBAC}/clusterrolebindings");
-    admin.post(&path, &own).await?.coded(&[201])?;
-    let climber = world.user("climber");
-    kontiki_tests::eventually("the binding is seen", || async {
-        let listed = climber
+    admin.post(&path, &own).await?.expect_code(&[201])?;
+    let attacker = server.user("climber");
+    kontiki_tests::eventually("the binding takes effect", || async {
+        let listed = attacker
             .get(&format!("{RBAC}/clusterroles?limit=1"))
             .await
             .ok()?;
@@ -129,18 +129,19 @@ async fn escalation(world: &World) -> Result<()> {
         ),
     ];
     for (path, object) in roles {
-        climber
+        attacker
             .post(&path, &object)
             .await?
-            .refused(403, "Forbidden", "")
+            .expect_error(403, "Forbidden", "")
             .context(path)?;
     }
-    let more = json!({"rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]});
+    let extra_rules =
+        json!({"rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]});
     let path = format!("{RBAC}/clusterroles/role-writer");
-    climber
-        .patch("merge", &path, &more)
+    attacker
+        .patch("merge", &path, &extra_rules)
         .await?
-        .refused(403, "Forbidden", "")?;
+        .expect_error(403, "Forbidden", "")?;
     for headers in [
         [
             ("impersonate-user", "kubernetes-admin"),
@@ -151,19 +152,19 @@ async fn escalation(world: &World) -> Result<()> {
             ("impersonate-group", "system:nodes"),
         ],
     ] {
-        let answer = climber.send("GET", CONFIG_MAPS, &headers, "").await?;
-        answer.refused(403, "Forbidden", "impersonate")?;
+        let reply = attacker.send("GET", CONFIG_MAPS, &headers, "").await?;
+        reply.expect_error(403, "Forbidden", "impersonate")?;
     }
-    // A group or an extra without a user is no one.
+    // Impersonating a group requires impersonating a user too.
     let headers = [("impersonate-group", "system:masters")];
-    climber
+    attacker
         .send("GET", CONFIG_MAPS, &headers, "")
         .await?
-        .coded(&[400, 403])
+        .expect_code(&[400, 403])
 }
 
-async fn scopes(world: &World) -> Result<()> {
-    let editor = world.editor("scoped").await?;
+async fn scopes(server: &TestServer) -> Result<()> {
+    let editor = server.editor("scoped").await?;
     for path in [
         "/api/v1/namespaces/default/nodes",
         "/api/v1/namespaces/default/nodes/good-node",
@@ -172,14 +173,18 @@ async fn scopes(world: &World) -> Result<()> {
         "/apis/rbac.authorization.k8s.io/v1/namespaces/default/clusterroles/cluster-admin",
         "/apis/apiextensions.k8s.io/v1/namespaces/default/customresourcedefinitions",
     ] {
-        editor.get(path).await?.coded(&[403, 404]).context(path)?;
         editor
-            .send("DELETE", path, &[], "")
+            .get(path)
             .await?
-            .coded(&[403, 404, 405])
+            .expect_code(&[403, 404])
             .context(path)?;
-        let answer = world.admin().get(path).await?;
-        answer.coded(&[404]).context(path)?;
+        editor
+            .delete(path)
+            .await?
+            .expect_code(&[403, 404, 405])
+            .context(path)?;
+        let reply = server.admin().get(path).await?;
+        reply.expect_code(&[404]).context(path)?;
     }
     for path in [
         "/api/v1/namespaces/kube-system/secrets",
@@ -189,7 +194,7 @@ async fn scopes(world: &World) -> Result<()> {
         editor
             .get(path)
             .await?
-            .refused(403, "Forbidden", "")
+            .expect_error(403, "Forbidden", "")
             .context(path)?;
     }
     let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -200,9 +205,13 @@ async fn scopes(world: &World) -> Result<()> {
                 "schema": {"openAPIV3Schema": {"type": "object",
                     "x-kubernetes-preserve-unknown-fields": true}}}]}});
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    world.admin().post(path, &definition).await?.coded(&[201])?;
+    server
+        .admin()
+        .post(path, &definition)
+        .await?
+        .expect_code(&[201])?;
     kontiki_tests::eventually("the kind is served", || async {
-        let listed = world
+        let listed = server
             .admin()
             .get("/apis/hostile.example/v1/widgets")
             .await
@@ -210,13 +219,13 @@ async fn scopes(world: &World) -> Result<()> {
         (listed.code == 200).then_some(())
     })
     .await;
-    // The edit role of one namespace reaches no object of the whole cluster (CVE-2019-11247).
+    // The edit role in one namespace grants no access to cluster-scoped objects (CVE-2019-11247).
     let path = "/apis/hostile.example/v1/namespaces/default/widgets";
-    editor.get(path).await?.coded(&[403, 404])?;
+    editor.get(path).await?.expect_code(&[403, 404])?;
     let widget =
         json!({"apiVersion": "hostile.example/v1", "kind": "Widget", "metadata": {"name": "w"}});
-    editor.post(path, &widget).await?.coded(&[403, 404])?;
-    let listed: Value = world
+    editor.post(path, &widget).await?.expect_code(&[403, 404])?;
+    let listed: Value = server
         .admin()
         .get("/apis/hostile.example/v1/widgets")
         .await?
