@@ -144,30 +144,18 @@ async fn invalid_credentials_are_rejected() {
     let cluster = LocalCluster::up(1, 0);
     let mut access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let admin = access.identity.take().unwrap();
+    let list_pods = async |access: &kubeconfig::Access| {
+        let client = Client::new(access.clone()).unwrap();
+        client.get("/api/v1/pods").await
+    };
     let anonymous = Client::new(access.clone()).unwrap();
     assert_eq!(anonymous.get("/api/v1/pods").await.unwrap().code, 401);
     assert_eq!(anonymous.get("/livez").await.unwrap().code, 200);
     access.token = Some("wrong".into());
-    assert_eq!(
-        Client::new(access.clone())
-            .unwrap()
-            .get("/api/v1/pods")
-            .await
-            .unwrap()
-            .code,
-        401
-    );
+    assert_eq!(list_pods(&access).await.unwrap().code, 401);
     let token = std::fs::read_to_string(cluster.layout.admin_token()).unwrap();
     access.token = Some(token);
-    assert_eq!(
-        Client::new(access.clone())
-            .unwrap()
-            .get("/api/v1/pods")
-            .await
-            .unwrap()
-            .code,
-        200
-    );
+    assert_eq!(list_pods(&access).await.unwrap().code, 200);
     let mut service = kontiki::client::cluster(&access).await.unwrap();
     service.get_status(GetStatusRequest {}).await.unwrap();
     access.token = None;
@@ -175,10 +163,7 @@ async fn invalid_credentials_are_rejected() {
     // An admin certificate from another CA fails the handshake.
     let foreign = Authority::generate("kontiki").unwrap();
     access.identity = Some(foreign.issue(&Subject::admin()).unwrap());
-    let rejected = Client::new(access.clone())
-        .unwrap()
-        .get("/api/v1/pods")
-        .await;
+    let rejected = list_pods(&access).await;
     assert!(rejected.is_err(), "{rejected:?}");
 
     // So do an expired certificate and one that is not valid yet.
@@ -189,8 +174,7 @@ async fn invalid_credentials_are_rejected() {
     for (from, until) in [(now - 30 * day, now - day), (now + day, now + 30 * day)] {
         let identity = own.issue_between(&Subject::admin(), from, until).unwrap();
         access.identity = Some(identity);
-        let client = Client::new(access.clone()).unwrap();
-        let rejected = client.get("/api/v1/pods").await;
+        let rejected = list_pods(&access).await;
         assert!(rejected.is_err(), "{rejected:?}");
     }
 
@@ -201,11 +185,7 @@ async fn invalid_credentials_are_rejected() {
         ..Subject::default()
     };
     access.identity = Some(own.issue(&unprivileged).unwrap());
-    let response = Client::new(access.clone())
-        .unwrap()
-        .get("/api/v1/pods")
-        .await
-        .unwrap();
+    let response = list_pods(&access).await.unwrap();
     assert_eq!(response.code, 403, "{response:?}");
 
     // Neither a node nor an administrator may connect to the Raft port.

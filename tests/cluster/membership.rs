@@ -33,13 +33,8 @@ async fn member_remove_shrinks_the_cluster() {
         (members(&cluster)?.len() == 2).then_some(())
     })
     .await;
-    let output = cluster.kontiki(&["member", "remove", "99"]);
-    assert!(!output.status.success());
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(
-        stderr.contains("99") && stderr.trim().lines().count() == 1,
-        "{stderr}"
-    );
+    let stderr = cluster.run_err(&["member", "remove", "99"]);
+    assert!(stderr.contains("99"), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -55,13 +55,7 @@ async fn snapshot_restores_unless_it_is_corrupt() {
         "--to",
         other.to_str().unwrap(),
     ];
-    let output = cluster.kontiki(&args);
-    assert!(
-        !output.status.success(),
-        "restored a snapshot with a flipped bit"
-    );
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(stderr.trim().lines().count(), 1, "{stderr}");
+    cluster.run_err(&args);
     assert!(!other.exists(), "the failed restore left files behind");
 }
 
