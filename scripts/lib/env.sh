@@ -82,13 +82,37 @@ need_docker() {
     die "Docker Engine did not start"
 }
 
-# kubectl: the one that KUBECTL names, else the one installed, else Debian's.
+# kubectl: the one that KUBECTL names, else the installed one if it is 1.27 or newer, else Debian 13's (Debian 12 has 1.20).
 need_kubectl() {
     if [ -z "${KUBECTL:-}" ]; then
-        command -v kubectl >/dev/null || need_packages kubernetes-client
-        KUBECTL=$(command -v kubectl)
+        local minor folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/kubectl-trixie
+        minor=$(kubectl version --client -o json 2>/dev/null | sed -n 's/.*"minor": *"\([0-9]*\).*/\1/p') || true
+        if [ "${minor:-0}" -ge 27 ]; then
+            KUBECTL=$(command -v kubectl)
+        else
+            [ -e "$folder/complete" ] || unpack_kubectl "$folder"
+            KUBECTL=$folder/kubectl
+        fi
     fi
     export KUBECTL
+}
+
+# Unpacks Debian 13's kubectl into a folder. apt verifies the package against Debian's keys, and uses a sources list and indexes of
+# its own, so the machine's packages are not affected.
+unpack_kubectl() {
+    local folder=$1 apt=$1/apt options
+    need_packages debian-archive-keyring
+    say "installing kubectl from Debian 13"
+    rm -rf "$folder"
+    mkdir -p "$apt/lists/partial"
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian trixie main" >"$apt/sources.list"
+    options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
+        -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root)
+    apt-get "${options[@]}" --error-on=any update
+    (cd "$apt" && apt-get "${options[@]}" download kubectl)
+    dpkg-deb --fsys-tarfile "$apt"/kubectl_*.deb | tar -x -C "$folder" --strip-components 3 ./usr/bin/kubectl
+    rm -r "$apt"
+    touch "$folder/complete"
 }
 
 # Python with the `kubernetes` package and gRPC's, in a folder of its own; KONTIKI_PYTHON may name another.
