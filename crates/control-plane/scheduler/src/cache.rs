@@ -1,85 +1,89 @@
-//! The scheduler's view of the cluster: nodes and their pods, volumes, Services and controllers.
+//! The scheduler's cache of the cluster: nodes and their pods, volumes, devices, Services and controllers.
+
+pub(crate) mod devices;
+pub(crate) mod label_index;
+pub(crate) mod node_table;
+pub(crate) mod pod_counters;
+pub(crate) mod slot_map;
+pub(crate) mod sparse_counts;
+pub(crate) mod topology_column;
+pub(crate) mod topology_counts;
+pub(crate) mod volumes;
+pub(crate) mod workloads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::column::Column;
-use crate::counters::{CounterKey, Counters};
-use crate::counts::Counts;
-use crate::devices::Devices;
-use crate::node_table::NodeTable;
-use crate::pod_info::{PodInfo, Spread, Term};
-use crate::volumes::Volumes;
-use crate::workloads::Workloads;
+use crate::cache::devices::Devices;
+use crate::cache::node_table::NodeTable;
+use crate::cache::pod_counters::{CounterKey, PodCounters};
+use crate::cache::sparse_counts::SparseCounts;
+use crate::cache::topology_column::TopologyColumn;
+use crate::cache::volumes::Volumes;
+use crate::cache::workloads::Workloads;
+use crate::pod_info::{AffinityTerm, PodInfo, SpreadConstraint};
 
 #[derive(Debug)]
-struct Placed {
+struct PlacedPod {
     info: Arc<PodInfo>,
     node: Arc<str>,
     slot: usize,
 }
 
-/// Nodes and the pods on them.
+/// The cluster state that plugins read. It includes assumed pods, whose bindings are not stored yet.
 #[derive(Debug, Default)]
 pub struct Cache {
-    /// The nodes.
     pub table: NodeTable,
-    /// Claims and volumes.
     pub volumes: Volumes,
-    /// Devices and claims on them.
     pub devices: Devices,
-    /// Services and controllers.
     pub workloads: Workloads,
-    /// Pods by what affinity and spreading ask.
-    pub counters: Counters,
-    placed: BTreeMap<Arc<str>, Placed>,
+    pub counters: PodCounters,
+    placed: BTreeMap<Arc<str>, PlacedPod>,
     on_node: Vec<BTreeMap<Arc<str>, Arc<PodInfo>>>,
-    /// Placed pods by namespace and name of the claims that they use.
+    /// Number of placed pods that use each PersistentVolumeClaim, by namespace and name.
     claimed: BTreeMap<(String, String), u32>,
-    /// Placed pods by priority.
+    /// Number of placed pods of each priority.
     priorities: BTreeMap<i32, u32>,
 }
 
-/// Where a rule finds its answer: a counter and the column of the rule's topology label.
+/// Identifies the per-domain pod counts that an affinity term or spread constraint reads.
 #[derive(Debug, Clone, Copy)]
-pub struct Place {
-    /// Of `Counters`.
-    pub counter: usize,
-    /// Of `NodeTable`.
+pub struct TopologyCounter {
+    /// Index into `PodCounters`.
+    pub index: usize,
+    /// Index of the topology key's column in `NodeTable`.
     pub column: usize,
 }
 
-/// Data that was looked up for a pending pod before its scheduling cycle, in the same order as the rules that it belongs to.
+/// The counters that a pending pod's scheduling cycle reads, in the order of the terms and constraints they belong to.
 #[derive(Debug, Default)]
-pub struct Asked {
-    /// Terms of placed pods that are about it, with their columns.
-    pub about: Vec<(u32, usize)>,
-    /// Of required affinity. The counter, one for all, counts pods that meet all terms at once.
-    pub together: Vec<Place>,
-    /// Of required anti-affinity.
-    pub apart: Vec<Place>,
-    /// Of preferred terms.
-    pub preferred: Vec<Place>,
-    /// Of hard spread constraints.
-    pub hard: Vec<Place>,
-    /// Of soft spread constraints, or of the default ones.
-    pub soft: Vec<Place>,
-    /// The default spread constraints, where they apply.
-    pub defaults: Vec<Spread>,
+pub struct CounterLookups {
+    /// Terms of placed pods that match the pending pod, as (term id, column).
+    pub existing_terms: Vec<(u32, usize)>,
+    /// Required affinity. All terms share one counter, which counts the pods that match every term.
+    pub required_affinity: Vec<TopologyCounter>,
+    /// Required anti-affinity.
+    pub required_anti_affinity: Vec<TopologyCounter>,
+    /// Preferred affinity and anti-affinity.
+    pub preferred: Vec<TopologyCounter>,
+    /// `DoNotSchedule` spread constraints.
+    pub hard: Vec<TopologyCounter>,
+    /// `ScheduleAnyway` spread constraints, or the default ones.
+    pub soft: Vec<TopologyCounter>,
+    /// The default spread constraints. Empty unless they apply to the pod.
+    pub defaults: Vec<SpreadConstraint>,
 }
 
 impl Cache {
-    /// Where a pod is.
+    /// The name of the node that a pod is placed on.
     pub fn node_of(&self, uid: &str) -> Option<&str> {
         self.placed.get(uid).map(|placed| &*placed.node)
     }
 
-    /// The parsed pod, if placed.
     pub fn pod(&self, uid: &str) -> Option<&Arc<PodInfo>> {
         self.placed.get(uid).map(|placed| &placed.info)
     }
 
-    /// Pods in a slot.
     pub fn pods_on(&self, slot: usize) -> impl Iterator<Item = &Arc<PodInfo>> {
         self.on_node
             .get(slot)
@@ -93,22 +97,22 @@ impl Cache {
         self.claimed.contains_key(&key)
     }
 
-    /// Whether some placed pod is less important.
-    pub fn has_lower(&self, priority: i32) -> bool {
+    /// Whether any placed pod has a lower priority.
+    pub fn has_lower_priority(&self, priority: i32) -> bool {
         let lowest = self.priorities.first_key_value();
         lowest.is_some_and(|(lowest, _)| *lowest < priority)
     }
 
-    /// Puts a pod on a node, or replaces what is known of it there.
-    pub fn place(&mut self, info: Arc<PodInfo>, node: &str) {
+    /// Places a pod on a node, or updates it if it is already placed.
+    pub fn add_pod(&mut self, info: Arc<PodInfo>, node: &str) {
         if let Some(placed) = self.placed.get_mut(&info.uid)
             && &*placed.node == node
-            && placed.info.counts_as(&info)
+            && placed.info.has_same_usage(&info)
         {
             let slot = placed.slot;
             let old = std::mem::replace(&mut placed.info, info.clone());
             self.on_node[slot].insert(info.uid.clone(), info.clone());
-            // A bound pod gets labels from its node.
+            // Binding copies topology labels from the node to the pod, which changes its label group.
             if old.group != info.group {
                 let columns = &self.table.columns;
                 self.counters.account(&old, slot, -1, columns);
@@ -116,7 +120,7 @@ impl Cache {
             }
             return;
         }
-        self.unplace(&info.uid);
+        self.remove_pod(&info.uid);
         let slot = self.table.slot(node);
         self.account(&info, slot, 1);
         if self.on_node.len() <= slot {
@@ -125,11 +129,11 @@ impl Cache {
         self.on_node[slot].insert(info.uid.clone(), info.clone());
         let uid = info.uid.clone();
         let node = node.into();
-        self.placed.insert(uid, Placed { info, node, slot });
+        self.placed.insert(uid, PlacedPod { info, node, slot });
     }
 
-    /// Takes a pod off its node; returns it and the node's name.
-    pub fn unplace(&mut self, uid: &str) -> Option<(Arc<PodInfo>, Arc<str>)> {
+    /// Removes a placed pod, and returns it with its node's name.
+    pub fn remove_pod(&mut self, uid: &str) -> Option<(Arc<PodInfo>, Arc<str>)> {
         let placed = self.placed.remove(uid)?;
         self.on_node[placed.slot].remove(uid);
         self.account(&placed.info, placed.slot, -1);
@@ -148,81 +152,90 @@ impl Cache {
         }
     }
 
-    /// Makes the counters and columns that a pending pod's rules read, and finds what others say of it.
-    pub fn prepare(&mut self, pod: &Arc<PodInfo>) -> Asked {
-        self.counters.tidy(self.placed.len());
-        if self.table.tidy() {
-            self.counters.forget_sums();
+    /// Creates the counters and columns that a pending pod's constraints read, and finds the existing terms that match it.
+    pub fn prepare(&mut self, pod: &Arc<PodInfo>) -> CounterLookups {
+        self.counters.collect_garbage(self.placed.len());
+        if self.table.collect_garbage() {
+            self.counters.clear_domain_counts();
         }
-        let about = self.counters.about(pod);
-        let about = about.into_iter().map(|id| (id, self.sum_up_carried(id)));
-        let mut asked = Asked {
-            about: about.collect(),
+        let existing_terms = self
+            .counters
+            .matching_terms(pod)
+            .into_iter()
+            .map(|id| (id, self.aggregate_existing_term(id)));
+        let mut lookups = CounterLookups {
+            existing_terms: existing_terms.collect(),
             defaults: self.default_spread(pod),
-            ..Asked::default()
+            ..CounterLookups::default()
         };
         if !pod.affinity.is_empty() {
-            let counter = self.counters.counter(CounterKey::of_all(&pod.affinity));
-            let terms = pod.affinity.iter();
-            let terms = terms.map(|term| self.place_of(counter, &term.topology_key));
-            asked.together = terms.collect();
+            let counter = self
+                .counters
+                .counter(CounterKey::for_all_terms(&pod.affinity));
+            let terms = pod
+                .affinity
+                .iter()
+                .map(|term| self.topology_counter(counter, &term.topology_key));
+            lookups.required_affinity = terms.collect();
         }
-        let mut place = |term: &Term| {
-            let counter = self.counters.counter(CounterKey::of_term(term));
-            self.place_of(counter, &term.topology_key)
+        let mut lookup = |term: &AffinityTerm| {
+            let counter = self.counters.counter(CounterKey::for_term(term));
+            self.topology_counter(counter, &term.topology_key)
         };
-        asked.apart = pod.anti_affinity.iter().map(&mut place).collect();
-        let preferred = pod.preferred.iter().map(|(_, term)| term);
-        asked.preferred = preferred.map(&mut place).collect();
-        let mut place = |spread: &Spread| {
-            let counter = self.counters.counter(CounterKey::of_spread(&spread.pods));
-            self.place_of(counter, &spread.topology_key)
+        lookups.required_anti_affinity = pod.anti_affinity.iter().map(&mut lookup).collect();
+        lookups.preferred = pod.preferred.iter().map(|(_, term)| lookup(term)).collect();
+        let mut lookup = |spread: &SpreadConstraint| {
+            let counter = self.counters.counter(CounterKey::for_spread(&spread.pods));
+            self.topology_counter(counter, &spread.topology_key)
         };
-        asked.hard = pod.hard_spread.iter().map(&mut place).collect();
-        let soft = pod.soft_spread.iter().chain(&asked.defaults);
-        asked.soft = soft.map(&mut place).collect();
-        asked
+        lookups.hard = pod.hard_spread.iter().map(&mut lookup).collect();
+        let soft = pod.soft_spread.iter().chain(&lookups.defaults);
+        lookups.soft = soft.map(&mut lookup).collect();
+        lookups
     }
 
-    fn place_of(&mut self, counter: usize, key: &Arc<str>) -> Place {
+    fn topology_counter(&mut self, counter: usize, key: &Arc<str>) -> TopologyCounter {
         let column = self.table.column(key);
-        let pods = self.counters.counted_mut(counter);
-        pods.sum_up(&self.table.columns, column);
-        Place { counter, column }
+        let pods = self.counters.pod_counts_mut(counter);
+        pods.aggregate(&self.table.columns, column);
+        TopologyCounter {
+            index: counter,
+            column,
+        }
     }
 
-    fn sum_up_carried(&mut self, id: u32) -> usize {
-        let carried = self.counters.carried_mut(id);
-        let column = self.table.column(&carried.term.topology_key);
-        carried.pods.sum_up(&self.table.columns, column);
+    fn aggregate_existing_term(&mut self, id: u32) -> usize {
+        let existing = self.counters.existing_term_mut(id);
+        let column = self.table.column(&existing.term.topology_key);
+        existing.pods.aggregate(&self.table.columns, column);
         column
     }
 
-    /// The column of a place that `prepare` found, and the pods by its values.
-    pub fn at(&self, place: Place) -> (&Column, &Counts) {
-        let pods = self.counters.counted(place.counter);
-        (
-            &self.table.columns[place.column],
-            pods.by_value(place.column),
-        )
+    /// The topology column of a counter that `prepare` returned, and its pod counts per domain.
+    pub fn domain_counts(&self, id: TopologyCounter) -> (&TopologyColumn, &SparseCounts) {
+        let pods = self.counters.pod_counts(id.index);
+        (&self.table.columns[id.column], pods.per_domain(id.column))
     }
 
-    /// The same for a term that placed pods carry.
-    pub fn carried_at(&self, (id, column): (u32, usize)) -> (&Column, &Counts) {
-        let pods = &self.counters.carried(id).pods;
-        (&self.table.columns[column], pods.by_value(column))
+    /// Like `domain_counts`, but counts the placed pods that have a term.
+    pub fn existing_term_counts(
+        &self,
+        (id, column): (u32, usize),
+    ) -> (&TopologyColumn, &SparseCounts) {
+        let pods = &self.counters.existing_term(id).pods;
+        (&self.table.columns[column], pods.per_domain(column))
     }
 
-    fn default_spread(&self, pod: &PodInfo) -> Vec<Spread> {
+    fn default_spread(&self, pod: &PodInfo) -> Vec<SpreadConstraint> {
         if !pod.hard_spread.is_empty() || !pod.soft_spread.is_empty() {
             return Vec::new();
         }
         let peers = self.workloads.peers(pod);
-        peers.map(Spread::defaults).unwrap_or_default()
+        peers.map(SpreadConstraint::defaults).unwrap_or_default()
     }
 }
 
-/// Counts one in (`sign` 1) or out (-1).
+/// Adds `sign` (1 or -1) to a count, and removes counts that reach zero.
 fn count<K: Ord + Clone>(counts: &mut BTreeMap<K, u32>, key: K, sign: i64) {
     let count = counts.entry(key.clone()).or_default();
     *count = count.saturating_add_signed(sign as i32);

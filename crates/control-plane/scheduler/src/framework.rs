@@ -1,30 +1,43 @@
-//! The extension points, named as upstream's: PreFilter, Filter, PreScore, Score, NormalizeScore.
+//! The scheduling framework, with upstream's extension points: PreFilter, Filter, PreScore, Score and NormalizeScore.
 //!
-//! A plugin is one file in `plugins/` and one line in `PLUGINS`. Plugins keep no state: what PreFilter or PreScore
-//! works out lives in the `Cycle`.
+//! A plugin is one file in `plugins/` and one line in `plugins/registry.rs`. Plugins are stateless: the results of PreFilter
+//! and PreScore are kept in the `CycleState`. `runtime` runs the plugins.
+
+pub(crate) mod equivalence;
+pub(crate) mod evaluate;
+pub(crate) mod fit_error;
+pub(crate) mod profile;
+pub(crate) mod runtime;
+pub(crate) mod score_groups;
 
 use std::borrow::Cow;
 
-use crate::cache::{Asked, Cache};
-use crate::kinds::Kinds;
-use crate::plugins::{dynamic_resources, inter_pod_affinity, pod_topology_spread, volume_binding};
+use crate::cache::devices::PodResourceClaims;
+use crate::cache::volumes::VolumeClaim;
+use crate::cache::{Cache, CounterLookups};
+use crate::framework::profile::Profile;
+use crate::framework::score_groups::ScoreGroups;
+use crate::plugins::{inter_pod_affinity, pod_topology_spread};
 use crate::pod_info::PodInfo;
-use crate::profile::Profile;
 
-/// The best score of a plugin for a node.
+/// The highest normalized score that a plugin can give a node.
 pub const MAX_SCORE: i64 = 100;
 
-/// Why a node does not take a pod.
+/// Eligibility bit: the node matches the pod's node selector and required node affinity.
+pub const MATCHES_NODE_AFFINITY: u8 = 1;
+/// Eligibility bit: the pod tolerates the node's taints.
+pub const TOLERATES_TAINTS: u8 = 2;
+
+/// The reason why a filter rejects a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    /// In words, as people read them in FailedScheduling events.
+    /// The texts that appear in FailedScheduling events.
     pub reasons: Cow<'static, [Cow<'static, str>]>,
-    /// Removing pods from the node would not help.
+    /// Whether preemption cannot help (upstream's `UnschedulableAndUnresolvable`).
     pub unresolvable: bool,
 }
 
 impl Rejection {
-    /// Removing pods may help.
     pub const fn resolvable(reasons: &'static [Cow<'static, str>]) -> Self {
         Self {
             reasons: Cow::Borrowed(reasons),
@@ -32,7 +45,6 @@ impl Rejection {
         }
     }
 
-    /// Removing pods does not help.
     pub const fn unresolvable(reasons: &'static [Cow<'static, str>]) -> Self {
         Self {
             reasons: Cow::Borrowed(reasons),
@@ -41,98 +53,75 @@ impl Rejection {
     }
 }
 
-/// What a plugin's answers depend on besides the pod; it says how long they may be kept.
+/// The state that a plugin's results depend on, besides the pod. It determines how long they can be cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// On the node's object.
+    /// Only the Node object.
     Node,
-    /// Also on the pods that are on the node.
+    /// The Node object and the pods on the node.
     Usage,
-    /// Also on other nodes.
+    /// Anything in the cluster. These results are not cached.
     Cluster,
 }
 
-/// Something that may let pending pods fit.
+/// A change in the cluster that may make unschedulable pods schedulable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Event {
-    /// A node appeared or became another.
+pub enum ClusterEvent {
+    /// A node was added, or its labels, taints or allocatable resources changed.
     Node,
-    /// A pod was bound, or its labels are others.
-    PodPlaced,
-    /// A pod left its node.
-    PodGone,
-    /// Claims, volumes, classes or drivers changed.
+    /// A pod was bound, or the labels of a bound pod changed.
+    PodAssigned,
+    /// A pod released resources on its node.
+    PodReleased,
+    /// A PersistentVolumeClaim, PersistentVolume, StorageClass or CSI object changed.
     Volume,
-    /// A namespace got other labels.
+    /// A namespace's labels changed.
     Namespace,
-    /// Devices, their classes or claims on them changed.
+    /// A ResourceSlice, DeviceClass or ResourceClaim changed.
     Device,
 }
 
-/// An additional bit for a rejected pod, next to those of the plugins: placing another pod may help it, because its affinity or
-/// spread constraints refer to other pods.
-pub const PEERS: u32 = 1 << 31;
-
-impl Event {
-    /// The bits of the pods that this event may help.
-    pub fn wakes(self) -> u32 {
-        match self {
-            Self::PodPlaced => PEERS,
-            _ => self.plugins(),
-        }
-    }
-
-    /// The bits of the plugins whose result this event may change.
-    pub fn plugins(self) -> u32 {
-        let woken = PLUGINS.iter().enumerate();
-        woken
-            .filter(|(_, plugin)| plugin.woken_by(self))
-            .fold(0, |mask, (idx, _)| mask | 1 << idx)
-    }
-}
-
-/// One pod's way through the plugins.
-pub struct Cycle<'a> {
-    /// Nodes and pods.
+/// The inputs and the plugin state of one pod's scheduling cycle.
+pub struct CycleState<'a> {
     pub cache: &'a Cache,
     /// The pending pod.
     pub pod: &'a PodInfo,
-    /// What was looked up for it.
-    pub asked: &'a Asked,
-    /// Weights and switches.
+    pub lookups: &'a CounterLookups,
     pub profile: &'a Profile,
-    /// Which nodes the pod's own rules admit, as far as that is known.
+    /// Per slot: the bits `MATCHES_NODE_AFFINITY` and `TOLERATES_TAINTS`. Empty before PreFilter.
     pub eligible: &'a [u8],
-    /// Plugins of scope `Cluster` that have something to filter.
+    /// Indexes of the `Scope::Cluster` plugins whose filters apply to this pod.
     filters: Vec<usize>,
-    /// InterPodAffinity's state.
     pub affinity: inter_pod_affinity::State<'a>,
-    /// PodTopologySpread's state.
     pub spread: pod_topology_spread::State<'a>,
-    /// What the pod's claims ask of a node: VolumeBinding's state.
-    pub claims: volume_binding::State,
-    /// What the pod's ResourceClaims ask of a node: DynamicResources' state.
-    pub devices: dynamic_resources::State,
-    /// ImageLocality's state: scores by slot.
+    /// The state of VolumeBinding.
+    pub claims: Vec<VolumeClaim>,
+    /// The state of DynamicResources.
+    pub devices: PodResourceClaims,
+    /// The state of ImageLocality: a score per slot.
     pub images: Vec<i64>,
 }
 
-/// A plugin that refuses every node, and why.
+/// A PreFilter plugin's rejection of a pod, which applies to all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
-    /// Its place in `PLUGINS`.
+pub struct PreFilterRejection {
+    /// Index into `PLUGINS`.
     pub plugin: usize,
-    /// In words.
     pub reason: String,
 }
 
-impl<'a> Cycle<'a> {
-    /// Starts a cycle; `begin` has to follow before other than node-local plugins are asked.
-    pub fn new(cache: &'a Cache, pod: &'a PodInfo, asked: &'a Asked, profile: &'a Profile) -> Self {
+impl<'a> CycleState<'a> {
+    /// Starts a cycle. `run_pre_filters` must be called before any `Scope::Cluster` plugin runs.
+    pub fn new(
+        cache: &'a Cache,
+        pod: &'a PodInfo,
+        lookups: &'a CounterLookups,
+        profile: &'a Profile,
+    ) -> Self {
         Self {
             cache,
             pod,
-            asked,
+            lookups,
             profile,
             eligible: &[],
             filters: Vec::new(),
@@ -143,153 +132,76 @@ impl<'a> Cycle<'a> {
             images: Vec::new(),
         }
     }
-
-    /// Runs PreFilter.
-    pub fn begin(&mut self, eligible: &'a [u8]) -> Result<(), Refused> {
-        self.eligible = eligible;
-        for (idx, plugin) in PLUGINS.iter().enumerate() {
-            if !self.profile.filters(idx) {
-                continue;
-            }
-            let filters = plugin.pre_filter(self);
-            let filters = filters.map_err(|reason| Refused {
-                plugin: idx,
-                reason,
-            })?;
-            if filters && plugin.scope() == Scope::Cluster {
-                self.filters.push(idx);
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a plugin of scope `Cluster` has something to filter.
-    pub fn filters_cluster(&self) -> bool {
-        !self.filters.is_empty()
-    }
-
-    /// Runs the filters of a node-local scope in order; the first that refuses explains.
-    pub fn filter_local(&self, scope: Scope, slot: usize) -> Result<(), (usize, Rejection)> {
-        for (idx, plugin) in PLUGINS.iter().enumerate() {
-            if plugin.scope() == scope && self.profile.filters(idx) {
-                plugin.filter(self, slot).map_err(|why| (idx, why))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Keeps the slots that all filters which look at the whole cluster let pass.
-    pub fn retain_cluster(&self, slots: &mut Vec<u32>) {
-        for idx in &self.filters {
-            PLUGINS[*idx].retain(self, slots);
-        }
-    }
-
-    /// Runs the filters that look at the whole cluster.
-    pub fn filter_cluster(&self, slot: usize) -> Result<(), (usize, Rejection)> {
-        for idx in &self.filters {
-            PLUGINS[*idx]
-                .filter(self, slot)
-                .map_err(|why| (*idx, why))?;
-        }
-        Ok(())
-    }
-
-    /// Runs all filters on one node.
-    pub fn filter(&self, slot: usize) -> Result<(), (usize, Rejection)> {
-        self.filter_local(Scope::Node, slot)?;
-        self.filter_local(Scope::Usage, slot)?;
-        self.filter_cluster(slot)
-    }
 }
 
-/// A scheduling rule.
+/// A scheduler plugin.
 pub trait Plugin: Sync {
-    /// Upstream's name.
+    /// The plugin's name in kube-scheduler.
     fn name(&self) -> &'static str;
 
-    /// What its answers depend on.
     fn scope(&self) -> Scope;
 
-    /// Prepares the filter. Tells whether there is anything to filter for this pod, or why no node will do.
-    fn pre_filter(&self, _cycle: &mut Cycle<'_>) -> Result<bool, String> {
+    /// Prepares the filter, and returns whether it applies to this pod. An error rejects the pod for all nodes.
+    fn pre_filter(&self, _cycle: &mut CycleState<'_>) -> Result<bool, String> {
         Ok(false)
     }
 
-    /// Whether the node takes the pod.
-    fn filter(&self, _cycle: &Cycle<'_>, _slot: usize) -> Result<(), Rejection> {
+    /// Checks whether the pod can run on a node.
+    fn filter(&self, _cycle: &CycleState<'_>, _slot: usize) -> Result<(), Rejection> {
         Ok(())
     }
 
-    /// Keeps those of many nodes that take the pod; here, so that each plugin has a loop of its own around its filter.
-    fn retain(&self, cycle: &Cycle<'_>, slots: &mut Vec<u32>) {
+    /// Keeps the slots that pass `filter`. As a trait method, the loop is compiled per plugin and needs no dynamic call per node.
+    fn filter_many(&self, cycle: &CycleState<'_>, slots: &mut Vec<u32>) {
         slots.retain(|slot| self.filter(cycle, *slot as usize).is_ok());
     }
 
-    /// Whether an event may change a refusal.
-    fn woken_by(&self, event: Event) -> bool {
-        event == Event::Node
+    /// Whether pods that this plugin rejected should be retried after `event` (upstream's `EventsToRegister`).
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        event == ClusterEvent::Node
     }
 
-    /// For people: what about this node, which was refused, would have to be different.
-    fn remedy(&self, _cycle: &Cycle<'_>, _slot: usize) -> String {
+    /// Tells the user what the pod would need in order to run on a node that this plugin rejected.
+    fn remedy(&self, _cycle: &CycleState<'_>, _slot: usize) -> String {
         String::new()
     }
 
-    /// Weight of the score in the default profile; 0 for a plugin that does not score.
+    /// The score's weight in the default profile, or 0 if the plugin does not score.
     fn weight(&self) -> i64 {
         0
     }
 
-    /// Whether the scores of a plugin of scope `Cluster` may differ between nodes for this pod. It may prepare what
-    /// does not depend on which nodes pass.
-    fn scores(&self, _cycle: &mut Cycle<'_>) -> bool {
+    /// For `Scope::Cluster` plugins: whether the score can differ between nodes for this pod. May also prepare state that
+    /// does not depend on which nodes are feasible.
+    fn scores_vary(&self, _cycle: &mut CycleState<'_>) -> bool {
         false
     }
 
-    /// Prepares scoring of the nodes that passed.
-    fn pre_score(&self, _cycle: &mut Cycle<'_>, _feasible: &[u32]) {}
+    /// Prepares scoring of the feasible nodes.
+    fn pre_score(&self, _cycle: &mut CycleState<'_>, _feasible: &[u32]) {}
 
-    /// Parts nodes by all that their scores depend on, so that one of each kind is scored. False where nearly each has
-    /// a score of its own.
-    fn part(&self, _cycle: &Cycle<'_>, _kinds: &mut Kinds) -> bool {
+    /// Splits the groups by everything that the score depends on, so that only one node per group has to be scored. Returns
+    /// false if nearly every node would get its own group.
+    fn split_groups(&self, _cycle: &CycleState<'_>, _groups: &mut ScoreGroups) -> bool {
         false
     }
 
-    /// The node's score, raw.
-    fn score(&self, _cycle: &Cycle<'_>, _slot: usize) -> i64 {
+    /// The node's raw score.
+    fn score(&self, _cycle: &CycleState<'_>, _slot: usize) -> i64 {
         0
     }
 
-    /// The raw scores of many nodes.
-    fn score_all(&self, cycle: &Cycle<'_>, feasible: &[u32]) -> Vec<i64> {
+    /// The raw scores of all feasible nodes.
+    fn score_all(&self, cycle: &CycleState<'_>, feasible: &[u32]) -> Vec<i64> {
         let score = |slot: &u32| self.score(cycle, *slot as usize);
         feasible.iter().map(score).collect()
     }
 
-    /// Brings raw scores of the feasible nodes to 0..=100. Not asked of plugins of scope `Usage`: theirs are there.
-    fn normalize_score(&self, _cycle: &Cycle<'_>, _scores: &mut [i64]) {}
+    /// Scales the raw scores of the feasible nodes to `0..=100`. Not called for `Scope::Usage`, which scores in that range.
+    fn normalize_score(&self, _cycle: &CycleState<'_>, _scores: &mut [i64]) {}
 }
 
-/// All plugins in upstream's default order, by which the first refusal explains: narrow scopes first.
-pub static PLUGINS: &[&dyn Plugin] = &[
-    &crate::plugins::node_unschedulable::NodeUnschedulable,
-    &crate::plugins::taint_toleration::TaintToleration,
-    &crate::plugins::node_affinity::NodeAffinity,
-    &crate::plugins::node_ports::NodePorts,
-    &crate::plugins::node_resources_fit::NodeResourcesFit,
-    &crate::plugins::volume_restrictions::VolumeRestrictions,
-    &crate::plugins::node_volume_limits::NodeVolumeLimits,
-    &crate::plugins::volume_binding::VolumeBinding,
-    &crate::plugins::volume_zone::VolumeZone,
-    &crate::plugins::pod_topology_spread::PodTopologySpread,
-    &crate::plugins::inter_pod_affinity::InterPodAffinity,
-    &crate::plugins::dynamic_resources::DynamicResources,
-    &crate::plugins::balanced_allocation::BalancedAllocation,
-    &crate::plugins::image_locality::ImageLocality,
-];
-
-/// Scales to 0..=100 by the largest, optionally upside down, as upstream's `DefaultNormalizeScore`.
+/// Scales scores to `0..=100` relative to the highest, and optionally reverses them, like upstream's `DefaultNormalizeScore`.
 pub fn default_normalize(scores: &mut [i64], reverse: bool) {
     let max = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
@@ -302,15 +214,15 @@ pub fn default_normalize(scores: &mut [i64], reverse: bool) {
     }
 }
 
-/// Scales scores by a function of the score, the least and the largest. That takes divisions: where the scores lie close
-/// together, each is worked out once.
-pub fn by_range(scores: &mut [i64], scaled: impl Fn(i64, i64, i64) -> i64) {
-    let mut ends: Option<(i64, i64)> = None;
+/// Replaces each score with `scaled(score, min, max)`. That involves divisions, so a narrow range of scores goes through a
+/// lookup table.
+pub fn normalize_with(scores: &mut [i64], scaled: impl Fn(i64, i64, i64) -> i64) {
+    let mut bounds: Option<(i64, i64)> = None;
     for score in scores.iter() {
-        let (min, max) = ends.unwrap_or((*score, *score));
-        ends = Some((min.min(*score), max.max(*score)));
+        let (min, max) = bounds.unwrap_or((*score, *score));
+        bounds = Some((min.min(*score), max.max(*score)));
     }
-    let Some((min, max)) = ends else { return };
+    let Some((min, max)) = bounds else { return };
     if max - min >= scores.len() as i64 {
         return (scores.iter_mut()).for_each(|score| *score = scaled(*score, min, max));
     }

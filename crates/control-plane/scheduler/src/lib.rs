@@ -1,49 +1,28 @@
-//! The scheduler, without I/O: it is informed about nodes and pods, and decides where pods run or explains why they cannot.
+//! The scheduler: watches nodes and pods, and decides where each pod runs or explains why it cannot.
 //!
-//! Deliberately absent: I/O, clock, writes. The driver (`controller-manager`) feeds it from the store, proposes what
-//! it decides, and tells it when a binding failed. Semantics are kube-scheduler's; the words of its explanations too.
+//! There is no I/O and no clock here. The driver in `kontiki-controller-manager` feeds it objects from the store, proposes its
+//! decisions, and reports failed bindings. The semantics and the messages are those of kube-scheduler.
 //!
-//! One decision: `Queue` gives the pod of highest priority; its `Class` knows what node-local plugins say of each
-//! node; plugins that look at other pods run in a `Cycle`, on `Counters` that are there already; the best node is
-//! reserved in the `Cache` at once, so that hundreds of decisions may go into one proposal.
+//! A scheduling cycle pops the pod with the highest priority from the `queue`. The `framework` takes the results of node-local
+//! `plugins` from its equivalence cache, and runs the other plugins on pod counters that the `cache` keeps up to date. The pod
+//! is then assumed on the best node at once, so that hundreds of bindings can go into one proposal. If no node fits,
+//! `preemption` looks for victims.
 
-mod budgets;
-mod by_label;
+pub mod benchmark;
 mod cache;
-pub mod cases;
-mod class;
-mod column;
-mod counters;
-mod counts;
-mod decide;
-mod devices;
-mod evaluate;
-mod explain;
 mod framework;
-mod kinds;
-mod labels;
-mod node_table;
-mod objects;
 mod plugins;
 mod pod_info;
 mod preemption;
-mod profile;
 mod queue;
-mod report;
-mod rules;
 mod scheduler;
-mod sparse;
-mod tally;
-mod terms;
-mod volumes;
-mod waiting;
-mod workloads;
 
-pub use decide::{Decision, PodRef};
-pub use devices::Grant;
-pub use framework::{PLUGINS, Plugin};
-pub use objects::{Object, RESOURCES};
-pub use profile::{Profile, Strategy};
-pub use report::{NodeReport, Refusal, Report};
+pub use cache::devices::Grant;
+pub use cache::workloads::Owner;
+pub use framework::Plugin;
+pub use framework::profile::{Profile, Strategy};
+pub use plugins::registry::PLUGINS;
 pub use scheduler::Scheduler;
-pub use workloads::Owner;
+pub use scheduler::event_handlers::{Object, RESOURCES};
+pub use scheduler::report::{FilterFailure, NodeReport, Report};
+pub use scheduler::schedule_one::{Decision, PodRef};

@@ -1,4 +1,4 @@
-//! The plugins, one file each; the list is `framework::PLUGINS`.
+//! The scheduler plugins, one per file. `registry` lists them in the order in which they run.
 
 pub mod balanced_allocation;
 pub mod dynamic_resources;
@@ -10,6 +10,7 @@ pub mod node_resources_fit;
 pub mod node_unschedulable;
 pub mod node_volume_limits;
 pub mod pod_topology_spread;
+pub mod registry;
 pub mod taint_toleration;
 pub mod volume_binding;
 pub mod volume_restrictions;

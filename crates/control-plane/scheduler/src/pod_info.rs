@@ -1,4 +1,8 @@
-//! A pod as the scheduler reads it.
+//! A pod with its scheduling constraints parsed, like upstream's `framework.PodInfo`.
+
+pub(crate) mod constraints;
+pub(crate) mod selector;
+pub(crate) mod terms;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -6,94 +10,92 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kontiki_apimachinery::volumes::claims_of;
 
-use crate::labels::Labels;
-use crate::rules::{Rules, ask_the_same};
-pub use crate::terms::{PodSet, Spread, Term};
+use crate::pod_info::constraints::{PodConstraints, have_same_constraints};
+use crate::pod_info::selector::Labels;
+pub use crate::pod_info::terms::{AffinityTerm, PodSet, SpreadConstraint};
 
-/// A parsed pod.
 #[derive(Debug)]
 pub struct PodInfo {
-    /// The object.
     pub pod: Arc<Pod>,
-    /// `metadata.uid`.
     pub uid: Arc<str>,
-    /// Names of the claims that its volumes are.
+    /// The names of the PersistentVolumeClaims that the pod uses.
     pub claims: Vec<String>,
-    /// Namespace and labels: whatever selects pods selects all of a group or nobody.
+    /// The pod's namespace and labels as one key. A selector matches either all pods of a group or none.
     pub group: Arc<str>,
-    /// What it asks for, shared with others that ask for the same.
-    pub rules: Arc<Rules>,
+    /// Shared between pods whose constraints are equal.
+    pub constraints: Arc<PodConstraints>,
 }
 
 impl Deref for PodInfo {
-    type Target = Rules;
+    type Target = PodConstraints;
 
-    fn deref(&self) -> &Rules {
-        &self.rules
+    fn deref(&self) -> &PodConstraints {
+        &self.constraints
     }
 }
 
 impl PodInfo {
-    /// Parses.
     pub fn new(pod: Arc<Pod>) -> Self {
-        Self::like(pod, [])
+        Self::new_sharing(pod, [])
     }
 
-    /// Parses, unless one of these asks for the same: itself as it was before, or the last of its template.
-    pub fn like<'a>(pod: Arc<Pod>, others: impl IntoIterator<Item = &'a Arc<Self>>) -> Self {
-        let mut others = others.into_iter();
-        let known = others.find(|other| ask_the_same(&other.pod, &pod));
-        let fellow = known.filter(|it| it.pod.metadata.labels == pod.metadata.labels);
+    /// Like `new`, but shares the constraints of one of `others` if they are equal. Good candidates are the pod's previous
+    /// version and the last pod of the same template.
+    pub fn new_sharing<'a>(pod: Arc<Pod>, others: impl IntoIterator<Item = &'a Arc<Self>>) -> Self {
+        let similar = others
+            .into_iter()
+            .find(|other| have_same_constraints(&other.pod, &pod));
+        let same_labels = similar.filter(|it| it.pod.metadata.labels == pod.metadata.labels);
         Self {
             uid: pod.metadata.uid.as_deref().unwrap_or_default().into(),
             claims: claims_of(&pod),
-            group: fellow.map_or_else(|| group(&pod), |it| it.group.clone()),
-            rules: known.map_or_else(|| Arc::new(Rules::new(&pod)), |it| it.rules.clone()),
+            group: same_labels.map_or_else(|| group(&pod), |it| it.group.clone()),
+            constraints: similar.map_or_else(
+                || Arc::new(PodConstraints::new(&pod)),
+                |it| it.constraints.clone(),
+            ),
             pod,
         }
     }
 
-    /// Whether two states of one pod mean the same to the scheduler: what differs is its status, but for the claims
-    /// that were made for it.
+    /// Whether two versions of a pod are equivalent for scheduling. Of the status, only requests and generated claims matter.
     pub fn is_same(&self, other: &Self) -> bool {
         let gates = |info: &Self| info.spec().and_then(|spec| spec.scheduling_gates.clone());
-        let made = |info: &Self| info.pod.status.as_ref()?.resource_claim_statuses.clone();
+        let claim_statuses =
+            |info: &Self| info.pod.status.as_ref()?.resource_claim_statuses.clone();
         self.group == other.group
             && self.requests == other.requests
-            && self.terminating() == other.terminating()
+            && self.is_terminating() == other.is_terminating()
             && gates(self) == gates(other)
-            && made(self) == made(other)
+            && claim_statuses(self) == claim_statuses(other)
             && (Arc::ptr_eq(&self.pod, &other.pod) || self.pod.spec == other.pod.spec)
     }
 
-    /// Whether two states of one placed pod count the same but for their groups.
-    pub fn counts_as(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.rules, &other.rules)
+    /// Whether two versions of a placed pod have the same effect on the cache, apart from their label groups.
+    pub fn has_same_usage(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.constraints, &other.constraints)
             && self.claims == other.claims
-            && self.terminating() == other.terminating()
+            && self.is_terminating() == other.is_terminating()
     }
 
-    /// `spec`, of which a stored pod has only what is read here: see `PartialPod`.
+    /// The spec of a stored pod contains only the fields that the scheduler reads: see `PartialPod`.
     pub fn spec(&self) -> Option<&PodSpec> {
         self.pod.spec.as_ref()
     }
 
-    /// `metadata.namespace`.
     pub fn namespace(&self) -> &str {
         self.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
 
-    /// `metadata.name`.
     pub fn name(&self) -> &str {
         self.pod.metadata.name.as_deref().unwrap_or_default()
     }
 
-    /// `metadata.labels`.
     pub fn labels(&self) -> Option<&Labels> {
         self.pod.metadata.labels.as_ref()
     }
 
-    /// The node in `spec.nodeName`, if bound.
+    /// `spec.nodeName`, if the pod is bound.
     pub fn bound_node(&self) -> Option<&str> {
         self.pod
             .spec
@@ -103,8 +105,7 @@ impl PodInfo {
             .filter(|name| !name.is_empty())
     }
 
-    /// Whether it is being deleted.
-    pub fn terminating(&self) -> bool {
+    pub fn is_terminating(&self) -> bool {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 }

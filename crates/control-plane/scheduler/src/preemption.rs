@@ -1,21 +1,23 @@
 //! Finds the node on which a pod can be scheduled by evicting pods of lower priority with the least harm.
 //!
-//! The order of preference is upstream's: fewest exceeded disruption budgets, lowest highest-victim priority, then least
-//! sum of priorities, then fewest victims, then the latest start of the most important victim.
+//! Candidates are ranked as upstream does: by fewest violated disruption budgets, lowest priority of the highest victim,
+//! lowest sum of priorities, fewest victims, and latest start time of the highest-priority victims.
+
+pub(crate) mod budgets;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use crate::budgets::Budgets;
 use crate::cache::Cache;
-use crate::explain::{Failure, message};
-use crate::framework::{Cycle, Rejection};
+use crate::framework::fit_error::{FitError, message};
+use crate::framework::profile::Profile;
+use crate::framework::{CycleState, Rejection};
 use crate::pod_info::PodInfo;
-use crate::profile::Profile;
+use crate::preemption::budgets::Budgets;
 
-/// Nodes on which victims are looked for: a tenth of those where it may help, and at least as many as this.
-const CANDIDATES: usize = 100;
+/// The search stops after finding candidates on a tenth of the nodes where preemption may help, but not before this many.
+const MIN_CANDIDATES: usize = 100;
 
 const UNHELPFUL: &[Cow<'static, str>] =
     &[Cow::Borrowed("Preemption is not helpful for scheduling")];
@@ -23,80 +25,80 @@ const NO_VICTIMS: &[Cow<'static, str>] = &[Cow::Borrowed(
     "No preemption victims found for incoming pod",
 )];
 
-/// What preemption came to.
 #[derive(Debug)]
 pub enum Preemption {
-    /// These pods must leave that node.
+    /// Evicting the victims makes the pod fit on the node in `slot`.
     Nominated {
-        /// Slot of the node.
         slot: usize,
-        /// The victims, the most important first.
+        /// Ordered from the most to the least important.
         victims: Vec<Arc<PodInfo>>,
     },
-    /// It does not help; the text goes behind `preemption: `.
+    /// Preemption does not help. The text follows `preemption: ` in the event.
     None(String),
 }
 
-/// Who wants room, and what else has to be known to judge a node.
+/// A pending pod, with everything needed to run its filters on single nodes.
 pub struct Preemptor<'a> {
-    /// The pod.
     pub pod: &'a Arc<PodInfo>,
-    /// Its profile.
     pub profile: &'a Profile,
-    /// Which nodes its own rules admit.
+    /// Per slot: the bits `MATCHES_NODE_AFFINITY` and `TOLERATES_TAINTS`.
     pub eligible: &'a [u8],
-    /// Pods of equal or higher priority that wait for room on some node.
+    /// Other nominated pods of equal or higher priority, with their slots.
     pub nominated: &'a [(usize, Arc<PodInfo>)],
 }
 
 impl Preemptor<'_> {
-    /// Runs all filters on one node, with the pods that are nominated to it and without them.
+    /// Runs all filters on one node, both with and without the pods that are nominated for it.
     pub fn fits(&self, cache: &mut Cache, slot: usize) -> Result<(), (usize, Rejection)> {
-        let nominated = self.nominated.iter().filter(|(at, _)| *at == slot);
-        let nominated: Vec<&Arc<PodInfo>> = nominated.map(|(_, pod)| pod).collect();
+        let nominated: Vec<&Arc<PodInfo>> = self
+            .nominated
+            .iter()
+            .filter(|(nominated_slot, _)| *nominated_slot == slot)
+            .map(|(_, pod)| pod)
+            .collect();
         if !nominated.is_empty() {
             let name = cache.table.name(slot).to_owned();
             for pod in &nominated {
-                cache.place((*pod).clone(), &name);
+                cache.add_pod((*pod).clone(), &name);
             }
-            let fits = self.fits_now(cache, slot);
+            let fits = self.run_filters(cache, slot);
             for pod in &nominated {
-                cache.unplace(&pod.uid);
+                cache.remove_pod(&pod.uid);
             }
             fits?;
         }
-        self.fits_now(cache, slot)
+        self.run_filters(cache, slot)
     }
 
-    fn fits_now(&self, cache: &mut Cache, slot: usize) -> Result<(), (usize, Rejection)> {
-        let asked = cache.prepare(self.pod);
-        let mut cycle = Cycle::new(cache, self.pod, &asked, self.profile);
-        cycle.begin(self.eligible).map_err(|refused| {
-            let reasons = vec![Cow::Owned(refused.reason)].into();
+    fn run_filters(&self, cache: &mut Cache, slot: usize) -> Result<(), (usize, Rejection)> {
+        let lookups = cache.prepare(self.pod);
+        let mut cycle = CycleState::new(cache, self.pod, &lookups, self.profile);
+        cycle.run_pre_filters(self.eligible).map_err(|pre_filter| {
+            let reasons = vec![Cow::Owned(pre_filter.reason)].into();
             let unresolvable = true;
-            let why = Rejection {
+            let rejection = Rejection {
                 reasons,
                 unresolvable,
             };
-            (refused.plugin, why)
+            (pre_filter.plugin, rejection)
         })?;
-        cycle.filter(slot)
+        cycle.run_filters(slot)
     }
 
-    /// Looks for a node on which removing pods of lower priority lets the pod fit; begins at slot `start`.
+    /// Searches for a node on which evicting pods of lower priority makes the pod fit, starting at slot `start`.
     pub fn preempt(
         &self,
         cache: &mut Cache,
         budgets: &Budgets,
-        failure: &Failure,
+        failure: &FitError,
         start: usize,
     ) -> Preemption {
         let n_nodes = cache.table.n_present();
         let mut potential: Vec<usize> = match failure {
-            Failure::Everywhere(_) => Vec::new(),
-            Failure::Each(refusals) => refusals
+            FitError::PreFilter(_) => Vec::new(),
+            FitError::Filter(rejections) => rejections
                 .iter()
-                .filter(|(_, (_, why))| !why.unresolvable)
+                .filter(|(_, (_, rejection))| !rejection.unresolvable)
                 .map(|(slot, _)| slot)
                 .collect(),
         };
@@ -104,41 +106,42 @@ impl Preemptor<'_> {
         potential.rotate_left(first);
         let unhelpful = Rejection::unresolvable(UNHELPFUL);
         let n_unhelpful = n_nodes - potential.len();
-        if !cache.has_lower(self.pod.priority) {
+        if !cache.has_lower_priority(self.pod.priority) {
             let no_victims = Rejection::unresolvable(NO_VICTIMS);
-            let mut counted = vec![(&no_victims, potential.len()), (&unhelpful, n_unhelpful)];
-            counted.retain(|(_, n)| *n > 0);
-            return Preemption::None(message(n_nodes, &counted));
+            let mut counts = vec![(&no_victims, potential.len()), (&unhelpful, n_unhelpful)];
+            counts.retain(|(_, n)| *n > 0);
+            return Preemption::None(message(n_nodes, &counts));
         }
         let mut rejections = Vec::new();
-        let n_wanted = CANDIDATES.max(potential.len() / 10);
+        let n_required = MIN_CANDIDATES.max(potential.len() / 10);
         let (mut best, mut n_candidates) = (None, 0);
         for slot in potential {
             match self.victims(cache, budgets, slot) {
-                Ok((n_exceeded, victims)) => {
+                Ok((n_violations, victims)) => {
                     n_candidates += 1;
-                    let harm = (n_exceeded, harm(&victims));
+                    let harm = (n_violations, harm(&victims));
                     if best.as_ref().is_none_or(|(least, _, _)| harm < *least) {
                         best = Some((harm, slot, victims));
                     }
                 }
-                Err(why) => rejections.push(why),
+                Err(rejection) => rejections.push(rejection),
             }
-            let harmless = best
+            let respects_budgets = best
                 .as_ref()
-                .is_some_and(|((exceeded, _), _, _)| *exceeded == 0);
-            if harmless && n_candidates >= n_wanted {
+                .is_some_and(|((n_violations, _), _, _)| *n_violations == 0);
+            if respects_budgets && n_candidates >= n_required {
                 break;
             }
         }
         match best {
             Some((_, slot, victims)) => Preemption::Nominated { slot, victims },
             None => {
-                let mut counted: Vec<_> = rejections.iter().map(|why| (why, 1)).collect();
+                let mut counts: Vec<_> =
+                    rejections.iter().map(|rejection| (rejection, 1)).collect();
                 if n_unhelpful > 0 {
-                    counted.push((&unhelpful, n_unhelpful));
+                    counts.push((&unhelpful, n_unhelpful));
                 }
-                Preemption::None(message(n_nodes, &counted))
+                Preemption::None(message(n_nodes, &counts))
             }
         }
     }
@@ -159,32 +162,32 @@ impl Preemptor<'_> {
         }
         lower.sort_by_key(importance);
         for other in &lower {
-            cache.unplace(&other.uid);
+            cache.remove_pod(&other.uid);
         }
         let possible = self.fits(cache, slot);
         let (protected, others) = match &possible {
-            Ok(()) => budgets.part(&lower),
+            Ok(()) => budgets.split_by_violation(&lower),
             Err(_) => (Vec::new(), lower.clone()),
         };
         let mut victims = Vec::new();
-        let mut n_exceeded = 0;
+        let mut n_violations = 0;
         for (idx, other) in protected.iter().chain(&others).enumerate() {
-            cache.place(other.clone(), &name);
+            cache.add_pod(other.clone(), &name);
             if possible.is_ok() && self.fits(cache, slot).is_err() {
-                cache.unplace(&other.uid);
+                cache.remove_pod(&other.uid);
                 victims.push(other.clone());
-                n_exceeded += usize::from(idx < protected.len());
+                n_violations += usize::from(idx < protected.len());
             }
         }
         for victim in &victims {
-            cache.place(victim.clone(), &name);
+            cache.add_pod(victim.clone(), &name);
         }
-        possible.map_err(|(_, why)| why)?;
+        possible.map_err(|(_, rejection)| rejection)?;
         victims.sort_by_key(importance);
         if victims.is_empty() {
             Err(Rejection::unresolvable(NO_VICTIMS))
         } else {
-            Ok((n_exceeded, victims))
+            Ok((n_violations, victims))
         }
     }
 }
@@ -195,12 +198,12 @@ fn start_ms(pod: &PodInfo) -> i64 {
     start.map_or(i64::MAX, |start| start.0.as_millisecond())
 }
 
-/// Sorts the more important pod first.
+/// A sort key that puts more important pods first.
 fn importance(pod: &Arc<PodInfo>) -> (Reverse<i32>, i64, Arc<str>) {
     (Reverse(pod.priority), start_ms(pod), pod.uid.clone())
 }
 
-/// Sorts the less harmful choice first.
+/// A sort key that puts less harmful sets of victims first.
 fn harm(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<i64>) {
     let priorities = victims.iter().map(|victim| victim.priority);
     let highest = priorities.max().unwrap_or(i32::MIN);
@@ -217,13 +220,13 @@ fn harm(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<i64>) {
     )
 }
 
-/// Whether a pod is on its way out because the scheduler said so.
+/// Whether a pod is terminating because the scheduler preempted it.
 pub fn is_preempted(pod: &PodInfo) -> bool {
     let status = pod.pod.status.as_ref();
     let mut conditions = status
         .into_iter()
         .flat_map(|it| it.conditions.iter().flatten());
-    pod.terminating()
+    pod.is_terminating()
         && conditions.any(|it| {
             (&*it.type_, &*it.status) == ("DisruptionTarget", "True")
                 && it.reason.as_deref() == Some("PreemptionByScheduler")

@@ -1,4 +1,5 @@
-//! Pending pods: active by priority then arrival, backing off after a failure, or waiting for something to change.
+//! The scheduling queue. A pending pod is active (ordered by priority, then arrival), in backoff after a failure, or
+//! unschedulable until a relevant cluster event occurs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,51 +7,51 @@ use std::sync::Arc;
 
 use crate::pod_info::PodInfo;
 
-/// First and longest back-off after a failure, in milliseconds (upstream's defaults).
-const BACKOFF_FIRST_MS: u64 = 1_000;
-const BACKOFF_CAP_MS: u64 = 10_000;
-/// A pod is tried again after this long even if nothing seemed to change.
-const UNSCHEDULABLE_MS: u64 = 5 * 60 * 1_000;
+/// The initial and the maximum backoff after a failure (upstream's defaults).
+const INITIAL_BACKOFF_MS: u64 = 1_000;
+const MAX_BACKOFF_MS: u64 = 10_000;
+/// An unschedulable pod is retried after this time even without a relevant event.
+const MAX_UNSCHEDULABLE_MS: u64 = 5 * 60 * 1_000;
 
-type Order = (Reverse<i32>, u64, Arc<str>);
+type ActiveKey = (Reverse<i32>, u64, Arc<str>);
 
 #[derive(Debug)]
-struct Pending {
+struct QueuedPod {
     info: Arc<PodInfo>,
     arrival: u64,
     attempts: u32,
     failed_ms: u64,
-    place: Place,
+    sub_queue: SubQueue,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum SubQueue {
     Active,
+    /// Holds the time at which the backoff ends.
     Backoff(u64),
-    /// The plugins that refused it, a bit each.
+    /// Holds a bit mask of the plugins that rejected the pod.
     Unschedulable(u32),
 }
 
-/// The queue.
 #[derive(Debug, Default)]
-pub struct Queue {
-    pods: BTreeMap<Arc<str>, Pending>,
-    active: BTreeSet<Order>,
+pub struct SchedulingQueue {
+    pods: BTreeMap<Arc<str>, QueuedPod>,
+    active: BTreeSet<ActiveKey>,
     backoff: BTreeSet<(u64, Arc<str>)>,
     /// Unschedulable pods by the plugins that have rejected them, so that an event only moves those that it may help.
     unschedulable: BTreeMap<u32, BTreeSet<(u64, Arc<str>)>>,
     arrivals: u64,
 }
 
-impl Queue {
-    /// Adds a pod or replaces its object; a changed pod is tried at once.
+impl SchedulingQueue {
+    /// Adds or updates a pod. A pod whose spec has changed becomes active at once.
     pub fn upsert(&mut self, info: Arc<PodInfo>) {
         let uid = info.uid.clone();
         let (arrival, attempts) = match self.remove(&uid) {
-            // A new status (our own condition) is no reason to try again.
+            // A status update, such as the scheduler's own condition, is no reason to retry.
             Some(old) if old.info.is_same(&info) => {
-                let place = old.place;
-                self.insert(Pending { info, ..old }, place);
+                let sub_queue = old.sub_queue;
+                self.insert(QueuedPod { info, ..old }, sub_queue);
                 return;
             }
             Some(old) => (old.arrival, old.attempts),
@@ -59,101 +60,104 @@ impl Queue {
                 (self.arrivals, 0)
             }
         };
-        let pending = Pending {
+        let queued = QueuedPod {
             info,
             arrival,
             attempts,
             failed_ms: 0,
-            place: Place::Active,
+            sub_queue: SubQueue::Active,
         };
-        self.insert(pending, Place::Active);
+        self.insert(queued, SubQueue::Active);
     }
 
-    fn insert(&mut self, mut pending: Pending, place: Place) {
-        pending.place = place;
-        let uid = pending.info.uid.clone();
-        match place {
-            Place::Active => drop(self.active.insert(order(&pending))),
-            Place::Backoff(until) => drop(self.backoff.insert((until, uid.clone()))),
-            Place::Unschedulable(refused) => {
-                let waiting = self.unschedulable.entry(refused).or_default();
-                waiting.insert((pending.failed_ms, uid.clone()));
+    fn insert(&mut self, mut queued: QueuedPod, sub_queue: SubQueue) {
+        queued.sub_queue = sub_queue;
+        let uid = queued.info.uid.clone();
+        match sub_queue {
+            SubQueue::Active => drop(self.active.insert(order(&queued))),
+            SubQueue::Backoff(until) => drop(self.backoff.insert((until, uid.clone()))),
+            SubQueue::Unschedulable(rejected_by) => {
+                let waiting = self.unschedulable.entry(rejected_by).or_default();
+                waiting.insert((queued.failed_ms, uid.clone()));
             }
         }
-        self.pods.insert(uid, pending);
+        self.pods.insert(uid, queued);
     }
 
-    fn remove(&mut self, uid: &str) -> Option<Pending> {
-        let (uid, pending) = self.pods.remove_entry(uid)?;
-        match pending.place {
-            Place::Active => self.active.remove(&order(&pending)),
-            Place::Backoff(until) => self.backoff.remove(&(until, uid)),
-            Place::Unschedulable(refused) => {
-                let Some(waiting) = self.unschedulable.get_mut(&refused) else {
-                    return Some(pending);
+    fn remove(&mut self, uid: &str) -> Option<QueuedPod> {
+        let (uid, queued) = self.pods.remove_entry(uid)?;
+        match queued.sub_queue {
+            SubQueue::Active => self.active.remove(&order(&queued)),
+            SubQueue::Backoff(until) => self.backoff.remove(&(until, uid)),
+            SubQueue::Unschedulable(rejected_by) => {
+                let Some(waiting) = self.unschedulable.get_mut(&rejected_by) else {
+                    return Some(queued);
                 };
-                let known = waiting.remove(&(pending.failed_ms, uid));
+                let removed = waiting.remove(&(queued.failed_ms, uid));
                 if waiting.is_empty() {
-                    self.unschedulable.remove(&refused);
+                    self.unschedulable.remove(&rejected_by);
                 }
-                known
+                removed
             }
         };
-        Some(pending)
+        Some(queued)
     }
 
-    /// A pod that waits here.
     pub fn get(&self, uid: &str) -> Option<&Arc<PodInfo>> {
-        self.pods.get(uid).map(|pending| &pending.info)
+        self.pods.get(uid).map(|queued| &queued.info)
     }
 
-    /// Forgets a pod.
     pub fn forget(&mut self, uid: &str) {
         self.remove(uid);
     }
 
-    /// The next pod to try, which leaves the queue, with how often it has failed.
+    /// Removes the next active pod, and returns it with its number of failed attempts.
     pub fn pop(&mut self) -> Option<(Arc<PodInfo>, u32)> {
         let (_, _, uid) = self.active.first()?.clone();
         self.remove(&uid)
-            .map(|pending| (pending.info, pending.attempts))
+            .map(|queued| (queued.info, queued.attempts))
     }
 
-    /// Puts a pod back that fits nowhere; it waits for a change that `refused` (plugins, a bit each) may care for.
-    pub fn put_back(&mut self, info: Arc<PodInfo>, attempts: u32, refused: u32, now_ms: u64) {
+    /// Adds a pod that fits nowhere. It waits for an event that concerns one of the plugins in the mask `rejected_by`.
+    pub fn add_unschedulable(
+        &mut self,
+        info: Arc<PodInfo>,
+        attempts: u32,
+        rejected_by: u32,
+        now_ms: u64,
+    ) {
         self.arrivals += 1;
-        let pending = Pending {
+        let queued = QueuedPod {
             info,
             arrival: self.arrivals,
             attempts: attempts.saturating_add(1),
             failed_ms: now_ms,
-            place: Place::Unschedulable(refused),
+            sub_queue: SubQueue::Unschedulable(rejected_by),
         };
-        self.insert(pending, Place::Unschedulable(refused));
+        self.insert(queued, SubQueue::Unschedulable(rejected_by));
     }
 
-    /// Something changed that these plugins (a bit each) look at: pods that one of them refused become active once
-    /// their back-off is over.
-    pub fn wake(&mut self, plugins: u32, now_ms: u64) {
-        let concerned = |refused: &u32| *refused & plugins != 0;
-        let woken: Vec<u32> = self
+    /// Moves the pods that were rejected by any plugin in the mask `plugins` to the active or the backoff queue.
+    pub fn requeue(&mut self, plugins: u32, now_ms: u64) {
+        let is_affected = |rejected_by: &u32| *rejected_by & plugins != 0;
+        let masks: Vec<u32> = self
             .unschedulable
             .keys()
             .copied()
-            .filter(concerned)
+            .filter(is_affected)
             .collect();
-        for refused in woken {
-            for (_, uid) in self.unschedulable.remove(&refused).unwrap_or_default() {
-                let Some(pending) = self.pods.remove(&uid) else {
+        for rejected_by in masks {
+            for (_, uid) in self.unschedulable.remove(&rejected_by).unwrap_or_default() {
+                let Some(queued) = self.pods.remove(&uid) else {
                     continue;
                 };
-                let until = pending.failed_ms + backoff_ms(pending.attempts);
-                let place = if until <= now_ms {
-                    Place::Active
+                let until = queued.failed_ms + backoff_ms(queued.attempts);
+                let sub_queue = if until <= now_ms {
+                    SubQueue::Active
                 } else {
-                    Place::Backoff(until)
+                    SubQueue::Backoff(until)
                 };
-                self.insert(pending, place);
+                self.insert(queued, sub_queue);
             }
         }
     }
@@ -163,55 +167,55 @@ impl Queue {
         firsts.min().cloned()
     }
 
-    /// Moves pods whose backoff has ended.
-    pub fn tick(&mut self, now_ms: u64) {
+    /// Activates the pods whose backoff has ended, or that have been unschedulable for too long.
+    pub fn flush(&mut self, now_ms: u64) {
         while let Some((until, uid)) = self.backoff.first().cloned()
             && until <= now_ms
         {
-            if let Some(pending) = self.remove(&uid) {
-                self.insert(pending, Place::Active);
+            if let Some(queued) = self.remove(&uid) {
+                self.insert(queued, SubQueue::Active);
             }
         }
         while let Some((failed, uid)) = self.longest_waiting()
-            && failed + UNSCHEDULABLE_MS <= now_ms
+            && failed + MAX_UNSCHEDULABLE_MS <= now_ms
         {
-            if let Some(pending) = self.remove(&uid) {
-                self.insert(pending, Place::Active);
+            if let Some(queued) = self.remove(&uid) {
+                self.insert(queued, SubQueue::Active);
             }
         }
     }
 
-    /// When `tick` next has something to do.
+    /// The next time at which `flush` has work to do.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let backoff = self.backoff.first().map(|(until, _)| *until);
-        let waiting = self.longest_waiting();
-        let waiting = waiting.map(|(failed, _)| failed + UNSCHEDULABLE_MS);
+        let waiting = self
+            .longest_waiting()
+            .map(|(failed, _)| failed + MAX_UNSCHEDULABLE_MS);
         backoff.into_iter().chain(waiting).min()
     }
 
-    /// Whether some pod can be tried now.
     pub fn has_active(&self) -> bool {
         !self.active.is_empty()
     }
 
-    /// Pods that fit nowhere for now.
+    /// The number of pods that are unschedulable or in backoff.
     pub fn n_unschedulable(&self) -> usize {
         let waiting = self.unschedulable.values().map(BTreeSet::len);
         self.backoff.len() + waiting.sum::<usize>()
     }
 }
 
-fn order(pending: &Pending) -> Order {
+fn order(queued: &QueuedPod) -> ActiveKey {
     (
-        Reverse(pending.info.priority),
-        pending.arrival,
-        pending.info.uid.clone(),
+        Reverse(queued.info.priority),
+        queued.arrival,
+        queued.info.uid.clone(),
     )
 }
 
 fn backoff_ms(attempts: u32) -> u64 {
-    let doubled = BACKOFF_FIRST_MS << attempts.saturating_sub(1).min(8);
-    doubled.min(BACKOFF_CAP_MS)
+    let doubled = INITIAL_BACKOFF_MS << attempts.saturating_sub(1).min(8);
+    doubled.min(MAX_BACKOFF_MS)
 }
 
 #[cfg(test)]
@@ -231,8 +235,8 @@ mod tests {
     }
 
     #[test]
-    fn priority_first_then_arrival() {
-        let mut queue = Queue::default();
+    fn pods_pop_by_priority_then_arrival() {
+        let mut queue = SchedulingQueue::default();
         for (name, priority) in [("a", 0), ("b", 10), ("c", 10)] {
             queue.upsert(info(name, priority));
         }
@@ -243,27 +247,27 @@ mod tests {
     }
 
     #[test]
-    fn failures_back_off_and_wait_for_a_change() {
-        let mut queue = Queue::default();
+    fn unschedulable_pods_back_off_and_wait_for_a_relevant_event() {
+        let mut queue = SchedulingQueue::default();
         queue.upsert(info("a", 0));
         let (pod, attempts) = queue.pop().unwrap();
-        queue.put_back(pod, attempts, 0b10, 1_000);
-        queue.tick(60_000);
+        queue.add_unschedulable(pod, attempts, 0b10, 1_000);
+        queue.flush(60_000);
         assert!(!queue.has_active(), "nothing changed");
-        queue.wake(0b01, 60_000);
-        assert!(!queue.has_active(), "nothing that matters changed");
-        queue.wake(0b11, 1_500);
+        queue.requeue(0b01, 60_000);
+        assert!(!queue.has_active(), "the event concerns another plugin");
+        queue.requeue(0b11, 1_500);
         assert!(!queue.has_active(), "still backing off");
         assert_eq!(queue.next_deadline_ms(), Some(2_000));
-        queue.tick(2_000);
+        queue.flush(2_000);
         assert!(queue.has_active());
         let (pod, attempts) = queue.pop().unwrap();
         assert_eq!(attempts, 1);
-        queue.put_back(pod, attempts, 0b10, 10_000);
-        queue.tick(10_000 + UNSCHEDULABLE_MS);
+        queue.add_unschedulable(pod, attempts, 0b10, 10_000);
+        queue.flush(10_000 + MAX_UNSCHEDULABLE_MS);
         assert!(
             queue.has_active(),
-            "tried again after five minutes all the same"
+            "the pod is retried after five minutes without an event"
         );
     }
 }

@@ -1,4 +1,9 @@
-//! The interface of the scheduler. `decide` contains the decisions.
+//! The `Scheduler` type and its handlers for cluster changes. The scheduling cycle is in `schedule_one`.
+
+pub(crate) mod event_handlers;
+pub(crate) mod report;
+pub(crate) mod schedule_one;
+pub(crate) mod volume_wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,33 +12,34 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kontiki_apimachinery::pod::HasPhase as _;
 
-use crate::budgets::Budgets;
 use crate::cache::Cache;
-use crate::class::Classes;
-use crate::devices::Grant;
-use crate::framework::Event;
-use crate::labels::{Labels, Selector};
+use crate::cache::devices::Grant;
+use crate::cache::workloads::Owner;
+use crate::framework::ClusterEvent;
+use crate::framework::equivalence::EquivalenceCache;
+use crate::framework::profile::{DEFAULT_SCHEDULER_NAME, Profile};
 use crate::pod_info::PodInfo;
-use crate::profile::{DEFAULT, Profile};
-use crate::queue::Queue;
-use crate::workloads::Owner;
+use crate::pod_info::selector::{Labels, Selector};
+use crate::preemption::budgets::Budgets;
+use crate::queue::SchedulingQueue;
 
-/// The scheduler.
 #[derive(Debug)]
 pub struct Scheduler {
     pub(crate) cache: Cache,
-    pub(crate) queue: Queue,
-    pub(crate) classes: Classes,
+    pub(crate) queue: SchedulingQueue,
+    pub(crate) classes: EquivalenceCache,
     pub(crate) budgets: Budgets,
-    /// Pods that wait for room, with the node on which it is made.
+    /// Pods that wait for their victims to terminate, by uid, with their nominated node.
     pub(crate) nominated: BTreeMap<Arc<str>, (String, Arc<PodInfo>)>,
+    /// The slot after the last selected one. Ties between nodes are broken round-robin from here.
     pub(crate) next_start: usize,
-    /// What pods on their way to a node get of devices.
-    pub(crate) grants: BTreeMap<Arc<str>, Vec<Grant>>,
-    /// Pods that have a node and wait for their volumes there.
+    /// The ResourceClaim updates of assumed pods, by uid.
+    pub(crate) claim_updates: BTreeMap<Arc<str>, Vec<Grant>>,
+    /// Assumed pods that wait for their volumes before they are bound.
     pub(crate) waiting: BTreeSet<Arc<str>>,
-    /// Something that they wait for may have happened.
+    /// Whether the pods in `waiting` must be checked again.
     pub(crate) volumes_changed: bool,
     /// The previous pod. Pods with the same template often arrive one after another, and can share data.
     last: Option<Arc<PodInfo>>,
@@ -47,17 +53,17 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// Without nodes or pods. It takes pods of the default profile and of `profiles`.
+    /// Creates an empty scheduler with the default profile and `profiles`.
     pub fn new(profiles: Vec<Profile>) -> Self {
         let all = [Profile::default()].into_iter().chain(profiles);
         Self {
             cache: Cache::default(),
-            queue: Queue::default(),
-            classes: Classes::default(),
+            queue: SchedulingQueue::default(),
+            classes: EquivalenceCache::default(),
             budgets: Budgets::default(),
             nominated: BTreeMap::new(),
             next_start: 0,
-            grants: BTreeMap::new(),
+            claim_updates: BTreeMap::new(),
             waiting: BTreeSet::new(),
             volumes_changed: false,
             last: None,
@@ -65,37 +71,35 @@ impl Scheduler {
         }
     }
 
-    /// The profile that a pod asks for, if there is one.
+    /// The profile that the pod's `schedulerName` selects, if it exists.
     pub(crate) fn profile(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
         let name = pod.spec().and_then(|spec| spec.scheduler_name.as_deref());
-        self.profiles.get(name.unwrap_or(DEFAULT))
+        self.profiles.get(name.unwrap_or(DEFAULT_SCHEDULER_NAME))
     }
 
-    pub(crate) fn wake(&mut self, event: Event, now_ms: u64) {
-        self.volumes_changed |= event == Event::Volume;
-        self.queue.wake(event.wakes(), now_ms);
+    pub(crate) fn requeue(&mut self, event: ClusterEvent, now_ms: u64) {
+        self.volumes_changed |= event == ClusterEvent::Volume;
+        self.queue.requeue(event.requeue_mask(), now_ms);
     }
 
-    /// A node appeared or changed.
     pub fn node_upserted(&mut self, node: Arc<Node>, now_ms: u64) {
         if self.cache.table.upsert(node) {
-            self.wake(Event::Node, now_ms);
+            self.requeue(ClusterEvent::Node, now_ms);
         }
     }
 
-    /// A node is gone.
     pub fn node_removed(&mut self, name: &str, now_ms: u64) {
         self.cache.table.remove(name);
         self.nominated.retain(|_, (node, _)| node != name);
-        self.volumes_changed = true; // those for this node
+        self.volumes_changed = true; // pods may be waiting for volumes on this node
         // Its zone may have been the one with the fewest pods.
-        self.wake(Event::PodPlaced, now_ms);
+        self.requeue(ClusterEvent::PodAssigned, now_ms);
     }
 
     /// A namespace was created, or its labels changed.
     pub fn namespace_upserted(&mut self, name: &str, labels: Labels, now_ms: u64) {
         self.cache.counters.set_namespace(name, labels);
-        self.wake(Event::Namespace, now_ms);
+        self.requeue(ClusterEvent::Namespace, now_ms);
     }
 
     /// A Service was created, changed, or deleted (no selector).
@@ -136,7 +140,7 @@ impl Scheduler {
         now_ms: u64,
     ) {
         self.cache.volumes.set_claim((namespace, name), claim);
-        self.wake(Event::Volume, now_ms);
+        self.requeue(ClusterEvent::Volume, now_ms);
     }
 
     /// A PersistentVolume was created, changed, or deleted (`None`).
@@ -147,7 +151,7 @@ impl Scheduler {
         now_ms: u64,
     ) {
         self.cache.volumes.set_volume(name, volume);
-        self.wake(Event::Volume, now_ms);
+        self.requeue(ClusterEvent::Volume, now_ms);
     }
 
     /// A StorageClass was created, changed, or deleted (`None`).
@@ -158,19 +162,19 @@ impl Scheduler {
         now_ms: u64,
     ) {
         self.cache.volumes.set_class(name, class);
-        self.wake(Event::Volume, now_ms);
+        self.requeue(ClusterEvent::Volume, now_ms);
     }
 
     /// A CSINode, which lists the storage drivers of a node, was created, changed, or deleted (`None`).
     pub fn csi_node_changed(&mut self, name: &str, drivers: Option<&CSINode>, now_ms: u64) {
-        self.cache.volumes.set_drivers(name, drivers);
-        self.wake(Event::Volume, now_ms);
+        self.cache.volumes.set_csi_node(name, drivers);
+        self.requeue(ClusterEvent::Volume, now_ms);
     }
 
     /// A CSIDriver was created, changed, or deleted (`None`).
     pub fn csi_driver_changed(&mut self, name: &str, driver: Option<&CSIDriver>, now_ms: u64) {
         self.cache.volumes.set_driver(name, driver);
-        self.wake(Event::Volume, now_ms);
+        self.requeue(ClusterEvent::Volume, now_ms);
     }
 
     /// A CSIStorageCapacity was created, changed, or deleted (`None`).
@@ -178,59 +182,58 @@ impl Scheduler {
         &mut self,
         namespace: &str,
         name: &str,
-        space: Option<&CSIStorageCapacity>,
+        capacity: Option<&CSIStorageCapacity>,
         now_ms: u64,
     ) {
-        self.cache.volumes.set_space((namespace, name), space);
-        self.wake(Event::Volume, now_ms);
+        self.cache.volumes.set_capacity((namespace, name), capacity);
+        self.requeue(ClusterEvent::Volume, now_ms);
     }
 
     /// A pod was created or changed. A pod whose `schedulerName` has no profile is ignored until it is bound.
     pub fn pod_upserted(&mut self, pod: Arc<Pod>, now_ms: u64) {
         let status = pod.status.as_ref();
-        let phase = status.and_then(|status| status.phase.as_deref());
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        if matches!(phase, Some("Succeeded" | "Failed")) {
+        if pod.phase().is_terminal() {
             self.pod_removed(uid, now_ms);
             return;
         }
-        let itself = self.cache.pod(uid).or_else(|| self.queue.get(uid));
-        let known = itself.into_iter().chain(&self.last);
-        let info = Arc::new(PodInfo::like(pod.clone(), known));
+        let previous = self.cache.pod(uid).or_else(|| self.queue.get(uid));
+        let similar = previous.into_iter().chain(&self.last);
+        let info = Arc::new(PodInfo::new_sharing(pod.clone(), similar));
         self.last = Some(info.clone());
         let uid = info.uid.clone();
         if let Some(node) = info.bound_node().map(str::to_owned) {
             self.queue.forget(&uid);
             self.nominated.remove(&uid);
-            let known = self.cache.node_of(&uid) == Some(node.as_str());
-            let old = self.cache.pod(&uid).filter(|_| known).cloned();
-            // One that was only reserved is news to those who want to be near it.
+            let on_same_node = self.cache.node_of(&uid) == Some(node.as_str());
+            let old = self.cache.pod(&uid).filter(|_| on_same_node).cloned();
+            // A pod that was only assumed so far counts as new for pods with affinity to it.
             let is_new = old.as_ref().is_none_or(|old| old.bound_node().is_none());
-            // The labels that a pod gets when it is bound are no news.
-            let moved = !is_new && old.as_ref().is_some_and(|old| old.group != info.group);
-            let smaller = old.is_some_and(|old| old.requests != info.requests);
-            self.cache.place(info, &node);
-            if is_new || moved {
-                self.wake(Event::PodPlaced, now_ms);
+            // The labels that binding adds do not count as a change.
+            let relabeled = !is_new && old.as_ref().is_some_and(|old| old.group != info.group);
+            let resized = old.is_some_and(|old| old.requests != info.requests);
+            self.cache.add_pod(info, &node);
+            if is_new || relabeled {
+                self.requeue(ClusterEvent::PodAssigned, now_ms);
             }
-            if smaller || moved {
-                self.wake(Event::PodGone, now_ms);
+            if resized || relabeled {
+                self.requeue(ClusterEvent::PodReleased, now_ms);
             }
             return;
         }
         if let Some(node) = self.cache.node_of(&uid).map(str::to_owned) {
-            // Reserved; the binding is on its way. Should it fail, the pod is tried as it is now.
-            self.cache.place(info, &node);
+            // The pod is assumed and its binding is in flight. If that fails, this version of the pod is retried.
+            self.cache.add_pod(info, &node);
             return;
         }
         let gates = info.spec().and_then(|spec| spec.scheduling_gates.as_ref());
         let gated = gates.is_some_and(|gates| !gates.is_empty());
-        if info.terminating() || gated || self.profile(&info).is_none() {
+        if info.is_terminating() || gated || self.profile(&info).is_none() {
             self.queue.forget(&uid);
             self.drop_nomination(&uid, now_ms);
             return;
         }
-        // A new leader learns from the pods where its predecessor was making room.
+        // A new leader restores the previous leader's nominations from the pods' statuses.
         let nominated = status.and_then(|status| status.nominated_node_name.clone());
         if self.queue.get(&uid).is_none()
             && let Some(node) = nominated.filter(|node| self.cache.table.find(node).is_some())
@@ -240,51 +243,52 @@ impl Scheduler {
         self.queue.upsert(info);
     }
 
-    /// A pod is gone or has ended.
+    /// A pod was deleted or has terminated.
     pub fn pod_removed(&mut self, uid: &str, now_ms: u64) {
         self.queue.forget(uid);
         self.drop_nomination(uid, now_ms);
         self.forget_devices(uid, now_ms);
-        if self.cache.unplace(uid).is_some() {
-            self.wake(Event::PodGone, now_ms);
+        if self.cache.remove_pod(uid).is_some() {
+            self.requeue(ClusterEvent::PodReleased, now_ms);
         }
     }
 
     fn forget_devices(&mut self, uid: &str, now_ms: u64) {
         if self.cache.devices.forget(uid) {
-            self.wake(Event::Device, now_ms);
+            self.requeue(ClusterEvent::Device, now_ms);
         }
     }
 
     fn drop_nomination(&mut self, uid: &str, now_ms: u64) {
         if self.nominated.remove(uid).is_some() {
-            self.wake(Event::PodGone, now_ms);
+            self.requeue(ClusterEvent::PodReleased, now_ms);
         }
     }
 
     /// A binding has definitely failed. Its resources are free again, and the pod is retried later unless there is a newer
     /// state of it. This must not be called if the outcome is unknown, because the pod may still need the resources.
     pub fn bind_failed(&mut self, uid: &str, now_ms: u64) {
-        self.grants.remove(uid);
+        self.claim_updates.remove(uid);
         self.forget_devices(uid, now_ms);
         let placed = self.cache.pod(uid);
         let still_pending = placed.is_some_and(|info| info.bound_node().is_none());
-        if still_pending && let Some((info, _)) = self.cache.unplace(uid) {
-            if !info.terminating() {
-                self.queue.put_back(info, 0, u32::MAX, now_ms);
+        if still_pending && let Some((info, _)) = self.cache.remove_pod(uid) {
+            if !info.is_terminating() {
+                self.queue.add_unschedulable(info, 0, u32::MAX, now_ms);
             }
-            self.wake(Event::PodGone, now_ms);
+            self.requeue(ClusterEvent::PodReleased, now_ms);
         }
     }
 
     /// A preemption has failed. The pods that are waiting for it have to be scheduled again.
     pub fn preemption_failed(&mut self, now_ms: u64) {
-        self.wake(Event::PodGone, now_ms);
+        self.requeue(ClusterEvent::PodReleased, now_ms);
     }
 
-    /// What is to be written of a pod's ResourceClaims together with its binding; asked once.
+    /// Takes the ResourceClaim updates that must be stored together with a pod's binding.
+    #[deprecated = "take_grants=>take_claim_updates later 7702"]
     pub fn take_grants(&mut self, uid: &str) -> Vec<Grant> {
-        self.grants.remove(uid).unwrap_or_default()
+        self.claim_updates.remove(uid).unwrap_or_default()
     }
 
     /// Whether `schedule` would do something now.
@@ -292,12 +296,12 @@ impl Scheduler {
         self.queue.has_active()
     }
 
-    /// When to call `schedule` even if nothing changes.
+    /// The time at which `schedule` must be called even if nothing changes.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         self.queue.next_deadline_ms()
     }
 
-    /// Pods that fit nowhere for now.
+    /// The number of pods that are unschedulable or in backoff.
     pub fn n_unschedulable(&self) -> usize {
         self.queue.n_unschedulable()
     }

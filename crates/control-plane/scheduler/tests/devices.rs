@@ -1,4 +1,4 @@
-//! Which devices a pod's ResourceClaims get, and on which node.
+//! Device allocation for a pod's ResourceClaims, and its effect on the choice of node.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -10,15 +10,15 @@ use serde_json::{Value, json};
 
 const DRIVER: &str = "gpu.acme.com";
 
-struct Told<'a>(&'a str, &'a Value);
+struct JsonObject<'a>(&'a str, &'a Value);
 
-impl Told<'_> {
+impl JsonObject<'_> {
     fn text(&self, field: &str) -> &str {
         self.1["metadata"][field].as_str().unwrap_or_default()
     }
 }
 
-impl Object for Told<'_> {
+impl Object for JsonObject<'_> {
     fn resource(&self) -> &str {
         self.0
     }
@@ -36,11 +36,11 @@ impl Object for Told<'_> {
     }
 }
 
-fn tell(scheduler: &mut Scheduler, resource: &str, object: &Value) {
-    scheduler.observe(&Told(resource, object), true, 0);
+fn observe(scheduler: &mut Scheduler, resource: &str, object: &Value) {
+    scheduler.observe(&JsonObject(resource, object), true, 0);
 }
 
-/// Two nodes with two devices each: one large and one small, wired to sockets.
+/// Two nodes, each with one large and one small device on different sockets.
 fn cluster() -> Scheduler {
     let mut scheduler = Scheduler::default();
     for name in ["n1", "n2"] {
@@ -48,7 +48,7 @@ fn cluster() -> Scheduler {
             "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": {},
             "status": {"allocatable": {"cpu": "64", "memory": "16Gi", "pods": "110"}},
         });
-        tell(&mut scheduler, "nodes", &node);
+        observe(&mut scheduler, "nodes", &node);
         slice(&mut scheduler, name, 1, 1);
     }
     let expression = format!("device.driver == '{DRIVER}'");
@@ -56,7 +56,7 @@ fn cluster() -> Scheduler {
         "metadata": {"name": "gpu"},
         "spec": {"selectors": [{"cel": {"expression": expression}}]},
     });
-    tell(&mut scheduler, "deviceclasses.resource.k8s.io", &class);
+    observe(&mut scheduler, "deviceclasses.resource.k8s.io", &class);
     scheduler
 }
 
@@ -76,7 +76,7 @@ fn slice(scheduler: &mut Scheduler, node: &str, generation: i64, n_slices: i64) 
             "devices": [device("large", "80Gi", 0), device("small", "16Gi", 1)],
         },
     });
-    tell(scheduler, "resourceslices.resource.k8s.io", &slice);
+    observe(scheduler, "resourceslices.resource.k8s.io", &slice);
 }
 
 fn claim(scheduler: &mut Scheduler, name: &str, devices: Value) -> Value {
@@ -84,18 +84,17 @@ fn claim(scheduler: &mut Scheduler, name: &str, devices: Value) -> Value {
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {"devices": devices},
     });
-    tell(scheduler, "resourceclaims.resource.k8s.io", &claim);
+    observe(scheduler, "resourceclaims.resource.k8s.io", &claim);
     claim
 }
 
-fn one(wants: Value) -> Value {
-    let mut wants = wants;
-    wants["deviceClassName"] = json!("gpu");
-    json!({"requests": [{"name": "gpu", "exactly": wants}]})
+fn gpu_request(mut request: Value) -> Value {
+    request["deviceClassName"] = json!("gpu");
+    json!({"requests": [{"name": "gpu", "exactly": request}]})
 }
 
-/// Where a pod with a claim goes, and what its claim gets.
-fn place(
+/// Schedules a pod that uses a claim. Returns its node and its claim updates, or the failure message.
+fn schedule(
     scheduler: &mut Scheduler,
     pod: &str,
     claim: &str,
@@ -107,7 +106,7 @@ fn place(
             "resourceClaims": [{"name": "gpu", "resourceClaimName": claim}],
         },
     });
-    tell(scheduler, "pods", &pod);
+    observe(scheduler, "pods", &pod);
     match scheduler.schedule(0, 1).pop().unwrap() {
         Decision::Bind { node, pod } => Ok((node, scheduler.take_grants(&pod.uid))),
         Decision::Unschedulable { message, .. } => {
@@ -119,23 +118,23 @@ fn place(
 
 fn devices(grants: &[Grant]) -> Vec<String> {
     let allocations = grants.iter().filter_map(|grant| grant.allocation.as_ref());
-    let devices = allocations.filter_map(|it| it.devices.as_ref()?.results.as_ref());
-    let devices = devices.flatten();
-    devices
+    allocations
+        .filter_map(|it| it.devices.as_ref()?.results.as_ref())
+        .flatten()
         .map(|it| format!("{} {}", it.request, it.device))
         .collect()
 }
 
 #[test]
-fn each_device_goes_to_one_claim_and_a_pod_to_where_its_claim_gets_some() {
+fn devices_are_allocated_exclusively_and_determine_the_node() {
     let mut scheduler = cluster();
-    let large = one(json!({"selectors": [{"cel": {"expression": format!(
+    let large = gpu_request(json!({"selectors": [{"cel": {"expression": format!(
         "device.capacity['{DRIVER}'].memory.isGreaterThan(quantity('40Gi'))"
     )}}]}));
     let mut nodes = Vec::new();
     for name in ["a", "b"] {
         claim(&mut scheduler, name, large.clone());
-        let (node, grants) = place(&mut scheduler, name, name).unwrap();
+        let (node, grants) = schedule(&mut scheduler, name, name).unwrap();
         assert_eq!(devices(&grants), ["gpu large"]);
         let allocation = grants[0].allocation.as_ref().unwrap();
         let terms = &allocation
@@ -150,90 +149,95 @@ fn each_device_goes_to_one_claim_and_a_pod_to_where_its_claim_gets_some() {
     nodes.sort();
     assert_eq!(nodes, ["n1", "n2"]);
     claim(&mut scheduler, "c", large);
-    let refused = "0/2 nodes are available: 2 cannot allocate all claims";
-    assert_eq!(place(&mut scheduler, "c", "c").unwrap_err(), refused);
-    // A change of the claim that is older than its allocation does not free the device.
-    claim(&mut scheduler, "a", one(json!({})));
-    claim(&mut scheduler, "d", one(json!({"count": 2})));
-    assert_eq!(place(&mut scheduler, "d", "d").unwrap_err(), refused);
+    let failure = "0/2 nodes are available: 2 cannot allocate all claims";
+    assert_eq!(schedule(&mut scheduler, "c", "c").unwrap_err(), failure);
+    // An update of the claim that predates its allocation does not free the device.
+    claim(&mut scheduler, "a", gpu_request(json!({})));
+    claim(&mut scheduler, "d", gpu_request(json!({"count": 2})));
+    assert_eq!(schedule(&mut scheduler, "d", "d").unwrap_err(), failure);
     scheduler.bind_failed("a", 0);
-    claim(&mut scheduler, "e", one(json!({"allocationMode": "All"})));
-    let (_, grants) = place(&mut scheduler, "e", "e").unwrap();
+    claim(
+        &mut scheduler,
+        "e",
+        gpu_request(json!({"allocationMode": "All"})),
+    );
+    let (_, grants) = schedule(&mut scheduler, "e", "e").unwrap();
     assert_eq!(devices(&grants), ["gpu large", "gpu small"]);
 }
 
 #[test]
-fn a_claim_that_has_its_devices_draws_its_pods_to_them() {
+fn pods_follow_an_allocated_claim_to_its_node() {
     let mut scheduler = cluster();
-    let mut shared = claim(&mut scheduler, "shared", one(json!({})));
-    let (node, grants) = place(&mut scheduler, "first", "shared").unwrap();
-    let waits = place(&mut scheduler, "second", "shared").unwrap_err();
+    let mut shared = claim(&mut scheduler, "shared", gpu_request(json!({})));
+    let (node, grants) = schedule(&mut scheduler, "first", "shared").unwrap();
+    let message = schedule(&mut scheduler, "second", "shared").unwrap_err();
     assert!(
-        waits.contains("is in the process of being allocated"),
-        "{waits}"
+        message.contains("is in the process of being allocated"),
+        "{message}"
     );
     shared["status"] = json!({
         "allocation": grants[0].allocation,
         "reservedFor": [{"resource": "pods", "name": "first", "uid": "first"}],
     });
-    tell(&mut scheduler, "resourceclaims.resource.k8s.io", &shared);
+    observe(&mut scheduler, "resourceclaims.resource.k8s.io", &shared);
     for pod in ["third", "fourth", "fifth"] {
-        let (there, grants) = place(&mut scheduler, pod, "shared").unwrap();
-        assert_eq!(there, node);
+        let (other_node, grants) = schedule(&mut scheduler, pod, "shared").unwrap();
+        assert_eq!(other_node, node);
         assert!(grants[0].allocation.is_none() && grants.len() == 1);
     }
 }
 
 #[test]
-fn devices_of_a_pod_that_is_never_bound_wake_those_that_wait_for_them() {
+fn deleting_an_assumed_pod_requeues_pods_waiting_for_its_devices() {
     let mut scheduler = cluster();
-    claim(&mut scheduler, "shared", one(json!({})));
-    place(&mut scheduler, "first", "shared").unwrap();
-    place(&mut scheduler, "second", "shared").unwrap_err();
+    claim(&mut scheduler, "shared", gpu_request(json!({})));
+    schedule(&mut scheduler, "first", "shared").unwrap();
+    schedule(&mut scheduler, "second", "shared").unwrap_err();
     let first = json!({"metadata": {"name": "first", "namespace": "default", "uid": "first"}});
-    scheduler.observe(&Told("pods", &first), false, 0);
+    scheduler.observe(&JsonObject("pods", &first), false, 0);
     let decisions = scheduler.schedule(1_000, 1);
     assert!(matches!(&decisions[..], [Decision::Bind { pod, .. }] if pod.name == "second"));
 }
 
 #[test]
-fn alternatives_are_tried_in_order_and_constraints_hold() {
+fn first_available_and_match_attribute_are_respected() {
     let mut scheduler = cluster();
-    let none = json!([{"cel": {"expression": "device.attributes['gpu.acme.com'].socket == 7"}}]);
+    let no_match =
+        json!([{"cel": {"expression": "device.attributes['gpu.acme.com'].socket == 7"}}]);
     let either = json!({"requests": [{"name": "gpu", "firstAvailable": [
-        {"name": "best", "deviceClassName": "gpu", "selectors": none},
+        {"name": "best", "deviceClassName": "gpu", "selectors": no_match},
         {"name": "any", "deviceClassName": "gpu"},
     ]}]});
     claim(&mut scheduler, "either", either);
-    let (_, grants) = place(&mut scheduler, "a", "either").unwrap();
+    let (_, grants) = schedule(&mut scheduler, "a", "either").unwrap();
     assert_eq!(devices(&grants), ["gpu/any large"]);
-    let mut near = one(json!({"count": 2}));
-    near["constraints"] = json!([{"matchAttribute": "gpu.acme.com/socket"}]);
-    claim(&mut scheduler, "near", near);
-    let refused = "0/2 nodes are available: 2 cannot allocate all claims";
-    assert_eq!(place(&mut scheduler, "b", "near").unwrap_err(), refused);
+    let mut same_socket = gpu_request(json!({"count": 2}));
+    same_socket["constraints"] = json!([{"matchAttribute": "gpu.acme.com/socket"}]);
+    claim(&mut scheduler, "near", same_socket);
+    let failure = "0/2 nodes are available: 2 cannot allocate all claims";
+    assert_eq!(schedule(&mut scheduler, "b", "near").unwrap_err(), failure);
 }
 
 #[test]
-fn what_cannot_be_told_is_no_device() {
+fn missing_claims_missing_classes_and_incomplete_pools_are_unschedulable() {
     let mut scheduler = cluster();
-    let missing = place(&mut scheduler, "a", "missing").unwrap_err();
+    let missing = schedule(&mut scheduler, "a", "missing").unwrap_err();
     assert!(
         missing.ends_with("resourceclaim \"missing\" not found"),
         "{missing}"
     );
     let unknown = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "tpu"}}]});
     claim(&mut scheduler, "tpu", unknown);
-    let unknown = place(&mut scheduler, "b", "tpu").unwrap_err();
+    let unknown = schedule(&mut scheduler, "b", "tpu").unwrap_err();
     assert!(
         unknown.ends_with("request r: device class tpu does not exist"),
         "{unknown}"
     );
-    // A pool that is being replaced: only half of it is there.
+    // The driver is updating the pools: only one of two slices exists.
     slice(&mut scheduler, "n1", 2, 2);
     slice(&mut scheduler, "n2", 2, 2);
-    claim(&mut scheduler, "gpu", one(json!({})));
-    assert!(place(&mut scheduler, "c", "gpu").is_err());
+    claim(&mut scheduler, "gpu", gpu_request(json!({})));
+    assert!(schedule(&mut scheduler, "c", "gpu").is_err());
     slice(&mut scheduler, "n2", 3, 1);
-    assert_eq!(place(&mut scheduler, "d", "gpu").unwrap().0, "n2");
+    assert_eq!(schedule(&mut scheduler, "d", "gpu").unwrap().0, "n2");
 }

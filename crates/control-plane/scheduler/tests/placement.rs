@@ -1,4 +1,4 @@
-//! Placements and explanations, rule by rule, and the cached way against the plain one.
+//! Placement decisions and failure messages for each filter, and the consistency of the equivalence cache.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -27,7 +27,7 @@ fn pod(name: &str, cpu: &str, edit: impl FnOnce(&mut Value)) -> Arc<Pod> {
     Arc::new(serde_json::from_value(pod).unwrap())
 }
 
-fn plain(_: &mut Value) {}
+fn unchanged(_: &mut Value) {}
 
 fn cluster(nodes: &[Arc<Node>]) -> Scheduler {
     let mut scheduler = Scheduler::default();
@@ -37,7 +37,7 @@ fn cluster(nodes: &[Arc<Node>]) -> Scheduler {
     scheduler
 }
 
-fn decide(scheduler: &mut Scheduler, pod: Arc<Pod>) -> Result<String, String> {
+fn schedule(scheduler: &mut Scheduler, pod: Arc<Pod>) -> Result<String, String> {
     scheduler.pod_upserted(pod, 0);
     match scheduler.schedule(0, 1).pop().unwrap() {
         Decision::Bind { node, .. } => Ok(node),
@@ -52,9 +52,9 @@ fn bound(pod: &Pod, node: &str) -> Arc<Pod> {
 }
 
 #[test]
-fn explanations_are_upstreams_words() {
+fn failure_messages_match_upstream() {
     let mut scheduler = cluster(&[
-        node("n1", "1", plain),
+        node("n1", "1", unchanged),
         node("n2", "1", |node| {
             node["spec"]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]);
         }),
@@ -62,7 +62,7 @@ fn explanations_are_upstreams_words() {
             node["spec"]["unschedulable"] = json!(true)
         }),
     ]);
-    let message = decide(&mut scheduler, pod("big", "2", plain)).unwrap_err();
+    let message = schedule(&mut scheduler, pod("big", "2", unchanged)).unwrap_err();
     assert_eq!(
         message,
         "0/3 nodes are available: 1 Insufficient cpu, 1 node(s) had untolerated taint(s), \
@@ -70,26 +70,26 @@ fn explanations_are_upstreams_words() {
          3 Preemption is not helpful for scheduling."
     );
     assert_eq!(
-        decide(&mut Scheduler::default(), pod("p", "1", plain)).unwrap_err(),
+        schedule(&mut Scheduler::default(), pod("p", "1", unchanged)).unwrap_err(),
         "no nodes available to schedule pods"
     );
 }
 
 #[test]
-fn a_pod_older_than_all_nodes_goes_to_the_first() {
+fn pending_pod_is_scheduled_when_the_first_node_joins() {
     let mut scheduler = cluster(&[]);
-    let none = decide(&mut scheduler, pod("p", "1", plain));
+    let none = schedule(&mut scheduler, pod("p", "1", unchanged));
     assert_eq!(none.unwrap_err(), "no nodes available to schedule pods");
-    scheduler.node_upserted(node("n1", "1", plain), 60_000);
+    scheduler.node_upserted(node("n1", "1", unchanged), 60_000);
     let decisions = scheduler.schedule(60_000, 1);
     assert!(matches!(&decisions[..], [Decision::Bind { node, .. }] if node == "n1"));
 }
 
 #[test]
-fn the_emptier_node_wins_and_reservations_count_at_once() {
-    let mut scheduler = cluster(&[node("n1", "4", plain), node("n2", "4", plain)]);
+fn least_allocated_node_wins_and_assumed_pods_count() {
+    let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
     for idx in 0..8 {
-        scheduler.pod_upserted(pod(&format!("p{idx}"), "1", plain), 0);
+        scheduler.pod_upserted(pod(&format!("p{idx}"), "1", unchanged), 0);
     }
     let decisions = scheduler.schedule(0, 100);
     let on = |name: &str| {
@@ -99,7 +99,7 @@ fn the_emptier_node_wins_and_reservations_count_at_once() {
     };
     assert_eq!((on("n1"), on("n2")), (4, 4));
     assert!(
-        decide(&mut scheduler, pod("late", "1", plain))
+        schedule(&mut scheduler, pod("late", "1", unchanged))
             .unwrap_err()
             .contains("2 Insufficient cpu")
     );
@@ -115,10 +115,10 @@ fn the_emptier_node_wins_and_reservations_count_at_once() {
 }
 
 #[test]
-fn a_failed_binding_frees_its_room() {
-    let mut scheduler = cluster(&[node("n1", "1", plain)]);
-    decide(&mut scheduler, pod("a", "1", plain)).unwrap();
-    assert!(decide(&mut scheduler, pod("b", "1", plain)).is_err());
+fn failed_binding_frees_resources() {
+    let mut scheduler = cluster(&[node("n1", "1", unchanged)]);
+    schedule(&mut scheduler, pod("a", "1", unchanged)).unwrap();
+    assert!(schedule(&mut scheduler, pod("b", "1", unchanged)).is_err());
     scheduler.bind_failed("a", 0);
     scheduler.pod_removed("a", 0);
     assert!(matches!(
@@ -128,18 +128,18 @@ fn a_failed_binding_frees_its_room() {
 }
 
 #[test]
-fn labels_that_come_with_a_binding_count_and_wake_nobody() {
+fn labels_added_by_binding_are_counted_without_requeueing() {
     const ZONE: &str = "topology.kubernetes.io/zone";
-    let mut scheduler = cluster(&[node("n1", "1", plain)]);
-    let first = pod("a", "1", plain);
-    decide(&mut scheduler, first.clone()).unwrap();
-    assert!(decide(&mut scheduler, pod("b", "1", plain)).is_err());
+    let mut scheduler = cluster(&[node("n1", "1", unchanged)]);
+    let first = pod("a", "1", unchanged);
+    schedule(&mut scheduler, first.clone()).unwrap();
+    assert!(schedule(&mut scheduler, pod("b", "1", unchanged)).is_err());
     let mut first = Pod::clone(&bound(&first, "n1"));
     let labels = first.metadata.labels.get_or_insert_default();
     labels.insert(ZONE.into(), "z".into());
     scheduler.pod_upserted(Arc::new(first), 60_000);
     assert!(scheduler.schedule(60_000, 1).is_empty());
-    let apart = |pod: &mut Value| {
+    let anti_affinity = |pod: &mut Value| {
         pod["spec"]["affinity"] = json!({"podAntiAffinity": {
             "requiredDuringSchedulingIgnoredDuringExecution": [{
                 "topologyKey": "kubernetes.io/hostname",
@@ -147,50 +147,56 @@ fn labels_that_come_with_a_binding_count_and_wake_nobody() {
             }],
         }});
     };
-    let message = decide(&mut scheduler, pod("c", "0", apart)).unwrap_err();
+    let message = schedule(&mut scheduler, pod("c", "0", anti_affinity)).unwrap_err();
     assert!(message.contains("anti-affinity"), "{message}");
 }
 
 #[test]
-fn a_pod_that_asks_for_more_than_there_can_be_fits_nowhere() {
-    let mut scheduler = cluster(&[node("n1", "1", plain)]);
+fn overflowing_requests_are_unschedulable() {
+    let mut scheduler = cluster(&[node("n1", "1", unchanged)]);
     let huge = pod("huge", "0", |pod| {
         let half = json!({"name": "c", "resources": {"requests": {"memory": "6Ei"}}});
         pod["spec"]["containers"] = json!([half, half]);
     });
-    let message = decide(&mut scheduler, huge).unwrap_err();
+    let message = schedule(&mut scheduler, huge).unwrap_err();
     assert!(message.contains("1 Insufficient memory"), "{message}");
-    assert!(decide(&mut scheduler, pod("small", "1", plain)).is_ok());
+    assert!(schedule(&mut scheduler, pod("small", "1", unchanged)).is_ok());
 }
 
 #[test]
-fn a_pod_that_went_while_it_was_bound_is_not_tried_again() {
-    let mut scheduler = cluster(&[node("n1", "1", plain)]);
-    decide(&mut scheduler, pod("a", "1", plain)).unwrap();
-    let going = |pod: &mut Value| {
+fn pod_deleted_during_binding_is_not_retried() {
+    let mut scheduler = cluster(&[node("n1", "1", unchanged)]);
+    schedule(&mut scheduler, pod("a", "1", unchanged)).unwrap();
+    let terminating = |pod: &mut Value| {
         pod["metadata"]["deletionTimestamp"] = json!("2026-01-02T03:04:05Z");
     };
-    scheduler.pod_upserted(pod("a", "1", going), 0);
+    scheduler.pod_upserted(pod("a", "1", terminating), 0);
     scheduler.bind_failed("a", 0);
     assert!(scheduler.schedule(60_000, 1).is_empty());
 }
 
 #[test]
-fn selectors_affinity_and_ports() {
+fn node_selector_and_host_ports_filter_nodes() {
     let mut scheduler = cluster(&[
         node("n1", "4", |node| {
             node["metadata"]["labels"]["disk"] = json!("ssd")
         }),
-        node("n2", "4", plain),
+        node("n2", "4", unchanged),
     ]);
     let select = |pod: &mut Value| pod["spec"]["nodeSelector"] = json!({"disk": "ssd"});
-    assert_eq!(decide(&mut scheduler, pod("a", "1", select)).unwrap(), "n1");
+    assert_eq!(
+        schedule(&mut scheduler, pod("a", "1", select)).unwrap(),
+        "n1"
+    );
     let port = |pod: &mut Value| {
         pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
     };
-    let first = decide(&mut scheduler, pod("b", "1", port)).unwrap();
-    assert_ne!(first, decide(&mut scheduler, pod("c", "1", port)).unwrap());
-    let message = decide(&mut scheduler, pod("d", "1", port)).unwrap_err();
+    let first = schedule(&mut scheduler, pod("b", "1", port)).unwrap();
+    assert_ne!(
+        first,
+        schedule(&mut scheduler, pod("c", "1", port)).unwrap()
+    );
+    let message = schedule(&mut scheduler, pod("d", "1", port)).unwrap_err();
     assert!(
         message.contains("2 node(s) didn't have free ports for the requested pod ports"),
         "{message}"
@@ -199,7 +205,7 @@ fn selectors_affinity_and_ports() {
 
 #[test]
 fn anti_affinity_is_symmetric() {
-    let apart = |pod: &mut Value| {
+    let anti_affinity = |pod: &mut Value| {
         pod["spec"]["affinity"] = json!({"podAntiAffinity": {
             "requiredDuringSchedulingIgnoredDuringExecution": [{
                 "topologyKey": "kubernetes.io/hostname",
@@ -207,11 +213,14 @@ fn anti_affinity_is_symmetric() {
             }],
         }});
     };
-    let mut scheduler = cluster(&[node("n1", "4", plain), node("n2", "4", plain)]);
-    let first = decide(&mut scheduler, pod("a", "1", apart)).unwrap();
-    let second = decide(&mut scheduler, pod("b", "1", plain)).unwrap();
-    assert_ne!(first, second, "the placed pod keeps the plain one away");
-    let message = decide(&mut scheduler, pod("c", "1", apart)).unwrap_err();
+    let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
+    let first = schedule(&mut scheduler, pod("a", "1", anti_affinity)).unwrap();
+    let second = schedule(&mut scheduler, pod("b", "1", unchanged)).unwrap();
+    assert_ne!(
+        first, second,
+        "the placed pod's anti-affinity must repel a pod without any"
+    );
+    let message = schedule(&mut scheduler, pod("c", "1", anti_affinity)).unwrap_err();
     assert!(
         message.contains("2 node(s) didn't match pod anti-affinity rules"),
         "{message}"
@@ -219,8 +228,8 @@ fn anti_affinity_is_symmetric() {
 }
 
 #[test]
-fn required_affinity_lets_the_first_of_its_kind_in() {
-    let together = |pod: &mut Value| {
+fn first_pod_with_affinity_to_itself_is_schedulable() {
+    let affinity = |pod: &mut Value| {
         pod["spec"]["affinity"] = json!({"podAffinity": {
             "requiredDuringSchedulingIgnoredDuringExecution": [{
                 "topologyKey": "kubernetes.io/hostname",
@@ -228,23 +237,23 @@ fn required_affinity_lets_the_first_of_its_kind_in() {
             }],
         }});
     };
-    let mut scheduler = cluster(&[node("n1", "4", plain), node("n2", "4", plain)]);
-    let first = decide(&mut scheduler, pod("a", "1", together)).unwrap();
+    let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
+    let first = schedule(&mut scheduler, pod("a", "1", affinity)).unwrap();
     for name in ["b", "c", "d"] {
         assert_eq!(
-            decide(&mut scheduler, pod(name, "1", together)).unwrap(),
+            schedule(&mut scheduler, pod(name, "1", affinity)).unwrap(),
             first
         );
     }
     assert!(
-        decide(&mut scheduler, pod("e", "1", together)).is_err(),
+        schedule(&mut scheduler, pod("e", "1", affinity)).is_err(),
         "that node is full"
     );
 }
 
 #[test]
-fn a_pod_is_tried_again_once_whom_it_waits_for_is_placed() {
-    let mut scheduler = cluster(&[node("n1", "4", plain), node("n2", "4", plain)]);
+fn pod_is_requeued_when_its_affinity_peer_is_bound() {
+    let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
     let waiting = pod("a", "1", |pod| {
         pod["spec"]["affinity"] = json!({"podAffinity": {
             "requiredDuringSchedulingIgnoredDuringExecution": [{
@@ -253,24 +262,24 @@ fn a_pod_is_tried_again_once_whom_it_waits_for_is_placed() {
             }],
         }});
     });
-    assert!(decide(&mut scheduler, waiting).is_err());
+    assert!(schedule(&mut scheduler, waiting).is_err());
     let peer = pod("b", "1", |pod| {
         pod["metadata"]["labels"] = json!({"app": "db"})
     });
-    let there = decide(&mut scheduler, peer.clone()).unwrap();
+    let peer_node = schedule(&mut scheduler, peer.clone()).unwrap();
     assert!(
         scheduler.schedule(60_000, 1).is_empty(),
-        "nobody is bound yet"
+        "the peer is only assumed, not bound"
     );
-    scheduler.pod_upserted(bound(&peer, &there), 60_000);
+    scheduler.pod_upserted(bound(&peer, &peer_node), 60_000);
     match &scheduler.schedule(60_000, 1)[..] {
-        [Decision::Bind { node, .. }] => assert_eq!(*node, there),
+        [Decision::Bind { node, .. }] => assert_eq!(*node, peer_node),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn hard_spread_keeps_the_skew() {
+fn hard_spread_constraint_enforces_max_skew() {
     let spread = |pod: &mut Value| {
         pod["spec"]["topologySpreadConstraints"] = json!([{
             "maxSkew": 1, "topologyKey": "kubernetes.io/hostname",
@@ -278,11 +287,11 @@ fn hard_spread_keeps_the_skew() {
             "labelSelector": {"matchLabels": {"app": "web"}},
         }]);
     };
-    let mut scheduler = cluster(&[node("n1", "8", plain), node("n2", "1", plain)]);
+    let mut scheduler = cluster(&[node("n1", "8", unchanged), node("n2", "1", unchanged)]);
     for name in ["a", "b", "c"] {
-        decide(&mut scheduler, pod(name, "1", spread)).unwrap();
+        schedule(&mut scheduler, pod(name, "1", spread)).unwrap();
     }
-    let message = decide(&mut scheduler, pod("d", "1", spread)).unwrap_err();
+    let message = schedule(&mut scheduler, pod("d", "1", spread)).unwrap_err();
     assert!(
         message.contains("1 node(s) didn't match pod topology spread constraints"),
         "{message}"
@@ -291,14 +300,14 @@ fn hard_spread_keeps_the_skew() {
     let decisions = scheduler.schedule(60_000, 1);
     assert!(
         matches!(&decisions[..], [Decision::Bind { node, .. }] if node == "n1"),
-        "nobody else has fewer: {decisions:?}"
+        "n1 is now the only domain: {decisions:?}"
     );
 }
 
 #[test]
-fn the_less_important_make_room() {
+fn preemption_evicts_the_lowest_priority_pod() {
     let priority = |priority: i32| move |pod: &mut Value| pod["spec"]["priority"] = json!(priority);
-    let mut scheduler = cluster(&[node("n1", "2", plain), node("n2", "2", plain)]);
+    let mut scheduler = cluster(&[node("n1", "2", unchanged), node("n2", "2", unchanged)]);
     scheduler.pod_upserted(bound(&pod("low", "2", priority(1)), "n1"), 0);
     scheduler.pod_upserted(bound(&pod("mid", "2", priority(5)), "n2"), 0);
     scheduler.pod_upserted(pod("high", "1", priority(10)), 0);
@@ -309,9 +318,13 @@ fn the_less_important_make_room() {
         ..
     } = scheduler.schedule(0, 1).remove(0)
     else {
-        panic!("no room yet");
+        panic!("the pod must be unschedulable until its victim is gone");
     };
-    assert_eq!(nominated.as_deref(), Some("n1"), "the lowest victim");
+    assert_eq!(
+        nominated.as_deref(),
+        Some("n1"),
+        "n1 has the victim with the lowest priority"
+    );
     assert_eq!(victims.len(), 1);
     assert_eq!(victims[0].name, "low");
     assert_eq!(message, "0/2 nodes are available: 2 Insufficient cpu.");
@@ -322,7 +335,7 @@ fn the_less_important_make_room() {
             &scheduler.schedule(100, 1)[0],
             Decision::Unschedulable { .. }
         ),
-        "room is kept"
+        "the freed resources are reserved for the nominated pod"
     );
     let decisions = scheduler.schedule(2_000, 10);
     assert!(
@@ -330,9 +343,9 @@ fn the_less_important_make_room() {
     );
 }
 
-/// The same pods one by one in a scheduler that keeps its classes, and each in a new scheduler that has none.
+/// Schedules each pod both in a long-lived scheduler and in a new one with an empty equivalence cache.
 #[test]
-fn cached_classes_decide_as_a_fresh_look_does() {
+fn equivalence_cache_agrees_with_a_fresh_scheduler() {
     let mut seed = 7_u64;
     let mut random = |below: u64| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -377,11 +390,11 @@ fn cached_classes_decide_as_a_fresh_look_does() {
             .iter()
             .for_each(|pod| fresh.pod_upserted(pod.clone(), 0));
         let (from_cache, from_fresh) = (
-            decide(&mut cached, new.clone()),
-            decide(&mut fresh, new.clone()),
+            schedule(&mut cached, new.clone()),
+            schedule(&mut fresh, new.clone()),
         );
         match (from_cache, from_fresh) {
-            // Equals take turns, so the node may differ: but only among equals, which a third look confirms.
+            // Ties are broken round-robin, so the two schedulers may pick different nodes.
             (Ok(node), Ok(_)) => {
                 placed.push(bound(&new, &node));
                 cached.pod_upserted(bound(&new, &node), 0);
@@ -390,7 +403,7 @@ fn cached_classes_decide_as_a_fresh_look_does() {
                 assert_eq!(left, right);
                 cached.pod_removed(&format!("p{idx}"), 0);
             }
-            (left, right) => panic!("pod {idx}: {left:?} against {right:?}"),
+            (left, right) => panic!("pod {idx}: cached {left:?}, fresh {right:?}"),
         }
     }
     assert!(placed.len() > 20);

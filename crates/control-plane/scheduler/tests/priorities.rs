@@ -1,4 +1,4 @@
-//! Who makes room for whom, and what profiles and defaults prefer.
+//! Preemption, nominated nodes, default spreading and scheduler profiles.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -18,12 +18,12 @@ fn node(name: &str, zone: &str) -> Arc<Node> {
     Arc::new(serde_json::from_value(node).unwrap())
 }
 
-fn pod(name: &str, cpu: &str, more: Value) -> Arc<Pod> {
+fn pod(name: &str, cpu: &str, extra_spec: Value) -> Arc<Pod> {
     let mut pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name, "labels": {"app": name}},
         "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]},
     });
-    for (field, value) in more.as_object().unwrap() {
+    for (field, value) in extra_spec.as_object().unwrap() {
         pod["spec"][field] = value.clone();
     }
     Arc::new(serde_json::from_value(pod).unwrap())
@@ -37,11 +37,11 @@ fn cluster(profiles: Vec<Profile>) -> Scheduler {
     scheduler
 }
 
-fn on(node: &str, priority: i32) -> Value {
+fn bound_to(node: &str, priority: i32) -> Value {
     json!({"nodeName": node, "priority": priority})
 }
 
-fn try_one(scheduler: &mut Scheduler, pod: Arc<Pod>) -> (String, Option<String>, Vec<String>) {
+fn schedule(scheduler: &mut Scheduler, pod: Arc<Pod>) -> (String, Option<String>, Vec<String>) {
     scheduler.pod_upserted(pod, 0);
     match scheduler.schedule(0, 1).remove(0) {
         Decision::Bind { node, .. } => (String::new(), Some(node), Vec::new()),
@@ -58,17 +58,17 @@ fn try_one(scheduler: &mut Scheduler, pod: Arc<Pod>) -> (String, Option<String>,
 }
 
 #[test]
-fn a_disruption_budget_outweighs_priority() {
+fn preemption_prefers_victims_without_a_disruption_budget() {
     let mut scheduler = cluster(Vec::new());
-    scheduler.pod_upserted(pod("kept", "2", on("n1", 1)), 0);
-    scheduler.pod_upserted(pod("free", "2", on("n2", 5)), 0);
+    scheduler.pod_upserted(pod("kept", "2", bound_to("n1", 1)), 0);
+    scheduler.pod_upserted(pod("free", "2", bound_to("n2", 5)), 0);
     let budget = json!({"metadata": {"name": "b", "namespace": "default"},
         "spec": {"selector": {"matchLabels": {"app": "kept"}}},
         "status": {"disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 1, "expectedPods": 1}});
     let budget = Arc::new(serde_json::from_value(budget).unwrap());
     scheduler.budget_changed("default", "b", Some(budget));
     let urgent = pod("urgent", "1", json!({"priority": 10}));
-    let (_, node, victims) = try_one(&mut scheduler, urgent);
+    let (_, node, victims) = schedule(&mut scheduler, urgent);
     assert_eq!(
         (node.as_deref(), victims),
         (Some("n2"), vec!["free".to_owned()])
@@ -76,12 +76,12 @@ fn a_disruption_budget_outweighs_priority() {
 }
 
 #[test]
-fn who_must_not_preempt_waits_and_says_so() {
+fn preemption_policy_never_and_equal_priority_prevent_preemption() {
     let mut scheduler = cluster(Vec::new());
-    scheduler.pod_upserted(pod("a", "2", on("n1", 1)), 0);
-    scheduler.pod_upserted(pod("b", "2", on("n2", 1)), 0);
-    let polite = json!({"priority": 10, "preemptionPolicy": "Never"});
-    let (message, node, victims) = try_one(&mut scheduler, pod("polite", "1", polite));
+    scheduler.pod_upserted(pod("a", "2", bound_to("n1", 1)), 0);
+    scheduler.pod_upserted(pod("b", "2", bound_to("n2", 1)), 0);
+    let spec = json!({"priority": 10, "preemptionPolicy": "Never"});
+    let (message, node, victims) = schedule(&mut scheduler, pod("non-preempting", "1", spec));
     assert_eq!((node, victims.len()), (None, 0));
     assert_eq!(
         message,
@@ -89,7 +89,7 @@ fn who_must_not_preempt_waits_and_says_so() {
          preemption: not eligible due to preemptionPolicy=Never."
     );
     let equal = pod("equal", "1", json!({"priority": 1}));
-    let (message, _, _) = try_one(&mut scheduler, equal);
+    let (message, _, _) = schedule(&mut scheduler, equal);
     assert!(
         message.ends_with("2 No preemption victims found for incoming pod."),
         "{message}"
@@ -97,10 +97,10 @@ fn who_must_not_preempt_waits_and_says_so() {
 }
 
 #[test]
-fn a_new_leader_keeps_the_room_that_its_predecessor_made() {
+fn new_leader_restores_nominations() {
     let mut scheduler = cluster(Vec::new());
-    scheduler.pod_upserted(pod("full", "2", on("n2", 20)), 0);
-    let mut leaving = Pod::clone(&pod("leaving", "1", on("n1", 1)));
+    scheduler.pod_upserted(pod("full", "2", bound_to("n2", 20)), 0);
+    let mut leaving = Pod::clone(&pod("leaving", "1", bound_to("n1", 1)));
     leaving.metadata.deletion_timestamp =
         serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
     leaving.status = serde_json::from_value(json!({"conditions": [
@@ -110,11 +110,11 @@ fn a_new_leader_keeps_the_room_that_its_predecessor_made() {
     scheduler.pod_upserted(Arc::new(leaving), 0);
     let mut waiting = Pod::clone(&pod("waiting", "2", json!({"priority": 10})));
     waiting.status = serde_json::from_value(json!({"nominatedNodeName": "n1"})).unwrap();
-    let (message, node, victims) = try_one(&mut scheduler, Arc::new(waiting));
+    let (message, node, victims) = schedule(&mut scheduler, Arc::new(waiting));
     assert_eq!((node.as_deref(), victims.len()), (Some("n1"), 0));
     let expected = "not eligible due to a terminating pod on the nominated node.";
     assert!(message.ends_with(expected), "{message}");
-    let (message, node, _) = try_one(&mut scheduler, pod("thief", "500m", json!({})));
+    let (message, node, _) = schedule(&mut scheduler, pod("thief", "500m", json!({})));
     assert_eq!(node, None, "{message}");
     scheduler.pod_removed("leaving", 60_000);
     let decisions = scheduler.schedule(60_000, 1);
@@ -124,53 +124,53 @@ fn a_new_leader_keeps_the_room_that_its_predecessor_made() {
 }
 
 #[test]
-fn a_pod_for_one_node_is_told_of_that_node_alone() {
+fn pod_pinned_by_name_is_only_filtered_on_that_node() {
     let mut scheduler = cluster(Vec::new());
     let field = json!({"key": "metadata.name", "operator": "In", "values": ["n1"]});
     let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
     let rule = "requiredDuringSchedulingIgnoredDuringExecution";
     let affinity = json!({"affinity": {"nodeAffinity": {rule: required}}});
-    let (message, _, _) = try_one(&mut scheduler, pod("daemon", "3", affinity));
+    let (message, _, _) = schedule(&mut scheduler, pod("daemon", "3", affinity));
     let expected = "0/2 nodes are available: 1 Insufficient cpu, \
         1 node(s) didn't satisfy plugin(s) [NodeAffinity].";
     assert!(message.starts_with(expected), "{message}");
 }
 
 #[test]
-fn pods_of_one_service_are_spread_without_asking_for_it() {
+fn pods_of_a_service_are_spread_by_default() {
     let mut scheduler = cluster(Vec::new());
     // A third node in zone a, emptier than the one in zone b.
     scheduler.node_upserted(node("n3", "a"), 0);
     let selector = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
     scheduler.service_changed("default", "web", Some(selector));
-    let web = |name: &str, more: Value| {
-        let mut pod = Pod::clone(&pod(name, "100m", more));
+    let web = |name: &str, extra_spec: Value| {
+        let mut pod = Pod::clone(&pod(name, "100m", extra_spec));
         pod.metadata.labels = Some([("app".to_owned(), "web".to_owned())].into());
         Arc::new(pod)
     };
-    scheduler.pod_upserted(web("first", on("n1", 0)), 0);
-    scheduler.pod_upserted(pod("other", "200m", on("n2", 0)), 0);
-    let (_, node, _) = try_one(&mut scheduler, web("second", json!({})));
+    scheduler.pod_upserted(web("first", bound_to("n1", 0)), 0);
+    scheduler.pod_upserted(pod("other", "200m", bound_to("n2", 0)), 0);
+    let (_, node, _) = schedule(&mut scheduler, web("second", json!({})));
     assert_eq!(node.as_deref(), Some("n2"));
 }
 
 #[test]
-fn a_profile_packs_where_the_default_spares() {
+fn most_allocated_profile_packs_pods() {
     let (none, weights) = (BTreeSet::new(), BTreeMap::new());
     let unbalanced = BTreeSet::from(["NodeResourcesBalancedAllocation".to_owned()]);
     let packing = Profile::new("packing", Strategy::MostAllocated, &unbalanced, &weights).unwrap();
     let mut scheduler = cluster(vec![packing]);
-    scheduler.pod_upserted(pod("there", "1", on("n2", 0)), 0);
-    let (_, node, _) = try_one(&mut scheduler, pod("a", "500m", json!({})));
+    scheduler.pod_upserted(pod("there", "1", bound_to("n2", 0)), 0);
+    let (_, node, _) = schedule(&mut scheduler, pod("a", "500m", json!({})));
     assert_eq!(node.as_deref(), Some("n1"));
     let packed = pod("b", "500m", json!({"schedulerName": "packing"}));
-    let (_, node, _) = try_one(&mut scheduler, packed);
+    let (_, node, _) = schedule(&mut scheduler, packed);
     assert_eq!(node.as_deref(), Some("n2"));
-    let unknown = pod("c", "500m", json!({"schedulerName": "somebody"}));
+    let unknown = pod("c", "500m", json!({"schedulerName": "other-scheduler"}));
     scheduler.pod_upserted(unknown, 0);
     assert!(
         !scheduler.has_work(),
-        "a pod of another scheduler is left to it"
+        "pods of other schedulers are ignored"
     );
     for (plugin, weight) in [("NodePorts", 2), ("ImageLocality", 30_000_000)] {
         let weights = BTreeMap::from([(plugin.to_owned(), weight)]);

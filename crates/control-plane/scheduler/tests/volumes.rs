@@ -1,4 +1,4 @@
-//! Where a pod's volumes let it go.
+//! The effect of a pod's volumes on the choice of node.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_scheduler::{Decision, Scheduler};
 use serde_json::{Value, json};
 
-/// Two nodes in two zones, and the classes `later` (made anywhere) and `static` (made by nobody).
+/// Two nodes in two zones, and the StorageClasses `later` (dynamic provisioning) and `static` (no provisioner).
 fn cluster() -> Scheduler {
     let mut scheduler = Scheduler::default();
     for (name, zone) in [("n1", "a"), ("n2", "b")] {
@@ -66,7 +66,7 @@ fn pod(name: &str) -> Pod {
     .unwrap()
 }
 
-fn decide(scheduler: &mut Scheduler, name: &str) -> Result<String, String> {
+fn schedule(scheduler: &mut Scheduler, name: &str) -> Result<String, String> {
     scheduler.pod_upserted(Arc::new(pod(name)), 0);
     match scheduler.schedule(0, 1).pop().unwrap() {
         Decision::Bind { node, .. } => Ok(node),
@@ -77,52 +77,52 @@ fn decide(scheduler: &mut Scheduler, name: &str) -> Result<String, String> {
     }
 }
 
-/// What is the same for every node is told once.
-fn refused(reason: &str) -> Result<String, String> {
+/// The message of a PreFilter rejection, which has no node count.
+fn pre_filter_error(reason: &str) -> Result<String, String> {
     Err(format!("0/2 nodes are available: {reason}"))
 }
 
-fn all_refuse(reason: &str) -> Result<String, String> {
+fn filter_error(reason: &str) -> Result<String, String> {
     Err(format!("0/2 nodes are available: 2 {reason}"))
 }
 
 #[test]
-fn a_claim_must_be_there_and_bound_unless_it_waits_for_the_pod() {
+fn claim_must_exist_and_be_bound_or_wait_for_first_consumer() {
     let mut scheduler = cluster();
-    let missing = refused("persistentvolumeclaim \"data\" not found");
-    assert_eq!(decide(&mut scheduler, "p"), missing);
+    let missing = pre_filter_error("persistentvolumeclaim \"data\" not found");
+    assert_eq!(schedule(&mut scheduler, "p"), missing);
     let mut scheduler = cluster();
     claim(
         &mut scheduler,
         json!({"storageClassName": "unknown"}),
         "Pending",
     );
-    let unbound = refused("pod has unbound immediate PersistentVolumeClaims");
-    assert_eq!(decide(&mut scheduler, "p"), unbound);
+    let unbound = pre_filter_error("pod has unbound immediate PersistentVolumeClaims");
+    assert_eq!(schedule(&mut scheduler, "p"), unbound);
     let mut scheduler = cluster();
     claim(
         &mut scheduler,
         json!({"storageClassName": "later"}),
         "Pending",
     );
-    assert!(decide(&mut scheduler, "p").is_ok());
+    assert!(schedule(&mut scheduler, "p").is_ok());
     let mut scheduler = cluster();
-    let going = json!({"metadata": {"name": "data", "namespace": "default",
+    let terminating = json!({"metadata": {"name": "data", "namespace": "default",
         "deletionTimestamp": "2026-01-01T00:00:00Z"}});
-    let going = serde_json::from_value(going).unwrap();
-    scheduler.claim_changed("default", "data", Some(Arc::new(going)), 0);
-    let going = refused("persistentvolumeclaim \"data\" is being deleted");
-    assert_eq!(decide(&mut scheduler, "p"), going);
+    let terminating = serde_json::from_value(terminating).unwrap();
+    scheduler.claim_changed("default", "data", Some(Arc::new(terminating)), 0);
+    let terminating = pre_filter_error("persistentvolumeclaim \"data\" is being deleted");
+    assert_eq!(schedule(&mut scheduler, "p"), terminating);
 }
 
 #[test]
-fn a_bound_volume_is_followed_to_its_node_and_zone() {
+fn pod_follows_node_affinity_and_zone_of_a_bound_volume() {
     let bound = json!({"storageClassName": "static", "volumeName": "v"});
     let mut scheduler = cluster();
     claim(&mut scheduler, bound.clone(), "Bound");
     let gone =
-        all_refuse("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
-    assert_eq!(decide(&mut scheduler, "p"), gone);
+        filter_error("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
+    assert_eq!(schedule(&mut scheduler, "p"), gone);
     for (labels, host, expected) in [
         (json!({}), Some("n2"), "n2"),
         (json!({"topology.kubernetes.io/zone": "b"}), None, "n2"),
@@ -131,27 +131,27 @@ fn a_bound_volume_is_followed_to_its_node_and_zone() {
         let mut scheduler = cluster();
         claim(&mut scheduler, bound.clone(), "Bound");
         volume(&mut scheduler, labels.clone(), host);
-        let node = decide(&mut scheduler, "p");
+        let node = schedule(&mut scheduler, "p");
         assert_eq!(node.as_deref(), Ok(expected), "{labels} {host:?}");
     }
 }
 
 #[test]
-fn volumes_that_nobody_makes_must_be_there() {
+fn static_class_needs_an_available_volume() {
     let spec = json!({"storageClassName": "static", "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "1Gi"}}});
     let mut scheduler = cluster();
     claim(&mut scheduler, spec.clone(), "Pending");
-    let none = all_refuse("node(s) didn't find available persistent volumes to bind");
-    assert_eq!(decide(&mut scheduler, "p"), none);
+    let none = filter_error("node(s) didn't find available persistent volumes to bind");
+    assert_eq!(schedule(&mut scheduler, "p"), none);
     let mut scheduler = cluster();
     claim(&mut scheduler, spec, "Pending");
     volume(&mut scheduler, json!({}), Some("n2"));
-    assert_eq!(decide(&mut scheduler, "p").as_deref(), Ok("n2"));
+    assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok("n2"));
 }
 
 #[test]
-fn a_claim_whose_volume_another_took_goes_where_there_is_one() {
+fn static_claim_moves_to_a_node_with_an_available_volume() {
     let mut scheduler = cluster();
     let claim = json!({
         "metadata": {"name": "data", "namespace": "default",
@@ -161,8 +161,8 @@ fn a_claim_whose_volume_another_took_goes_where_there_is_one() {
     let claim = serde_json::from_value(claim).unwrap();
     scheduler.claim_changed("default", "data", Some(Arc::new(claim)), 0);
     volume(&mut scheduler, json!({}), Some("n2"));
-    assert_eq!(decide(&mut scheduler, "p").as_deref(), Ok("n2"));
-    // Before its claim knows, the volume is gone again: the room is given back.
+    assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok("n2"));
+    // The volume is deleted before the claim is bound, so the pod is requeued.
     scheduler.wait_for_volumes("p");
     scheduler.volume_changed("v", None, 0);
     assert!(scheduler.with_volumes(0).is_empty());
@@ -170,14 +170,14 @@ fn a_claim_whose_volume_another_took_goes_where_there_is_one() {
 }
 
 #[test]
-fn who_waits_for_a_volume_makes_room_at_once() {
+fn pod_waiting_for_volumes_is_preempted_without_eviction() {
     let mut scheduler = cluster();
     let spec = json!({"storageClassName": "later"});
     claim(&mut scheduler, spec, "Pending");
-    let large = |name: &str, more: Value| {
+    let large = |name: &str, extra_spec: Value| {
         let mut large = serde_json::to_value(pod(name)).unwrap();
         large["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "3"}});
-        for (field, value) in more.as_object().unwrap() {
+        for (field, value) in extra_spec.as_object().unwrap() {
             large["spec"][field] = value.clone();
         }
         Arc::new(serde_json::from_value::<Pod>(large).unwrap())
@@ -203,35 +203,35 @@ fn who_waits_for_a_volume_makes_room_at_once() {
 }
 
 #[test]
-fn a_claim_of_one_pod_is_not_shared() {
+fn read_write_once_pod_claim_is_not_shared() {
     let mut scheduler = cluster();
     let spec = json!({"storageClassName": "later", "accessModes": ["ReadWriteOncePod"]});
     claim(&mut scheduler, spec, "Pending");
-    assert!(decide(&mut scheduler, "first").is_ok());
-    let taken = all_refuse(
+    assert!(schedule(&mut scheduler, "first").is_ok());
+    let taken = filter_error(
         "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod",
     );
-    assert_eq!(decide(&mut scheduler, "second"), taken);
+    assert_eq!(schedule(&mut scheduler, "second"), taken);
 }
 
 #[test]
-fn a_node_that_could_not_have_the_volume_is_not_chosen_again() {
-    for (refusing, expected) in [("n1", "n2"), ("n2", "n1")] {
+fn node_where_provisioning_failed_is_avoided() {
+    for (failed_node, expected) in [("n1", "n2"), ("n2", "n1")] {
         let mut scheduler = cluster();
-        let told = format!("2026-01-01T00:00:00Z {refusing}");
+        let annotation = format!("2026-01-01T00:00:00Z {failed_node}");
         let claim = json!({
             "metadata": {"name": "data", "namespace": "default",
-                "annotations": {"storage.kontiki.io/refusing-nodes": told}},
+                "annotations": {"storage.kontiki.io/refusing-nodes": annotation}},
             "spec": {"storageClassName": "later"}, "status": {"phase": "Pending"},
         });
         let claim = serde_json::from_value(claim).unwrap();
         scheduler.claim_changed("default", "data", Some(Arc::new(claim)), 0);
-        assert_eq!(decide(&mut scheduler, "p").as_deref(), Ok(expected));
+        assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok(expected));
     }
 }
 
 #[test]
-fn a_driver_that_tells_its_space_is_believed() {
+fn csi_storage_capacity_filters_nodes() {
     let mut scheduler = cluster();
     let spec = json!({"storageClassName": "later", "resources": {"requests": {"storage": "2Gi"}}});
     claim(&mut scheduler, spec, "Pending");
@@ -241,10 +241,10 @@ fn a_driver_that_tells_its_space_is_believed() {
     scheduler.csi_driver_changed(name, Some(&driver), 0);
     for (zone, capacity) in [("a", "1Gi"), ("b", "3Gi")] {
         let topology = json!({"matchLabels": {"topology.kubernetes.io/zone": zone}});
-        let space = json!({"metadata": {"name": zone}, "storageClassName": "later",
+        let storage_capacity = json!({"metadata": {"name": zone}, "storageClassName": "later",
             "capacity": capacity, "nodeTopology": topology});
-        let space = serde_json::from_value(space).unwrap();
-        scheduler.storage_capacity_changed("default", zone, Some(&space), 0);
+        let storage_capacity = serde_json::from_value(storage_capacity).unwrap();
+        scheduler.storage_capacity_changed("default", zone, Some(&storage_capacity), 0);
     }
-    assert_eq!(decide(&mut scheduler, "p").as_deref(), Ok("n2"));
+    assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok("n2"));
 }

@@ -1,8 +1,7 @@
 //! Prefers nodes on which cpu and memory would be used to a similar degree.
 
-use crate::framework::{Cycle, MAX_SCORE, Plugin, Scope};
+use crate::framework::{CycleState, MAX_SCORE, Plugin, Scope};
 
-/// The plugin.
 pub struct BalancedAllocation;
 
 impl Plugin for BalancedAllocation {
@@ -18,20 +17,24 @@ impl Plugin for BalancedAllocation {
         1
     }
 
-    fn score(&self, cycle: &Cycle<'_>, slot: usize) -> i64 {
-        let needs = &cycle.pod.requests;
-        if needs.cpu_milli == 0 && needs.memory == 0 {
-            return 0; // a best-effort pod balances nothing: upstream skips it
+    fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
+        let requests = &cycle.pod.requests;
+        if requests.cpu_milli == 0 && requests.memory == 0 {
+            return 0; // upstream skips best-effort pods
         }
         let table = &cycle.cache.table;
-        let (all, used) = (&table.allocatable[slot], &table.requested[slot]);
-        if all.cpu_milli == 0 || all.memory == 0 {
-            return MAX_SCORE; // one resource alone is always in balance
+        let (allocatable, requested) = (&table.allocatable[slot], &table.requested[slot]);
+        if allocatable.cpu_milli == 0 || allocatable.memory == 0 {
+            return MAX_SCORE; // a single resource is always balanced
         }
-        let fraction = |all: i64, used: i64| (used as f64 / all as f64).min(1.0);
-        let cpu = fraction(all.cpu_milli, used.cpu_milli + needs.cpu_milli);
-        let memory = fraction(all.memory, used.memory + needs.memory);
-        // With two resources the standard deviation is half their distance.
+        let fraction =
+            |allocatable: i64, requested: i64| (requested as f64 / allocatable as f64).min(1.0);
+        let cpu = fraction(
+            allocatable.cpu_milli,
+            requested.cpu_milli + requests.cpu_milli,
+        );
+        let memory = fraction(allocatable.memory, requested.memory + requests.memory);
+        // The standard deviation of two values is half their difference.
         ((1.0 - ((cpu - memory) / 2.0).abs()) * MAX_SCORE as f64) as i64
     }
 }

@@ -1,21 +1,18 @@
-//! Filters nodes by devices: a pod's ResourceClaims must have their devices there, or be able to get some.
+//! Filters nodes by devices: each of the pod's ResourceClaims must be allocated on the node, or be allocatable there.
 
 use std::borrow::Cow;
 
 use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_apimachinery::volumes::NodeRef;
 
-use crate::devices::{Needs, allocate};
-use crate::framework::{Cycle, Event, Plugin, Rejection, Scope};
-use crate::labels::Labels;
+use crate::cache::devices::allocate;
+use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
+use crate::pod_info::selector::Labels;
 
-const ELSEWHERE: &[Cow<'static, str>] = &[Cow::Borrowed("resourceclaim not available on the node")];
-const TOO_FEW: &[Cow<'static, str>] = &[Cow::Borrowed("cannot allocate all claims")];
+const CLAIM_UNAVAILABLE: &[Cow<'static, str>] =
+    &[Cow::Borrowed("resourceclaim not available on the node")];
+const CANNOT_ALLOCATE: &[Cow<'static, str>] = &[Cow::Borrowed("cannot allocate all claims")];
 
-/// What the pod's claims ask for.
-pub type State = Needs;
-
-/// The plugin.
 pub struct DynamicResources;
 
 impl Plugin for DynamicResources {
@@ -27,43 +24,47 @@ impl Plugin for DynamicResources {
         Scope::Cluster
     }
 
-    fn pre_filter(&self, cycle: &mut Cycle<'_>) -> Result<bool, String> {
-        cycle.devices = cycle.cache.devices.needs(cycle.pod)?;
-        Ok(!(cycle.devices.given.is_empty() && cycle.devices.open.is_empty()))
+    fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
+        cycle.devices = cycle.cache.devices.pod_claims(cycle.pod)?;
+        Ok(!(cycle.devices.allocated.is_empty() && cycle.devices.pending.is_empty()))
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
-        let (table, needs) = (&cycle.cache.table, &cycle.devices);
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
+        let (table, pod_claims) = (&cycle.cache.table, &cycle.devices);
         let empty = Labels::new();
         let node = NodeRef {
             name: table.name(slot),
             labels: table.labels(slot).unwrap_or(&empty),
         };
-        let mut nodes = needs.given.iter().filter_map(|claim| claim.nodes());
+        let mut nodes = pod_claims
+            .allocated
+            .iter()
+            .filter_map(|claim| claim.nodes());
         if !nodes.all(|it| node_terms_match(&it.node_selector_terms, node.labels, node.name)) {
-            return Err(Rejection::resolvable(ELSEWHERE));
+            return Err(Rejection::resolvable(CLAIM_UNAVAILABLE));
         }
-        if needs.open.is_empty() {
+        if pod_claims.pending.is_empty() {
             return Ok(());
         }
-        match allocate(&cycle.cache.devices, needs, node) {
+        match allocate(&cycle.cache.devices, pod_claims, node) {
             Ok(Some(_)) => Ok(()),
-            Ok(None) => Err(Rejection::resolvable(TOO_FEW)),
-            Err(why) => Err(Rejection {
-                reasons: vec![Cow::Owned(why)].into(),
+            Ok(None) => Err(Rejection::resolvable(CANNOT_ALLOCATE)),
+            Err(reason) => Err(Rejection {
+                reasons: vec![Cow::Owned(reason)].into(),
                 unresolvable: true,
             }),
         }
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        matches!(event, Event::Node | Event::Device)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        matches!(event, ClusterEvent::Node | ClusterEvent::Device)
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, _: usize) -> String {
-        let claims = cycle.devices.open.iter().chain(&cycle.devices.given);
-        let names = claims.filter_map(|claim| claim.object.metadata.name.as_deref());
-        let names: Vec<&str> = names.collect();
+    fn remedy(&self, cycle: &CycleState<'_>, _: usize) -> String {
+        let claims = cycle.devices.pending.iter().chain(&cycle.devices.allocated);
+        let names: Vec<&str> = claims
+            .filter_map(|claim| claim.object.metadata.name.as_deref())
+            .collect();
         format!("free devices for claim {}", names.join(", "))
     }
 }

@@ -1,22 +1,21 @@
 //! Prefers nodes that already have the pod's images. Images count by their size, and less if only few nodes have them, so that
 //! a rare image does not attract all pods to one node.
 
-use crate::framework::{Cycle, MAX_SCORE, Plugin, Scope};
-use crate::kinds::Kinds;
-use crate::node_table::NodeTable;
-use crate::sparse::Sparse;
+use crate::cache::node_table::NodeTable;
+use crate::cache::slot_map::SlotMap;
+use crate::framework::score_groups::ScoreGroups;
+use crate::framework::{CycleState, MAX_SCORE, Plugin, Scope};
 
 const MIB: i64 = 1024 * 1024;
-/// Below this sum of image sizes the score is 0.
+/// Images that add up to less than this score 0.
 const MIN_THRESHOLD: i64 = 23 * MIB;
-/// Above this sum for each container the score is full.
+/// Images that add up to more than this per container get the maximum score.
 const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MIB;
 
-/// The plugin.
 pub struct ImageLocality;
 
-/// Images of all containers, as nodes name them.
-fn images<'a>(cycle: &Cycle<'a>) -> impl Iterator<Item = String> + use<'a> {
+/// The normalized image names of all containers, including init containers.
+fn images<'a>(cycle: &CycleState<'a>) -> impl Iterator<Item = String> + use<'a> {
     let spec = cycle.pod.spec();
     let containers = spec.into_iter().flat_map(|spec| {
         let inits = spec.init_containers.iter().flatten();
@@ -25,8 +24,8 @@ fn images<'a>(cycle: &Cycle<'a>) -> impl Iterator<Item = String> + use<'a> {
     containers.map(|container| normalized(container.image.as_deref().unwrap_or_default()))
 }
 
-/// The size of an image by the share of nodes that hold it.
-fn weighed(size: i64, nodes: &Sparse<i64>, table: &NodeTable) -> i64 {
+/// Scales an image's size by the fraction of nodes that have it.
+fn scaled_size(size: i64, nodes: &SlotMap<i64>, table: &NodeTable) -> i64 {
     (size as f64 * (nodes.len() as f64 / table.n_present() as f64)) as i64
 }
 
@@ -52,33 +51,34 @@ impl Plugin for ImageLocality {
         1
     }
 
-    /// What few nodes hold counts for too little to matter.
-    fn scores(&self, cycle: &mut Cycle<'_>) -> bool {
+    /// False if even the best node would stay below `MIN_THRESHOLD`.
+    fn scores_vary(&self, cycle: &mut CycleState<'_>) -> bool {
         let table = &cycle.cache.table;
         if table.images.is_empty() {
             return false;
         }
-        let most = images(cycle).filter_map(|image| {
+        let max_sizes = images(cycle).filter_map(|image| {
             let nodes = table.images.get(&image)?;
             let largest = nodes.iter().map(|(_, size)| size).max()?;
-            Some(weighed(largest, nodes, table))
+            Some(scaled_size(largest, nodes, table))
         });
-        most.sum::<i64>() > MIN_THRESHOLD
+        max_sizes.sum::<i64>() > MIN_THRESHOLD
     }
 
-    fn pre_score(&self, cycle: &mut Cycle<'_>, _: &[u32]) {
+    fn pre_score(&self, cycle: &mut CycleState<'_>, _: &[u32]) {
         let table = &cycle.cache.table;
         let mut sums = vec![0; table.n_slots()];
         for image in images(cycle) {
             if let Some(nodes) = table.images.get(&image) {
-                (nodes.iter()).for_each(|(slot, size)| sums[slot] += weighed(size, nodes, table));
+                (nodes.iter())
+                    .for_each(|(slot, size)| sums[slot] += scaled_size(size, nodes, table));
             }
         }
         let n_containers = cycle.pod.spec().map_or(0, |spec| {
             spec.containers.len() + spec.init_containers.as_ref().map_or(0, Vec::len)
         });
         let max = MAX_CONTAINER_THRESHOLD * n_containers.max(1) as i64;
-        // Nodes mostly have the same images: then there is one division for all.
+        // Most nodes have the same images, so remembering the last result saves most divisions.
         let mut last = (0, 0);
         let score = |sum: i64| {
             if sum != last.0 {
@@ -90,12 +90,12 @@ impl Plugin for ImageLocality {
         cycle.images = sums.into_iter().map(score).collect();
     }
 
-    fn part(&self, cycle: &Cycle<'_>, kinds: &mut Kinds) -> bool {
+    fn split_groups(&self, cycle: &CycleState<'_>, groups: &mut ScoreGroups) -> bool {
         let scores = cycle.images.iter().map(|score| *score as u32);
-        kinds.part(MAX_SCORE as usize + 1, scores)
+        groups.split(MAX_SCORE as usize + 1, scores)
     }
 
-    fn score(&self, cycle: &Cycle<'_>, slot: usize) -> i64 {
+    fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
         cycle.images[slot]
     }
 }
@@ -103,7 +103,7 @@ impl Plugin for ImageLocality {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn an_image_without_a_tag_is_the_latest() {
+    fn image_without_tag_defaults_to_latest() {
         for (image, normalized) in [
             ("web", "web:latest"),
             ("registry:5000/web", "registry:5000/web:latest"),

@@ -2,70 +2,70 @@
 
 use std::borrow::Cow;
 
-use crate::column::{Column, NO_DOMAIN};
-use crate::counters::Carry;
-use crate::counts::Counts;
-use crate::framework::{Cycle, Event, MAX_SCORE, Plugin, Rejection, Scope, by_range};
-use crate::kinds::Kinds;
+use crate::cache::pod_counters::TermKind;
+use crate::cache::sparse_counts::SparseCounts;
+use crate::cache::topology_column::{NO_DOMAIN, TopologyColumn};
+use crate::framework::score_groups::ScoreGroups;
+use crate::framework::{
+    ClusterEvent, CycleState, MAX_SCORE, Plugin, Rejection, Scope, normalize_with,
+};
 
-/// Weight of a placed pod's required affinity towards this one (upstream's `hardPodAffinityWeight`).
+/// The weight of a placed pod's required affinity term that matches the pending pod (upstream's `hardPodAffinityWeight`).
 const HARD_WEIGHT: i64 = 1;
 
-const LONELY: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) didn't match pod affinity rules")];
-const CROWDED: &[Cow<'static, str>] = &[Cow::Borrowed(
+const AFFINITY_MISMATCH: &[Cow<'static, str>] =
+    &[Cow::Borrowed("node(s) didn't match pod affinity rules")];
+const ANTI_AFFINITY_MISMATCH: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't match pod anti-affinity rules",
 )];
-const UNWELCOME: &[Cow<'static, str>] = &[Cow::Borrowed(
+const EXISTING_ANTI_AFFINITY_MISMATCH: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't satisfy existing pods anti-affinity rules",
 )];
 
-/// The plugin.
 pub struct InterPodAffinity;
 
-/// Pods by value of one topology label.
-struct Domains<'a> {
-    column: &'a Column,
-    pods: Cow<'a, Counts>,
+/// The number of matching pods in each domain of one topology key.
+struct DomainCounts<'a> {
+    column: &'a TopologyColumn,
+    pods: Cow<'a, SparseCounts>,
 }
 
-impl Domains<'_> {
-    /// The pods in the node's domain; none when it lacks the label.
-    fn at(&self, slot: usize) -> Option<u32> {
+impl DomainCounts<'_> {
+    /// The number of matching pods in the node's domain. `None` if the node lacks the label.
+    fn count(&self, slot: usize) -> Option<u32> {
         let id = self.column.ids[slot];
         (id != NO_DOMAIN).then(|| self.pods.get(id as usize))
     }
 
-    /// Keeps the slots whose domains satisfy `wanted`, which gets whether a domain contains matching pods. `others` applies to
-    /// nodes without the label.
-    fn retain(&self, slots: &mut Vec<u32>, wanted: impl Fn(bool) -> bool, others: bool) {
-        // A table: a list of pods would be searched once for each of many nodes.
-        let mut is_wanted = vec![wanted(false); self.column.n_values()];
+    /// Keeps the slots whose domain satisfies `keep`, whose argument is whether the domain has matching pods.
+    fn retain(&self, slots: &mut Vec<u32>, keep: impl Fn(bool) -> bool, keep_unlabeled: bool) {
+        // A lookup table avoids searching the sparse counts once per node.
+        let mut keep_domain = vec![keep(false); self.column.n_domain_ids()];
         for (id, _) in self.pods.iter() {
-            is_wanted[id] = wanted(true);
+            keep_domain[id] = keep(true);
         }
         slots.retain(|slot| {
             let id = self.column.ids[*slot as usize] as usize;
-            is_wanted.get(id).copied().unwrap_or(others)
+            keep_domain.get(id).copied().unwrap_or(keep_unlabeled)
         });
     }
 }
 
-/// One `Domains` for each topology label.
+/// The counts of several terms, merged per topology key.
 #[derive(Default)]
-struct ByTopology<'a>(Vec<Domains<'a>>);
+struct ByTopology<'a>(Vec<DomainCounts<'a>>);
 
 impl<'a> ByTopology<'a> {
-    fn add(&mut self, (column, pods): (&'a Column, &'a Counts)) {
-        let mut known = self.0.iter_mut();
-        match known.find(|it| std::ptr::eq(it.column, column)) {
+    fn add(&mut self, (column, pods): (&'a TopologyColumn, &'a SparseCounts)) {
+        match self.0.iter_mut().find(|it| std::ptr::eq(it.column, column)) {
             // Required affinity has one counter for all of its terms.
-            Some(known) if std::ptr::eq(&*known.pods, pods) => {}
-            Some(known) => {
-                let sums = known.pods.to_mut();
+            Some(existing) if std::ptr::eq(&*existing.pods, pods) => {}
+            Some(existing) => {
+                let sums = existing.pods.to_mut();
                 pods.iter()
                     .for_each(|(id, count)| sums.add(id, i64::from(count)));
             }
-            None => self.0.push(Domains {
+            None => self.0.push(DomainCounts {
                 column,
                 pods: Cow::Borrowed(pods),
             }),
@@ -73,36 +73,46 @@ impl<'a> ByTopology<'a> {
     }
 
     fn any(&self, slot: usize) -> bool {
-        let mut domains = self.0.iter();
-        domains.any(|domains| domains.at(slot).is_some_and(|count| count > 0))
+        self.0
+            .iter()
+            .any(|domains| domains.count(slot).is_some_and(|count| count > 0))
     }
 }
 
-/// Sums of weights by value of one topology label.
+/// The sum of term weights in each domain of one topology key.
 struct Weights<'a> {
-    column: &'a Column,
+    column: &'a TopologyColumn,
     sums: Vec<i64>,
 }
 
 impl Weights<'_> {
-    /// Whether all of `n_nodes` nodes, which are all, have the same sum.
-    fn is_even(&self, n_nodes: usize) -> bool {
-        let in_use = self.column.sizes.iter().zip(&self.sums);
-        let mut in_use = in_use.filter(|(size, _)| **size > 0).map(|(_, sum)| *sum);
+    /// Whether all of the cluster's `n_nodes` nodes have the same sum.
+    fn is_uniform(&self, n_nodes: usize) -> bool {
+        let mut in_use = self
+            .column
+            .sizes
+            .iter()
+            .zip(&self.sums)
+            .filter(|(size, _)| **size > 0)
+            .map(|(_, sum)| *sum);
         let first = in_use.next().unwrap_or(0);
         in_use.all(|sum| sum == first) && (first == 0 || self.column.is_complete(n_nodes))
     }
 
-    fn at(&self, slot: usize) -> i64 {
+    fn sum(&self, slot: usize) -> i64 {
         let id = self.column.ids[slot] as usize;
         self.sums.get(id).copied().unwrap_or(0) // none for `NO_DOMAIN`
     }
 }
 
-fn add_weight<'a>(all: &mut Vec<Weights<'a>>, (column, pods): (&'a Column, &Counts), weight: i64) {
-    let known = all.iter().position(|it| std::ptr::eq(it.column, column));
-    let idx = known.unwrap_or_else(|| {
-        let sums = vec![0; column.n_values()];
+fn add_weight<'a>(
+    all: &mut Vec<Weights<'a>>,
+    (column, pods): (&'a TopologyColumn, &SparseCounts),
+    weight: i64,
+) {
+    let existing = all.iter().position(|it| std::ptr::eq(it.column, column));
+    let idx = existing.unwrap_or_else(|| {
+        let sums = vec![0; column.n_domain_ids()];
         all.push(Weights { column, sums });
         all.len() - 1
     });
@@ -112,14 +122,14 @@ fn add_weight<'a>(all: &mut Vec<Weights<'a>>, (column, pods): (&'a Column, &Coun
     }
 }
 
-/// What PreFilter and PreScore found.
+/// The results of PreFilter and PreScore.
 #[derive(Default)]
 pub struct State<'a> {
-    forbidden: ByTopology<'a>,
-    apart: ByTopology<'a>,
-    together: ByTopology<'a>,
-    /// Nobody matches the required affinity yet and the pod matches itself: it may be the first.
-    first_of_its_kind: bool,
+    existing_anti_affinity: ByTopology<'a>,
+    required_anti_affinity: ByTopology<'a>,
+    required_affinity: ByTopology<'a>,
+    /// No placed pod matches the required affinity, but the pod matches it itself, so it may be the first of its group.
+    is_first_of_group: bool,
     weights: Vec<Weights<'a>>,
 }
 
@@ -132,85 +142,98 @@ impl Plugin for InterPodAffinity {
         Scope::Cluster
     }
 
-    fn pre_filter(&self, cycle: &mut Cycle<'_>) -> Result<bool, String> {
+    fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
         let (cache, pod) = (cycle.cache, cycle.pod);
         let mut state = State::default();
-        let asked = cycle.asked;
-        for term in &asked.about {
-            if cache.counters.carried(term.0).carry == Carry::Apart {
-                state.forbidden.add(cache.carried_at(*term));
+        let lookups = cycle.lookups;
+        for term in &lookups.existing_terms {
+            if cache.counters.existing_term(term.0).kind == TermKind::RequiredAntiAffinity {
+                state
+                    .existing_anti_affinity
+                    .add(cache.existing_term_counts(*term));
             }
         }
-        for place in &asked.apart {
-            state.apart.add(cache.at(*place));
+        for counter in &lookups.required_anti_affinity {
+            state
+                .required_anti_affinity
+                .add(cache.domain_counts(*counter));
         }
-        for place in &asked.together {
-            state.together.add(cache.at(*place));
+        for counter in &lookups.required_affinity {
+            state.required_affinity.add(cache.domain_counts(*counter));
         }
         if !pod.affinity.is_empty() {
             let mut terms = pod.affinity.iter();
-            state.first_of_its_kind = state.together.0.iter().all(|it| it.pods.is_empty())
+            state.is_first_of_group = state
+                .required_affinity
+                .0
+                .iter()
+                .all(|it| it.pods.is_empty())
                 && terms.all(|term| cache.counters.is_in(&term.pods, pod));
         }
-        let filters = !(state.forbidden.0.is_empty()
-            && state.apart.0.is_empty()
-            && state.together.0.is_empty());
+        let applies = !(state.existing_anti_affinity.0.is_empty()
+            && state.required_anti_affinity.0.is_empty()
+            && state.required_affinity.0.is_empty());
         cycle.affinity = state;
-        Ok(filters)
+        Ok(applies)
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let state = &cycle.affinity;
-        let met = state.together.0.iter().all(|domains| {
-            let count = domains.at(slot);
-            count.is_some_and(|count| count > 0 || state.first_of_its_kind)
+        let is_satisfied = state.required_affinity.0.iter().all(|domains| {
+            let count = domains.count(slot);
+            count.is_some_and(|count| count > 0 || state.is_first_of_group)
         });
-        if !met {
-            return Err(Rejection::unresolvable(LONELY));
+        if !is_satisfied {
+            return Err(Rejection::unresolvable(AFFINITY_MISMATCH));
         }
-        if state.apart.any(slot) {
-            return Err(Rejection::resolvable(CROWDED));
+        if state.required_anti_affinity.any(slot) {
+            return Err(Rejection::resolvable(ANTI_AFFINITY_MISMATCH));
         }
-        if state.forbidden.any(slot) {
-            return Err(Rejection::resolvable(UNWELCOME));
+        if state.existing_anti_affinity.any(slot) {
+            return Err(Rejection::resolvable(EXISTING_ANTI_AFFINITY_MISMATCH));
         }
         Ok(())
     }
 
-    fn retain(&self, cycle: &Cycle<'_>, slots: &mut Vec<u32>) {
+    fn filter_many(&self, cycle: &CycleState<'_>, slots: &mut Vec<u32>) {
         let state = &cycle.affinity;
-        for domains in &state.together.0 {
-            domains.retain(slots, |has_pods| has_pods || state.first_of_its_kind, false);
+        for domains in &state.required_affinity.0 {
+            domains.retain(slots, |has_pods| has_pods || state.is_first_of_group, false);
         }
-        for domains in state.apart.0.iter().chain(&state.forbidden.0) {
+        for domains in state
+            .required_anti_affinity
+            .0
+            .iter()
+            .chain(&state.existing_anti_affinity.0)
+        {
             domains.retain(slots, |has_pods| !has_pods, true);
         }
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        !matches!(event, Event::Volume | Event::Device)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        !matches!(event, ClusterEvent::Volume | ClusterEvent::Device)
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, slot: usize) -> String {
+    fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
         let state = &cycle.affinity;
-        let keys = |of: &ByTopology<'_>, wanted: bool| {
-            let at = |domains: &Domains<'_>| domains.at(slot).is_some_and(|count| count > 0);
-            let keys = of.0.iter().filter(|domains| at(domains) != wanted);
-            let keys = keys.map(|domains| &*domains.column.key);
-            keys.collect::<Vec<_>>().join(", ")
+        let keys = |counts: &ByTopology<'_>, needs_pods: bool| {
+            let has_pods = |it: &DomainCounts<'_>| it.count(slot).is_some_and(|count| count > 0);
+            let failed = counts.0.iter().filter(|it| has_pods(it) != needs_pods);
+            let keys: Vec<_> = failed.map(|it| &*it.column.key).collect();
+            keys.join(", ")
         };
         match self.filter(cycle, slot) {
-            Err(why) if why.unresolvable => {
-                let keys = keys(&state.together, true);
-                format!("a pod that it wants to be with, in the same {keys}")
+            Err(rejection) if rejection.unresolvable => {
+                let keys = keys(&state.required_affinity, true);
+                format!("a pod that matches its affinity in the same {keys}")
             }
-            Err(_) if state.apart.any(slot) => {
-                let keys = keys(&state.apart, false);
-                format!("no pod that it avoids in the same {keys}")
+            Err(_) if state.required_anti_affinity.any(slot) => {
+                let keys = keys(&state.required_anti_affinity, false);
+                format!("no pod that matches its anti-affinity in the same {keys}")
             }
             Err(_) => {
-                let keys = keys(&state.forbidden, false);
-                format!("no pod that avoids it in the same {keys}")
+                let keys = keys(&state.existing_anti_affinity, false);
+                format!("no pod with anti-affinity against it in the same {keys}")
             }
             Ok(()) => String::new(),
         }
@@ -220,41 +243,46 @@ impl Plugin for InterPodAffinity {
         2
     }
 
-    /// All scores are made here, for they do not depend on which nodes are feasible.
-    fn scores(&self, cycle: &mut Cycle<'_>) -> bool {
-        let (cache, asked) = (cycle.cache, cycle.asked);
+    /// Also computes the weights, because they do not depend on which nodes are feasible.
+    fn scores_vary(&self, cycle: &mut CycleState<'_>) -> bool {
+        let (cache, lookups) = (cycle.cache, cycle.lookups);
         let mut weights = Vec::new();
-        for (place, (weight, _)) in asked.preferred.iter().zip(&cycle.pod.preferred) {
-            add_weight(&mut weights, cache.at(*place), *weight);
+        for (counter, (weight, _)) in lookups.preferred.iter().zip(&cycle.pod.preferred) {
+            add_weight(&mut weights, cache.domain_counts(*counter), *weight);
         }
-        for term in &asked.about {
-            let weight = match cache.counters.carried(term.0).carry {
-                Carry::Apart => continue,
-                Carry::Together => HARD_WEIGHT,
-                Carry::Preferred(weight) => weight,
+        for term in &lookups.existing_terms {
+            let weight = match cache.counters.existing_term(term.0).kind {
+                TermKind::RequiredAntiAffinity => continue,
+                TermKind::RequiredAffinity => HARD_WEIGHT,
+                TermKind::Preferred(weight) => weight,
             };
-            add_weight(&mut weights, cache.carried_at(*term), weight);
+            add_weight(&mut weights, cache.existing_term_counts(*term), weight);
         }
         cycle.affinity.weights = weights;
         let n_nodes = cache.table.n_present();
-        let mut weights = cycle.affinity.weights.iter();
-        weights.any(|it| !it.is_even(n_nodes))
+        cycle
+            .affinity
+            .weights
+            .iter()
+            .any(|it| !it.is_uniform(n_nodes))
     }
 
-    fn part(&self, cycle: &Cycle<'_>, kinds: &mut Kinds) -> bool {
-        let mut weights = cycle.affinity.weights.iter();
-        weights.all(|it| kinds.part_by(it.column))
+    fn split_groups(&self, cycle: &CycleState<'_>, groups: &mut ScoreGroups) -> bool {
+        cycle
+            .affinity
+            .weights
+            .iter()
+            .all(|it| groups.split_by_domain(it.column))
     }
 
-    fn score(&self, cycle: &Cycle<'_>, slot: usize) -> i64 {
-        let weights = cycle.affinity.weights.iter();
-        weights.map(|it| it.at(slot)).sum()
+    fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
+        cycle.affinity.weights.iter().map(|it| it.sum(slot)).sum()
     }
 
-    fn normalize_score(&self, _: &Cycle<'_>, scores: &mut [i64]) {
-        by_range(scores, |score, min, max| match max - min {
+    fn normalize_score(&self, _: &CycleState<'_>, scores: &mut [i64]) {
+        normalize_with(scores, |score, min, max| match max - min {
             0 => 0,
-            // In this order and in floating point, for upstream's rounding.
+            // Floating point and this order of operations reproduce upstream's rounding.
             range => (MAX_SCORE as f64 * ((score - min) as f64 / range as f64)) as i64,
         });
     }

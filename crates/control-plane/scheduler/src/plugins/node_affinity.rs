@@ -5,20 +5,23 @@ use std::borrow::Cow;
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
 use kontiki_apimachinery::scheduling::{node_affinity_admits, node_term_matches};
 
-use crate::framework::{Cycle, PLUGINS, Plugin, Rejection, Scope, default_normalize};
-use crate::labels::Labels;
-use crate::node_table::NodeTable;
+use crate::cache::node_table::NodeTable;
+use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
 use crate::pod_info::PodInfo;
+use crate::pod_info::selector::Labels;
 
 const MISMATCH: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't match Pod's node affinity/selector",
 )];
-const NOT_NAMED: &[Cow<'static, str>] = &[Cow::Borrowed(
+pub const NOT_NAMED: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't satisfy plugin(s) [NodeAffinity]",
 )];
 
-/// The plugin.
 pub struct NodeAffinity;
+
+impl NodeAffinity {
+    pub const NAME: &str = "NodeAffinity";
+}
 
 fn preferred(pod: &PodInfo) -> &[PreferredSchedulingTerm] {
     let affinity = pod.spec().and_then(|spec| spec.affinity.as_ref());
@@ -32,50 +35,41 @@ fn preferred(pod: &PodInfo) -> &[PreferredSchedulingTerm] {
         .unwrap_or_default()
 }
 
-/// Whether the pod's selector and required affinity admit a node.
+/// Whether a node matches the pod's node selector and required node affinity.
 pub fn admits(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
     let empty = Labels::new();
     let labels = table.labels(slot).unwrap_or(&empty);
     node_affinity_admits(&pod.pod, labels, table.name(slot))
 }
 
-/// If a pod names its nodes, no others are checked, and all of them are reported with the same message (upstream's
-/// `PreFilterResult`).
-pub fn is_named(table: &NodeTable, pod: &PodInfo, slot: usize) -> Result<(), (usize, Rejection)> {
-    let Some(names) = &pod.only_on else {
-        return Ok(());
+/// False if the pod names specific nodes and this is not one of them. Such nodes skip the filters, and are all rejected with
+/// `NOT_NAMED` (upstream's `PreFilterResult`).
+pub fn is_named(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
+    let is_listed = |names: &Vec<String>| {
+        names
+            .binary_search_by(|name| name.as_str().cmp(table.name(slot)))
+            .is_ok()
     };
-    let found = names.binary_search_by(|name| name.as_str().cmp(table.name(slot)));
-    found.map(|_| ()).map_err(|_| not_named())
-}
-
-/// The rejection of a node that the pod does not name.
-pub fn not_named() -> (usize, Rejection) {
-    let mut plugins = PLUGINS.iter();
-    let place = plugins.position(|it| it.name() == NodeAffinity.name());
-    (
-        place.unwrap_or_default(),
-        Rejection::unresolvable(NOT_NAMED),
-    )
+    pod.node_names.as_ref().is_none_or(is_listed)
 }
 
 impl Plugin for NodeAffinity {
     fn name(&self) -> &'static str {
-        "NodeAffinity"
+        Self::NAME
     }
 
     fn scope(&self) -> Scope {
         Scope::Node
     }
 
-    fn pre_filter(&self, cycle: &mut Cycle<'_>) -> Result<bool, String> {
-        match &cycle.pod.only_on {
+    fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
+        match &cycle.pod.node_names {
             Some(names) if names.is_empty() => Err("pod affinity terms conflict".into()),
             _ => Ok(true),
         }
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         if admits(&cycle.cache.table, cycle.pod, slot) {
             Ok(())
         } else {
@@ -83,7 +77,7 @@ impl Plugin for NodeAffinity {
         }
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, slot: usize) -> String {
+    fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
         let selector = cycle
             .pod
             .spec()
@@ -96,7 +90,7 @@ impl Plugin for NodeAffinity {
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
         if missing.is_empty() {
-            return "labels that the pod's node affinity asks for".into();
+            return "labels that match the pod's node affinity".into();
         }
         format!("label {}", missing.join(", "))
     }
@@ -105,18 +99,18 @@ impl Plugin for NodeAffinity {
         2
     }
 
-    fn score(&self, cycle: &Cycle<'_>, slot: usize) -> i64 {
+    fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
         let empty = Labels::new();
         let table = &cycle.cache.table;
         let labels = table.labels(slot).unwrap_or(&empty);
-        let terms = preferred(cycle.pod).iter();
-        terms
+        preferred(cycle.pod)
+            .iter()
             .filter(|term| node_term_matches(&term.preference, labels, table.name(slot)))
             .map(|term| i64::from(term.weight))
             .sum()
     }
 
-    fn normalize_score(&self, _: &Cycle<'_>, scores: &mut [i64]) {
+    fn normalize_score(&self, _: &CycleState<'_>, scores: &mut [i64]) {
         default_normalize(scores, false);
     }
 }

@@ -2,13 +2,12 @@
 
 use std::borrow::Cow;
 
-use crate::framework::{Cycle, Event, Plugin, Rejection, Scope};
+use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 
-const TAKEN: &[Cow<'static, str>] = &[Cow::Borrowed(
+const PORTS_IN_USE: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't have free ports for the requested pod ports",
 )];
 
-/// The plugin.
 pub struct NodePorts;
 
 impl Plugin for NodePorts {
@@ -20,27 +19,29 @@ impl Plugin for NodePorts {
         Scope::Usage
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let used = &cycle.cache.table.ports[slot];
         let mut ports = cycle.pod.ports.iter();
         if ports.any(|port| used.iter().any(|other| other.conflicts(port))) {
-            Err(Rejection::resolvable(TAKEN))
+            Err(Rejection::resolvable(PORTS_IN_USE))
         } else {
             Ok(())
         }
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        matches!(event, Event::Node | Event::PodGone)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        matches!(event, ClusterEvent::Node | ClusterEvent::PodReleased)
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, slot: usize) -> String {
+    fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
         let used = &cycle.cache.table.ports[slot];
-        let ports = cycle.pod.ports.iter();
-        let taken = ports.filter(|port| used.iter().any(|other| other.conflicts(port)));
-        let taken: Vec<_> = taken
+        let conflicting: Vec<_> = cycle
+            .pod
+            .ports
+            .iter()
+            .filter(|port| used.iter().any(|other| other.conflicts(port)))
             .map(|it| format!("{}/{}", it.port, it.protocol))
             .collect();
-        format!("free host port {}", taken.join(", "))
+        format!("free host port {}", conflicting.join(", "))
     }
 }

@@ -4,42 +4,54 @@ use std::borrow::Cow;
 
 use kontiki_apimachinery::pod::requests::Resources;
 
-use crate::framework::{Cycle, Event, MAX_SCORE, Plugin, Rejection, Scope};
-use crate::profile::Strategy;
+use crate::framework::profile::Strategy;
+use crate::framework::{ClusterEvent, CycleState, MAX_SCORE, Plugin, Rejection, Scope};
 
-/// The plugin.
 pub struct NodeResourcesFit;
 
-/// Something that a node has too little of.
-struct Lack<'a> {
+/// A resource of which a node has less free than the pod requests.
+struct InsufficientResource<'a> {
     name: &'a str,
-    need: i64,
+    request: i64,
     free: i64,
-    all: i64,
+    allocatable: i64,
 }
 
-fn lacks<'a>(cycle: &Cycle<'a>, slot: usize, mut found: impl FnMut(Lack<'a>)) {
+fn for_each_insufficient<'a>(
+    cycle: &CycleState<'a>,
+    slot: usize,
+    mut visit: impl FnMut(InsufficientResource<'a>),
+) {
     let table = &cycle.cache.table;
-    let needs = &cycle.pod.requests;
-    let (all, used) = (&table.allocatable[slot], &table.requested[slot]);
-    let mut check = |name: &'a str, need: i64, all: i64, used: i64| {
-        let free = all - used;
-        if need > 0 && need > free {
-            found(Lack {
+    let requests = &cycle.pod.requests;
+    let (allocatable, used) = (&table.allocatable[slot], &table.requested[slot]);
+    let mut check = |name: &'a str, request: i64, allocatable: i64, used: i64| {
+        let free = allocatable - used;
+        if request > 0 && request > free {
+            visit(InsufficientResource {
                 name,
-                need,
+                request,
                 free,
-                all,
+                allocatable,
             });
         }
     };
-    check("cpu", needs.cpu_milli, all.cpu_milli, used.cpu_milli);
-    check("memory", needs.memory, all.memory, used.memory);
-    let (need, most) = (needs.ephemeral_storage, all.ephemeral_storage);
-    check("ephemeral-storage", need, most, used.ephemeral_storage);
-    for (name, need) in &needs.other {
+    check(
+        "cpu",
+        requests.cpu_milli,
+        allocatable.cpu_milli,
+        used.cpu_milli,
+    );
+    check("memory", requests.memory, allocatable.memory, used.memory);
+    check(
+        "ephemeral-storage",
+        requests.ephemeral_storage,
+        allocatable.ephemeral_storage,
+        used.ephemeral_storage,
+    );
+    for (name, request) in &requests.other {
         let amount = |from: &Resources| from.other.get(name).copied().unwrap_or(0);
-        check(name, *need, amount(all), amount(used));
+        check(name, *request, amount(allocatable), amount(used));
     }
 }
 
@@ -52,15 +64,15 @@ impl Plugin for NodeResourcesFit {
         Scope::Usage
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let table = &cycle.cache.table;
         let (mut reasons, mut unresolvable) = (Vec::new(), false);
         if table.n_pods[slot] + 1 > table.allocatable_pods[slot] {
             reasons.push("Too many pods".into());
         }
-        lacks(cycle, slot, |lack| {
-            reasons.push(insufficient(lack.name));
-            unresolvable |= lack.need > lack.all;
+        for_each_insufficient(cycle, slot, |resource| {
+            reasons.push(insufficient_message(resource.name));
+            unresolvable |= resource.request > resource.allocatable;
         });
         if reasons.is_empty() {
             return Ok(());
@@ -71,26 +83,26 @@ impl Plugin for NodeResourcesFit {
         })
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        matches!(event, Event::Node | Event::PodGone)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        matches!(event, ClusterEvent::Node | ClusterEvent::PodReleased)
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, slot: usize) -> String {
+    fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
         let table = &cycle.cache.table;
         let mut parts = Vec::new();
         if table.n_pods[slot] + 1 > table.allocatable_pods[slot] {
             parts.push(format!(
-                "fewer than {} pods there",
+                "fewer than {} pods on the node",
                 table.allocatable_pods[slot]
             ));
         }
-        lacks(cycle, slot, |lack| {
-            let unit = match lack.name {
+        for_each_insufficient(cycle, slot, |resource| {
+            let unit = match resource.name {
                 "cpu" => "m",
                 _ => "",
             };
-            let (need, free, name) = (lack.need, lack.free.max(0), lack.name);
-            parts.push(format!("{need}{unit} {name} free, has {free}{unit}"));
+            let (request, free, name) = (resource.request, resource.free.max(0), resource.name);
+            parts.push(format!("{request}{unit} {name} free, has {free}{unit}"));
         });
         parts.join("; ")
     }
@@ -99,22 +111,22 @@ impl Plugin for NodeResourcesFit {
         1
     }
 
-    fn score(&self, cycle: &Cycle<'_>, slot: usize) -> i64 {
+    fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
         let table = &cycle.cache.table;
-        let (all, used) = (&table.allocatable[slot], &table.assumed[slot]);
-        let needs = &cycle.pod.assumed;
-        let score = |all: i64, used: i64| match cycle.profile.strategy {
-            Strategy::LeastAllocated if used > all => 0,
-            Strategy::LeastAllocated => (all - used) * MAX_SCORE / all,
-            Strategy::MostAllocated => used.min(all) * MAX_SCORE / all,
+        let (allocatable, used) = (&table.allocatable[slot], &table.non_zero_requests[slot]);
+        let requests = &cycle.pod.non_zero_requests;
+        let score = |allocatable: i64, used: i64| match cycle.profile.strategy {
+            Strategy::LeastAllocated if used > allocatable => 0,
+            Strategy::LeastAllocated => (allocatable - used) * MAX_SCORE / allocatable,
+            Strategy::MostAllocated => used.min(allocatable) * MAX_SCORE / allocatable,
         };
         let (mut sum, mut n_resources) = (0, 0);
-        for (all, used) in [
-            (all.cpu_milli, used.cpu_milli + needs.cpu_milli),
-            (all.memory, used.memory + needs.memory),
+        for (allocatable, used) in [
+            (allocatable.cpu_milli, used.cpu_milli + requests.cpu_milli),
+            (allocatable.memory, used.memory + requests.memory),
         ] {
-            if all > 0 {
-                sum += score(all, used);
+            if allocatable > 0 {
+                sum += score(allocatable, used);
                 n_resources += 1;
             }
         }
@@ -126,7 +138,7 @@ impl Plugin for NodeResourcesFit {
     }
 }
 
-fn insufficient(name: &str) -> Cow<'static, str> {
+fn insufficient_message(name: &str) -> Cow<'static, str> {
     match name {
         "cpu" => "Insufficient cpu".into(),
         "memory" => "Insufficient memory".into(),

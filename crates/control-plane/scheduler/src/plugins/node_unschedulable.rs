@@ -1,16 +1,15 @@
-//! Cordoned nodes take only pods that tolerate `node.kubernetes.io/unschedulable`.
+//! Filters cordoned nodes, unless the pod tolerates `node.kubernetes.io/unschedulable`.
 
 use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::Taint;
 use kontiki_apimachinery::scheduling::any_tolerates;
 
-use crate::framework::{Cycle, Plugin, Rejection, Scope};
+use crate::framework::{CycleState, Plugin, Rejection, Scope};
 use crate::plugins::taint_toleration::tolerations;
 
 const CORDONED: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) were unschedulable")];
 
-/// The plugin.
 pub struct NodeUnschedulable;
 
 impl Plugin for NodeUnschedulable {
@@ -22,7 +21,7 @@ impl Plugin for NodeUnschedulable {
         Scope::Node
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         if !cycle.cache.table.unschedulable(slot) {
             return Ok(());
         }
@@ -38,7 +37,7 @@ impl Plugin for NodeUnschedulable {
         Err(Rejection::unresolvable(CORDONED))
     }
 
-    fn remedy(&self, _: &Cycle<'_>, _: usize) -> String {
+    fn remedy(&self, _: &CycleState<'_>, _: usize) -> String {
         "uncordon the node".into()
     }
 }

@@ -3,166 +3,181 @@
 
 use std::borrow::Cow;
 
-use crate::cache::Place;
-use crate::class::{ADMITTED, TOLERATED};
-use crate::column::{Column, NO_DOMAIN};
-use crate::counts::Counts;
-use crate::framework::{Cycle, Event, MAX_SCORE, Plugin, Rejection, Scope, by_range};
-use crate::kinds::Kinds;
-use crate::terms::{HOSTNAME, Spread};
+use crate::cache::TopologyCounter;
+use crate::cache::sparse_counts::SparseCounts;
+use crate::cache::topology_column::{NO_DOMAIN, TopologyColumn};
+use crate::framework::score_groups::ScoreGroups;
+use crate::framework::{
+    ClusterEvent, CycleState, MATCHES_NODE_AFFINITY, MAX_SCORE, Plugin, Rejection, Scope,
+    TOLERATES_TAINTS, normalize_with,
+};
+use crate::pod_info::terms::{HOSTNAME, SpreadConstraint};
 
-const UNLABELED: &[Cow<'static, str>] = &[Cow::Borrowed(
+const MISSING_LABEL: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't match pod topology spread constraints (missing required label)",
 )];
-const SKEWED: &[Cow<'static, str>] = &[Cow::Borrowed(
+const MAX_SKEW_EXCEEDED: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't match pod topology spread constraints",
 )];
 
-/// The plugin.
 pub struct PodTopologySpread;
 
-struct Hard<'a> {
-    spread: &'a Spread,
-    column: &'a Column,
-    /// Pods by value of the label.
-    pods: Cow<'a, Counts>,
-    /// The most that a domain may hold for one more to go there.
-    most: i64,
+struct HardConstraint<'a> {
+    spread: &'a SpreadConstraint,
+    column: &'a TopologyColumn,
+    /// The number of matching pods per domain.
+    pods: Cow<'a, SparseCounts>,
+    /// The highest count at which a domain can still take the pod.
+    max_count: i64,
 }
 
-struct Soft<'a> {
-    column: &'a Column,
-    /// Pods by value of the label, or by slot.
+struct SoftConstraint<'a> {
+    column: &'a TopologyColumn,
+    /// The number of matching pods per domain, or per slot if `is_by_slot`.
     pods: Vec<u32>,
     is_by_slot: bool,
     weight: f64,
     max_skew: i64,
 }
 
-/// What PreFilter and PreScore found.
+/// The results of PreFilter and PreScore.
 #[derive(Default)]
 pub struct State<'a> {
-    hard: Vec<Hard<'a>>,
-    soft: Vec<Soft<'a>>,
-    /// Nodes that lack one of the labels are not scored: the pod has named them itself.
-    needs_all: bool,
+    hard: Vec<HardConstraint<'a>>,
+    soft: Vec<SoftConstraint<'a>>,
+    /// Whether nodes that lack any of the topology labels are ignored. True unless the default constraints apply.
+    require_all_labels: bool,
 }
 
-/// What a constraint wants of the nodes that it counts on.
-fn wants(spread: &Spread) -> u8 {
-    u8::from(spread.honor_affinity) * ADMITTED + u8::from(spread.honor_taints) * TOLERATED
+/// The eligibility bits that a node needs in order to be counted, from `nodeAffinityPolicy` and `nodeTaintsPolicy`.
+fn required_bits(spread: &SpreadConstraint) -> u8 {
+    u8::from(spread.honor_affinity) * MATCHES_NODE_AFFINITY
+        + u8::from(spread.honor_taints) * TOLERATES_TAINTS
 }
 
-/// Whether all nodes are what a constraint wants.
-fn wants_all(cycle: &Cycle<'_>, wants: u8) -> bool {
-    let wanted = cycle.eligible.iter().filter(|it| **it & wants == wants);
-    wants == 0 || wanted.count() == cycle.cache.table.n_present()
+/// Whether every node has these eligibility bits.
+fn all_eligible(cycle: &CycleState<'_>, required_bits: u8) -> bool {
+    let eligible = cycle
+        .eligible
+        .iter()
+        .filter(|it| **it & required_bits == required_bits);
+    required_bits == 0 || eligible.count() == cycle.cache.table.n_present()
 }
 
-fn columns<'a>(cycle: &Cycle<'a>, places: &[Place]) -> Vec<&'a Column> {
+fn columns<'a>(cycle: &CycleState<'a>, counters: &[TopologyCounter]) -> Vec<&'a TopologyColumn> {
     let columns = &cycle.cache.table.columns;
-    places.iter().map(|place| &columns[place.column]).collect()
+    counters
+        .iter()
+        .map(|counter| &columns[counter.column])
+        .collect()
 }
 
-fn has_all(columns: &[&Column], slot: usize) -> bool {
+fn has_all_labels(columns: &[&TopologyColumn], slot: usize) -> bool {
     columns.iter().all(|column| column.ids[slot] != NO_DOMAIN)
 }
 
-/// Pods by value of a label, of those nodes only that `counted` tells.
-fn count_on<'a>(
-    cycle: &Cycle<'a>,
-    place: Place,
-    column: &Column,
-    counted: impl Fn(usize) -> bool,
-) -> Cow<'a, Counts> {
-    let mut counts = Counts::default();
-    let pods = cycle.cache.counters.counted(place.counter);
-    for (slot, count) in pods.per_node.iter().filter(|(slot, _)| counted(*slot)) {
+/// Counts the matching pods per domain, only on the nodes that satisfy `is_counted`.
+fn count_pods<'a>(
+    cycle: &CycleState<'a>,
+    counter: TopologyCounter,
+    column: &TopologyColumn,
+    is_counted: impl Fn(usize) -> bool,
+) -> Cow<'a, SparseCounts> {
+    let mut counts = SparseCounts::default();
+    let pods = cycle.cache.counters.pod_counts(counter.index);
+    for (slot, count) in pods.per_node.iter().filter(|(slot, _)| is_counted(*slot)) {
         counts.add(column.ids[slot] as usize, i64::from(count));
     }
     Cow::Owned(counts)
 }
 
-impl<'a> Hard<'a> {
-    fn new(cycle: &Cycle<'a>, spread: &'a Spread, place: Place, columns: &[&Column]) -> Self {
-        let wants = wants(spread);
+impl<'a> HardConstraint<'a> {
+    fn new(
+        cycle: &CycleState<'a>,
+        spread: &'a SpreadConstraint,
+        counter: TopologyCounter,
+        columns: &[&TopologyColumn],
+    ) -> Self {
+        let required_bits = required_bits(spread);
         let n_nodes = cycle.cache.table.n_present();
-        let (column, pods) = cycle.cache.at(place);
+        let (column, pods) = cycle.cache.domain_counts(counter);
         let is_complete = columns.iter().all(|column| column.is_complete(n_nodes));
-        let (pods, n_known, minimum) = if is_complete && wants_all(cycle, wants) {
-            let known = column.sizes.iter().enumerate();
-            let known = || known.clone().filter(|(_, size)| **size > 0);
-            let minimum = known().map(|(id, _)| pods.get(id)).min();
-            (Cow::Borrowed(pods), known().count(), minimum)
+        let (pods, n_domains, minimum) = if is_complete && all_eligible(cycle, required_bits) {
+            let domains = column.sizes.iter().enumerate();
+            let domains = || domains.clone().filter(|(_, size)| **size > 0);
+            let minimum = domains().map(|(id, _)| pods.get(id)).min();
+            (Cow::Borrowed(pods), domains().count(), minimum)
         } else {
-            let counted =
-                |slot: usize| cycle.eligible[slot] & wants == wants && has_all(columns, slot);
-            let pods = count_on(cycle, place, column, counted);
-            let mut known = vec![false; column.n_values()];
-            for slot in (0..cycle.eligible.len()).filter(|slot| counted(*slot)) {
-                known[column.ids[slot] as usize] = true;
+            let is_counted = |slot: usize| {
+                cycle.eligible[slot] & required_bits == required_bits
+                    && has_all_labels(columns, slot)
+            };
+            let pods = count_pods(cycle, counter, column, is_counted);
+            let mut domains = vec![false; column.n_domain_ids()];
+            for slot in (0..cycle.eligible.len()).filter(|slot| is_counted(*slot)) {
+                domains[column.ids[slot] as usize] = true;
             }
-            let known = || (0..known.len()).filter(|id| known[*id]);
-            let minimum = known().map(|id| pods.get(id)).min();
-            let n_known = known().count();
-            (pods, n_known, minimum)
+            let domains = || (0..domains.len()).filter(|id| domains[*id]);
+            let minimum = domains().map(|id| pods.get(id)).min();
+            let n_domains = domains().count();
+            (pods, n_domains, minimum)
         };
-        let is_few = (n_known as i64) < spread.min_domains;
-        let minimum = minimum.filter(|_| !is_few).map_or(0, i64::from);
-        let itself = i64::from(cycle.cache.counters.is_in(&spread.pods, cycle.pod));
+        let too_few_domains = (n_domains as i64) < spread.min_domains;
+        let minimum = minimum.filter(|_| !too_few_domains).map_or(0, i64::from);
+        let self_match = i64::from(cycle.cache.counters.is_in(&spread.pods, cycle.pod));
         Self {
             spread,
             column,
             pods,
-            most: spread.max_skew + minimum - itself,
+            max_count: spread.max_skew + minimum - self_match,
         }
     }
 
-    fn at(&self, slot: usize) -> Option<i64> {
+    fn count(&self, slot: usize) -> Option<i64> {
         let id = self.column.ids[slot];
         (id != NO_DOMAIN).then(|| i64::from(self.pods.get(id as usize)))
     }
 }
 
-impl<'a> Soft<'a> {
+impl<'a> SoftConstraint<'a> {
     fn new(
-        cycle: &Cycle<'a>,
-        (spread, place): (&Spread, Place),
-        columns: &[&Column],
+        cycle: &CycleState<'a>,
+        (spread, counter): (&SpreadConstraint, TopologyCounter),
+        columns: &[&TopologyColumn],
         feasible: &[u32],
-        needs_all: bool,
+        require_all_labels: bool,
     ) -> Self {
         let n_nodes = cycle.cache.table.n_present();
-        let (column, pods) = cycle.cache.at(place);
+        let (column, pods) = cycle.cache.domain_counts(counter);
         let is_complete = columns.iter().all(|column| column.is_complete(n_nodes));
-        let scores_all = !needs_all || is_complete;
-        let is_scored = |slot: usize| scores_all || has_all(columns, slot);
+        let scores_all = !require_all_labels || is_complete;
+        let is_scored = |slot: usize| scores_all || has_all_labels(columns, slot);
         let scored = || feasible.iter().filter(|slot| is_scored(**slot as usize));
-        // Hosts are counted one by one, whatever rules say of them.
+        // For the hostname key, pods are counted per node, regardless of the node inclusion policies.
         let is_by_slot = &*spread.topology_key == HOSTNAME;
         let (pods, size) = if is_by_slot {
-            let pods = cycle.cache.counters.counted(place.counter);
+            let pods = cycle.cache.counters.pod_counts(counter.index);
             let size = if scores_all {
                 feasible.len()
             } else {
                 scored().count()
             };
-            (pods.per_node.spread_out(cycle.cache.table.n_slots()), size)
+            (pods.per_node.to_dense(cycle.cache.table.n_slots()), size)
         } else {
-            let wants = wants(spread);
-            let counted = |slot: usize| {
+            let required_bits = required_bits(spread);
+            let is_counted = |slot: usize| {
                 column.ids[slot] != NO_DOMAIN
                     && is_scored(slot)
-                    && cycle.eligible[slot] & wants == wants
+                    && cycle.eligible[slot] & required_bits == required_bits
             };
-            let pods = if scores_all && wants_all(cycle, wants) {
+            let pods = if scores_all && all_eligible(cycle, required_bits) {
                 Cow::Borrowed(pods)
             } else {
-                count_on(cycle, place, column, counted)
+                count_pods(cycle, counter, column, is_counted)
             };
             let ids = scored().map(|slot| column.ids[*slot as usize]);
             let size = n_domains(column, n_nodes, ids);
-            (pods.spread_out(column.n_values()), size)
+            (pods.to_dense(column.n_domain_ids()), size)
         };
         Self {
             column,
@@ -173,8 +188,8 @@ impl<'a> Soft<'a> {
         }
     }
 
-    /// What the node's domain adds to its score: fewer is better.
-    fn at(&self, slot: usize) -> Option<f64> {
+    /// This constraint's share of a node's raw score. Lower is better.
+    fn score(&self, slot: usize) -> Option<f64> {
         let id = self.column.ids[slot];
         if id == NO_DOMAIN {
             return None;
@@ -183,36 +198,36 @@ impl<'a> Soft<'a> {
         Some(f64::from(count) * self.weight + (self.max_skew - 1) as f64)
     }
 
-    /// Tells nodes apart by their domain, or by how many pods they have.
-    fn part(&self, kinds: &mut Kinds) -> bool {
+    /// Splits the groups by domain or, for the hostname key, by the number of matching pods.
+    fn split_groups(&self, groups: &mut ScoreGroups) -> bool {
         if !self.is_by_slot {
-            return kinds.part_by(self.column);
+            return groups.split_by_domain(self.column);
         }
-        let most = self.pods.iter().copied().max().unwrap_or(0);
+        let max_count = self.pods.iter().copied().max().unwrap_or(0);
         let nodes = self.column.ids.iter().zip(&self.pods);
         let numbers = nodes.map(|(id, count)| if *id == NO_DOMAIN { 0 } else { count + 1 });
-        kinds.part(most as usize + 2, numbers)
+        groups.split(max_count as usize + 2, numbers)
     }
 }
 
-/// How many domains these nodes are in; those without the label are one.
-fn n_domains(column: &Column, n_nodes: usize, ids: impl Iterator<Item = u32>) -> usize {
-    let n_known = column.sizes.iter().filter(|size| **size > 0).count();
-    let n_all = n_known + usize::from(!column.is_complete(n_nodes));
-    let mut seen = vec![false; column.n_values() + 1];
+/// The number of distinct domains among `ids`. Nodes without the label count as one domain.
+fn n_domains(column: &TopologyColumn, n_nodes: usize, ids: impl Iterator<Item = u32>) -> usize {
+    let n_labeled = column.sizes.iter().filter(|size| **size > 0).count();
+    let n_all = n_labeled + usize::from(!column.is_complete(n_nodes));
+    let mut seen = vec![false; column.n_domain_ids() + 1];
     let mut n_seen = 0;
     for id in ids {
-        let is_known = &mut seen[(id as usize).min(column.n_values())];
-        n_seen += usize::from(!*is_known);
-        *is_known = true;
+        let is_seen = &mut seen[(id as usize).min(column.n_domain_ids())];
+        n_seen += usize::from(!*is_seen);
+        *is_seen = true;
         if n_seen == n_all {
-            break; // as a rule after a few nodes of thousands
+            break; // usually after a few nodes out of thousands
         }
     }
     n_seen
 }
 
-/// To the nearest, halves up; the same as `f64::round` for what is not negative, and many times faster.
+/// Equal to `f64::round` for non-negative values, but many times faster.
 fn rounded(score: f64) -> i64 {
     let whole = score as i64;
     whole + i64::from(score - whole as f64 >= 0.5)
@@ -227,41 +242,48 @@ impl Plugin for PodTopologySpread {
         Scope::Cluster
     }
 
-    fn pre_filter(&self, cycle: &mut Cycle<'_>) -> Result<bool, String> {
-        let (pod, places) = (cycle.pod, &cycle.asked.hard);
-        let columns = columns(cycle, places);
-        let hard = pod.hard_spread.iter().zip(places);
-        let hard: Vec<_> = hard
-            .map(|(spread, place)| Hard::new(cycle, spread, *place, &columns))
+    fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
+        let (pod, counters) = (cycle.pod, &cycle.lookups.hard);
+        let columns = columns(cycle, counters);
+        let hard: Vec<_> = pod
+            .hard_spread
+            .iter()
+            .zip(counters)
+            .map(|(spread, counter)| HardConstraint::new(cycle, spread, *counter, &columns))
             .collect();
         cycle.spread.hard = hard;
         Ok(!cycle.spread.hard.is_empty())
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         for hard in &cycle.spread.hard {
-            match hard.at(slot) {
-                None => return Err(Rejection::unresolvable(UNLABELED)),
-                Some(count) if count > hard.most => return Err(Rejection::resolvable(SKEWED)),
+            match hard.count(slot) {
+                None => return Err(Rejection::unresolvable(MISSING_LABEL)),
+                Some(count) if count > hard.max_count => {
+                    return Err(Rejection::resolvable(MAX_SKEW_EXCEEDED));
+                }
                 Some(_) => {}
             }
         }
         Ok(())
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        !matches!(event, Event::Volume | Event::Namespace | Event::Device)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        !matches!(
+            event,
+            ClusterEvent::Volume | ClusterEvent::Namespace | ClusterEvent::Device
+        )
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, slot: usize) -> String {
+    fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
         for hard in &cycle.spread.hard {
             let key = &hard.spread.topology_key;
-            match hard.at(slot) {
-                None => return format!("a label {key}"),
-                Some(count) if count > hard.most => {
-                    let most = hard.most.max(0);
+            match hard.count(slot) {
+                None => return format!("the label {key}"),
+                Some(count) if count > hard.max_count => {
+                    let max_count = hard.max_count.max(0);
                     return format!(
-                        "at most {most} such pods in its {key}, has {count}; or more elsewhere"
+                        "at most {max_count} matching pods in its {key} (has {count}), or more in other domains"
                     );
                 }
                 Some(_) => {}
@@ -274,48 +296,54 @@ impl Plugin for PodTopologySpread {
         2
     }
 
-    fn scores(&self, cycle: &mut Cycle<'_>) -> bool {
-        !cycle.asked.soft.is_empty()
+    fn scores_vary(&self, cycle: &mut CycleState<'_>) -> bool {
+        !cycle.lookups.soft.is_empty()
     }
 
-    fn pre_score(&self, cycle: &mut Cycle<'_>, feasible: &[u32]) {
-        let needs_all = cycle.asked.defaults.is_empty();
-        let spreads = if needs_all {
+    fn pre_score(&self, cycle: &mut CycleState<'_>, feasible: &[u32]) {
+        let require_all_labels = cycle.lookups.defaults.is_empty();
+        let spreads = if require_all_labels {
             &cycle.pod.soft_spread
         } else {
-            &cycle.asked.defaults
+            &cycle.lookups.defaults
         };
-        let places = &cycle.asked.soft;
-        let columns = columns(cycle, places);
-        let soft = spreads.iter().zip(places.iter().copied());
-        let soft: Vec<_> = soft
-            .map(|rule| Soft::new(cycle, rule, &columns, feasible, needs_all))
+        let counters = &cycle.lookups.soft;
+        let columns = columns(cycle, counters);
+        let soft: Vec<_> = spreads
+            .iter()
+            .zip(counters.iter().copied())
+            .map(|constraint| {
+                SoftConstraint::new(cycle, constraint, &columns, feasible, require_all_labels)
+            })
             .collect();
         cycle.spread.soft = soft;
-        cycle.spread.needs_all = needs_all;
+        cycle.spread.require_all_labels = require_all_labels;
     }
 
-    fn part(&self, cycle: &Cycle<'_>, kinds: &mut Kinds) -> bool {
-        let mut soft = cycle.spread.soft.iter();
-        soft.all(|soft| soft.part(kinds))
+    fn split_groups(&self, cycle: &CycleState<'_>, groups: &mut ScoreGroups) -> bool {
+        cycle
+            .spread
+            .soft
+            .iter()
+            .all(|soft| soft.split_groups(groups))
     }
 
-    fn score(&self, cycle: &Cycle<'_>, slot: usize) -> i64 {
+    fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
         let mut score = 0.0;
         for soft in &cycle.spread.soft {
-            match soft.at(slot) {
-                Some(more) => score += more,
-                None if cycle.spread.needs_all => return IGNORED,
+            match soft.score(slot) {
+                Some(share) => score += share,
+                None if cycle.spread.require_all_labels => return IGNORED,
                 None => {}
             }
         }
         rounded(score)
     }
 
-    fn normalize_score(&self, _: &Cycle<'_>, scores: &mut [i64]) {
-        let counted = || scores.iter().copied().filter(|score| *score != IGNORED);
-        let (min, max) = (counted().min().unwrap_or(0), counted().max().unwrap_or(0));
-        by_range(scores, |score, _, _| match (score, max) {
+    fn normalize_score(&self, _: &CycleState<'_>, scores: &mut [i64]) {
+        let scored = || scores.iter().copied().filter(|score| *score != IGNORED);
+        let (min, max) = (scored().min().unwrap_or(0), scored().max().unwrap_or(0));
+        normalize_with(scores, |score, _, _| match (score, max) {
             (IGNORED, _) => 0,
             (_, 0) => MAX_SCORE,
             (score, max) => MAX_SCORE * (max + min - score) / max,
@@ -323,5 +351,5 @@ impl Plugin for PodTopologySpread {
     }
 }
 
-/// Raw score of a node that lacks a label that the pod's own constraints name.
+/// The raw score of a node that lacks a topology label of the pod's explicit constraints.
 const IGNORED: i64 = -1;

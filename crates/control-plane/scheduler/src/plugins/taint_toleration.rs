@@ -5,16 +5,14 @@ use std::borrow::Cow;
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use kontiki_apimachinery::scheduling::any_tolerates;
 
-use crate::framework::{Cycle, Plugin, Rejection, Scope, default_normalize};
-use crate::node_table::NodeTable;
+use crate::cache::node_table::NodeTable;
+use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
 use crate::pod_info::PodInfo;
 
 const TAINTED: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) had untolerated taint(s)")];
 
-/// The plugin.
 pub struct TaintToleration;
 
-/// The pod's tolerations.
 pub fn tolerations(pod: &PodInfo) -> &[Toleration] {
     let spec = pod.spec();
     spec.and_then(|spec| spec.tolerations.as_deref())
@@ -26,12 +24,14 @@ fn untolerated<'a>(
     pod: &'a PodInfo,
     slot: usize,
 ) -> impl Iterator<Item = &'a Taint> {
-    let repels = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
-    let taints = table.taints(slot).iter();
-    taints.filter(move |taint| repels(&taint.effect) && !any_tolerates(tolerations(pod), taint))
+    let is_hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
+    table
+        .taints(slot)
+        .iter()
+        .filter(move |taint| is_hard(&taint.effect) && !any_tolerates(tolerations(pod), taint))
 }
 
-/// Whether the pod tolerates all taints that would keep it away.
+/// Whether the pod tolerates all `NoSchedule` and `NoExecute` taints of a node.
 pub fn tolerates(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
     untolerated(table, pod, slot).next().is_none()
 }
@@ -45,7 +45,7 @@ impl Plugin for TaintToleration {
         Scope::Node
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         if tolerates(&cycle.cache.table, cycle.pod, slot) {
             Ok(())
         } else {
@@ -53,28 +53,31 @@ impl Plugin for TaintToleration {
         }
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, slot: usize) -> String {
-        let told = untolerated(&cycle.cache.table, cycle.pod, slot).map(|taint| {
+    fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
+        let taints = untolerated(&cycle.cache.table, cycle.pod, slot).map(|taint| {
             let value = taint.value.as_deref().unwrap_or_default();
             let equals = if value.is_empty() { "" } else { "=" };
             format!("{}{equals}{value}:{}", taint.key, taint.effect)
         });
-        format!("tolerate {}", told.collect::<Vec<_>>().join(", "))
+        format!("tolerate {}", taints.collect::<Vec<_>>().join(", "))
     }
 
     fn weight(&self) -> i64 {
         3
     }
 
-    fn score(&self, cycle: &Cycle<'_>, slot: usize) -> i64 {
-        let taints = cycle.cache.table.taints(slot).iter();
-        let preferring = taints.filter(|taint| taint.effect == "PreferNoSchedule");
-        preferring
+    fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
+        cycle
+            .cache
+            .table
+            .taints(slot)
+            .iter()
+            .filter(|taint| taint.effect == "PreferNoSchedule")
             .filter(|taint| !any_tolerates(tolerations(cycle.pod), taint))
             .count() as i64
     }
 
-    fn normalize_score(&self, _: &Cycle<'_>, scores: &mut [i64]) {
+    fn normalize_score(&self, _: &CycleState<'_>, scores: &mut [i64]) {
         default_normalize(scores, true);
     }
 }

@@ -5,51 +5,54 @@ use std::borrow::Cow;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::{NodeRef, best, is_reachable};
 
-use crate::framework::{Cycle, Event, Plugin, Rejection, Scope};
-use crate::labels::Labels;
-use crate::volumes::{Need, Waiting};
+use crate::cache::volumes::{UnboundClaim, VolumeClaim};
+use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
+use crate::pod_info::selector::Labels;
 
-const GONE: &[Cow<'static, str>] = &[Cow::Borrowed(
+const VOLUME_NOT_FOUND: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
 )];
-const FAR: &[Cow<'static, str>] = &[Cow::Borrowed(
+const NODE_AFFINITY_CONFLICT: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't match PersistentVolume's node affinity",
 )];
-const NONE: &[Cow<'static, str>] = &[Cow::Borrowed(
+const NO_VOLUME_TO_BIND: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't find available persistent volumes to bind",
 )];
 
-const NO_SPACE: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) did not have enough free storage")];
+const NOT_ENOUGH_STORAGE: &[Cow<'static, str>] =
+    &[Cow::Borrowed("node(s) did not have enough free storage")];
 
-/// What the pod's claims ask for.
-pub type State = Vec<Need>;
-
-/// The plugin.
 pub struct VolumeBinding;
 
-/// Why a claim cannot be served on a node; a volume is taken by one claim only.
-fn lack<'a>(
-    cycle: &'a Cycle<'_>,
-    waiting: &Waiting,
+/// The reason why a claim cannot get a volume on a node, if any. `taken` holds the volumes of the pod's previous claims.
+fn binding_failure<'a>(
+    cycle: &'a CycleState<'_>,
+    unbound: &UnboundClaim,
     node: NodeRef<'_>,
     taken: &mut Vec<&'a PersistentVolume>,
 ) -> Option<&'static [Cow<'static, str>]> {
     let table = &cycle.cache.table;
-    // Where its volume is being made it stays, as long as that node does. One that was there may be another's by now.
-    let chosen = waiting.node().filter(|_| waiting.is_made());
-    if let Some(chosen) = chosen.filter(|it| table.find(it).is_some()) {
-        return (chosen != node.name).then_some(NONE);
+    // A claim that is being provisioned sticks to its selected node while that node exists. A static volume that was picked
+    // earlier may have been bound to another claim since, so it is searched for again.
+    let selected_node = unbound.selected_node().filter(|_| unbound.is_dynamic());
+    if let Some(selected_node) = selected_node.filter(|it| table.find(it).is_some()) {
+        return (selected_node != node.name).then_some(NO_VOLUME_TO_BIND);
     }
-    let free = cycle.cache.volumes.free(node.labels);
-    let free = free.filter(|volume| !taken.iter().any(|it| std::ptr::eq(*it, *volume)));
-    match best(free, &waiting.claim, Some(node), false) {
+    let free = cycle
+        .cache
+        .volumes
+        .free(node.labels)
+        .filter(|volume| !taken.iter().any(|it| std::ptr::eq(*it, *volume)));
+    match best(free, &unbound.claim, Some(node), false) {
         Some(volume) => {
             taken.push(volume);
             None
         }
-        None if !waiting.can_be_made(node.labels) => Some(NONE),
-        None if waiting.is_refused_by(node.name) => Some(NO_SPACE),
-        None => (!cycle.cache.volumes.has_space(waiting, node.labels)).then_some(NO_SPACE),
+        None if !unbound.can_provision(node.labels) => Some(NO_VOLUME_TO_BIND),
+        None if unbound.has_failed_on(node.name) => Some(NOT_ENOUGH_STORAGE),
+        None => {
+            (!cycle.cache.volumes.has_capacity(unbound, node.labels)).then_some(NOT_ENOUGH_STORAGE)
+        }
     }
 }
 
@@ -62,12 +65,12 @@ impl Plugin for VolumeBinding {
         Scope::Cluster
     }
 
-    fn pre_filter(&self, cycle: &mut Cycle<'_>) -> Result<bool, String> {
-        cycle.claims = cycle.cache.volumes.needs(cycle.pod)?;
+    fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
+        cycle.claims = cycle.cache.volumes.pod_claims(cycle.pod)?;
         Ok(!cycle.claims.is_empty())
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let table = &cycle.cache.table;
         let empty = Labels::new();
         let node = NodeRef {
@@ -75,28 +78,32 @@ impl Plugin for VolumeBinding {
             labels: table.labels(slot).unwrap_or(&empty),
         };
         let mut taken = Vec::new();
-        for need in &cycle.claims {
-            let reason = match need {
-                Need::Bound(None) => GONE,
-                Need::Bound(Some(volume)) if !is_reachable(volume, node) => FAR,
-                Need::Bound(Some(_)) => continue,
-                Need::Waiting(waiting) => match lack(cycle, waiting, node, &mut taken) {
-                    Some(reason) => reason,
-                    None => continue,
-                },
+        for claim in &cycle.claims {
+            let reason = match claim {
+                VolumeClaim::Bound(None) => VOLUME_NOT_FOUND,
+                VolumeClaim::Bound(Some(volume)) if !is_reachable(volume, node) => {
+                    NODE_AFFINITY_CONFLICT
+                }
+                VolumeClaim::Bound(Some(_)) => continue,
+                VolumeClaim::Unbound(unbound) => {
+                    match binding_failure(cycle, unbound, node, &mut taken) {
+                        Some(reason) => reason,
+                        None => continue,
+                    }
+                }
             };
             return Err(Rejection::unresolvable(reason));
         }
         Ok(())
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        matches!(event, Event::Node | Event::Volume)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        matches!(event, ClusterEvent::Node | ClusterEvent::Volume)
     }
 
-    fn remedy(&self, cycle: &Cycle<'_>, _: usize) -> String {
+    fn remedy(&self, cycle: &CycleState<'_>, _: usize) -> String {
         format!(
-            "a volume for claim {} that the node reaches",
+            "a volume for claim {} that the node can access",
             cycle.pod.claims.join(", ")
         )
     }

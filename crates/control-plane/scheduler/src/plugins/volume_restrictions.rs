@@ -5,15 +5,14 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::Volume;
 
-use crate::framework::{Cycle, Event, Plugin, Rejection, Scope};
+use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 use crate::pod_info::PodInfo;
 
 const IN_USE: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod",
 )];
-const NO_DISK: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) had no available disk")];
+const DISK_CONFLICT: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) had no available disk")];
 
-/// The plugin.
 pub struct VolumeRestrictions;
 
 fn volumes(pod: &PodInfo) -> &[Volume] {
@@ -29,12 +28,12 @@ fn is_disk(volume: &Volume) -> bool {
         || volume.rbd.is_some()
 }
 
-/// Whether two volumes are one disk that both cannot have; all but EBS may be shared by readers.
+/// Whether two volumes are the same disk and cannot share it. All kinds except EBS can be shared read-only.
 fn conflict(one: &Volume, other: &Volume) -> bool {
-    let both_read = |one: Option<bool>, other: Option<bool>| one == Some(true) && one == other;
+    let both_read_only = |one: Option<bool>, other: Option<bool>| one == Some(true) && one == other;
     if let (Some(one), Some(other)) = (&one.gce_persistent_disk, &other.gce_persistent_disk)
         && one.pd_name == other.pd_name
-        && !both_read(one.read_only, other.read_only)
+        && !both_read_only(one.read_only, other.read_only)
     {
         return true;
     }
@@ -45,7 +44,7 @@ fn conflict(one: &Volume, other: &Volume) -> bool {
     }
     if let (Some(one), Some(other)) = (&one.iscsi, &other.iscsi)
         && one.iqn == other.iqn
-        && !both_read(one.read_only, other.read_only)
+        && !both_read_only(one.read_only, other.read_only)
     {
         return true;
     }
@@ -53,19 +52,21 @@ fn conflict(one: &Volume, other: &Volume) -> bool {
         let mut monitors = one.monitors.iter();
         return monitors.any(|it| other.monitors.contains(it))
             && (&one.pool, &one.image) == (&other.pool, &other.image)
-            && !both_read(one.read_only, other.read_only);
+            && !both_read_only(one.read_only, other.read_only);
     }
     false
 }
 
-/// Whether a claim that is one pod's at a time is another's.
-fn is_taken(cycle: &Cycle<'_>) -> bool {
+/// Whether another pod uses one of this pod's ReadWriteOncePod claims.
+fn is_claim_in_use(cycle: &CycleState<'_>) -> bool {
     let (cache, namespace) = (cycle.cache, cycle.pod.namespace());
     cycle.pod.claims.iter().any(|name| {
         let claim = cache.volumes.claim(namespace, name);
         let spec = claim.and_then(|claim| claim.spec.as_ref());
-        let modes = spec.into_iter().flat_map(|it| it.access_modes.iter());
-        let mut modes = modes.flatten();
+        let mut modes = spec
+            .into_iter()
+            .flat_map(|it| it.access_modes.iter())
+            .flatten();
         modes.any(|mode| mode == "ReadWriteOncePod") && cache.is_claimed(namespace, name)
     })
 }
@@ -79,30 +80,33 @@ impl Plugin for VolumeRestrictions {
         Scope::Cluster
     }
 
-    fn pre_filter(&self, cycle: &mut Cycle<'_>) -> Result<bool, String> {
-        Ok(volumes(cycle.pod).iter().any(is_disk) || is_taken(cycle))
+    fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
+        Ok(volumes(cycle.pod).iter().any(is_disk) || is_claim_in_use(cycle))
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let disks = || volumes(cycle.pod).iter().filter(|volume| is_disk(volume));
         let mut others = cycle.cache.pods_on(slot).flat_map(|pod| volumes(pod));
         if disks().next().is_some()
             && others.any(|other| disks().any(|volume| conflict(volume, other)))
         {
-            return Err(Rejection::resolvable(NO_DISK));
+            return Err(Rejection::resolvable(DISK_CONFLICT));
         }
-        if is_taken(cycle) {
+        if is_claim_in_use(cycle) {
             Err(Rejection::resolvable(IN_USE))
         } else {
             Ok(())
         }
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        matches!(event, Event::Node | Event::PodGone | Event::Volume)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        matches!(
+            event,
+            ClusterEvent::Node | ClusterEvent::PodReleased | ClusterEvent::Volume
+        )
     }
 
-    fn remedy(&self, _: &Cycle<'_>, _: usize) -> String {
-        "the pod that uses the volume has to end".into()
+    fn remedy(&self, _: &CycleState<'_>, _: usize) -> String {
+        "delete the pod that uses the volume".into()
     }
 }

@@ -2,16 +2,15 @@
 
 use std::borrow::Cow;
 
-use crate::framework::{Cycle, Event, Plugin, Rejection, Scope};
-use crate::volumes::Need;
+use crate::cache::volumes::VolumeClaim;
+use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 
-const ELSEWHERE: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) had no available volume zone")];
+const ZONE_CONFLICT: &[Cow<'static, str>] =
+    &[Cow::Borrowed("node(s) had no available volume zone")];
 
-/// The plugin.
 pub struct VolumeZone;
 
-/// Labels that a volume and its node must agree on, if the volume has them; each with the name that the node may have
-/// for it instead.
+/// Labels on which a volume and its node must agree if the volume has them, each with the key that the node may use instead.
 const TOPOLOGY: [(&str, &str); 4] = [
     (
         "failure-domain.beta.kubernetes.io/zone",
@@ -27,7 +26,7 @@ const TOPOLOGY: [(&str, &str); 4] = [
         "topology.kubernetes.io/region",
     ),
 ];
-/// Between the zones of a volume that is in several.
+/// Separates the zones of a multi-zone volume.
 const DELIMITER: &str = "__";
 
 impl Plugin for VolumeZone {
@@ -39,43 +38,46 @@ impl Plugin for VolumeZone {
         Scope::Cluster
     }
 
-    /// After VolumeBinding's, by the order of plugins.
-    fn pre_filter(&self, cycle: &mut Cycle<'_>) -> Result<bool, String> {
-        let labeled = |need: &Need| match need {
-            Need::Bound(Some(volume)) => volume.metadata.labels.is_some(),
+    /// Uses the state of VolumeBinding, which runs earlier.
+    fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
+        let labeled = |claim: &VolumeClaim| match claim {
+            VolumeClaim::Bound(Some(volume)) => volume.metadata.labels.is_some(),
             _ => false,
         };
         Ok(cycle.claims.iter().any(labeled))
     }
 
-    fn filter(&self, cycle: &Cycle<'_>, slot: usize) -> Result<(), Rejection> {
+    fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let Some(labels) = cycle.cache.table.labels(slot) else {
             return Ok(());
         };
         if !TOPOLOGY.iter().any(|(key, _)| labels.contains_key(*key)) {
             return Ok(()); // a cluster without zones
         }
-        for need in &cycle.claims {
-            let Need::Bound(Some(volume)) = need else {
+        for claim in &cycle.claims {
+            let VolumeClaim::Bound(Some(volume)) = claim else {
                 continue;
             };
             for (key, alias) in TOPOLOGY {
-                let of_volume = volume.metadata.labels.as_ref().and_then(|it| it.get(key));
-                let Some(wanted) = of_volume else { continue };
-                let has = labels.get(key).or_else(|| labels.get(alias));
-                if !has.is_some_and(|has| wanted.split(DELIMITER).any(|zone| zone == has)) {
-                    return Err(Rejection::unresolvable(ELSEWHERE));
+                let volume_zones = volume.metadata.labels.as_ref().and_then(|it| it.get(key));
+                let Some(volume_zones) = volume_zones else {
+                    continue;
+                };
+                let node_zone = labels.get(key).or_else(|| labels.get(alias));
+                if !node_zone.is_some_and(|zone| volume_zones.split(DELIMITER).any(|it| it == zone))
+                {
+                    return Err(Rejection::unresolvable(ZONE_CONFLICT));
                 }
             }
         }
         Ok(())
     }
 
-    fn woken_by(&self, event: Event) -> bool {
-        matches!(event, Event::Node | Event::Volume)
+    fn requeues_on(&self, event: ClusterEvent) -> bool {
+        matches!(event, ClusterEvent::Node | ClusterEvent::Volume)
     }
 
-    fn remedy(&self, _: &Cycle<'_>, _: usize) -> String {
-        "the zone of the pod's volumes".into()
+    fn remedy(&self, _: &CycleState<'_>, _: usize) -> String {
+        "the same zone as the pod's volumes".into()
     }
 }

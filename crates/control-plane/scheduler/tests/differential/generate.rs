@@ -1,4 +1,4 @@
-//! Random nodes, pods, claims and volumes: few names and few values, so that rules meet.
+//! Generates random nodes, pods, claims and volumes. Names and values come from small sets, so that constraints often interact.
 
 use kontiki_base::random::{Random as _, SeededRandom};
 use serde_json::{Value, json};
@@ -7,9 +7,9 @@ pub const ZONE: &str = "topology.kubernetes.io/zone";
 pub const HOST: &str = "kubernetes.io/hostname";
 pub const CLASS: &str = "later";
 
-pub struct Dice(SeededRandom);
+pub struct Generator(SeededRandom);
 
-impl Dice {
+impl Generator {
     pub fn new(seed: u64) -> Self {
         Self(SeededRandom::new(seed))
     }
@@ -179,7 +179,7 @@ impl Dice {
         pod
     }
 
-    /// A claim, and its volume if it is bound.
+    /// Returns a claim and, if it is bound, its volume.
     pub fn claim(&self, name: &str) -> (Value, Option<Value>) {
         let mode = self.pick(&["ReadWriteOnce", "ReadWriteOncePod"]);
         let mut claim = json!({

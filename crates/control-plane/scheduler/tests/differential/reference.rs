@@ -1,21 +1,20 @@
-//! The rules of the filters as the documentation has them: all pods and nodes looked at each time, nothing kept.
+//! A naive reference implementation of the filters. It follows the Kubernetes documentation and caches nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// A cluster, object by object.
 #[derive(Default)]
-pub struct World {
+pub struct Reference {
     pub nodes: BTreeMap<String, Value>,
     /// Labels of namespaces.
     pub namespaces: BTreeMap<String, Value>,
-    /// Pods with the node that they are on.
+    /// Each pod with the name of its node.
     pub pods: BTreeMap<String, (Value, String)>,
     /// Claims of the namespace `a`, by name.
     pub claims: BTreeMap<String, Value>,
     pub volumes: BTreeMap<String, Value>,
-    /// How many volumes a node takes.
+    /// The maximum number of attached volumes per node.
     pub limits: BTreeMap<String, i64>,
 }
 
@@ -31,7 +30,7 @@ fn requirement(it: &Value, value: Option<&str>) -> bool {
     let values = list(&it["values"]);
     let listed = value.is_some_and(|value| values.iter().any(|one| text(one) == value));
     let number = |text: &str| text.parse::<i64>().ok();
-    let pair = value
+    let operands = value
         .and_then(number)
         .zip(values.first().and_then(|it| number(text(it))));
     match text(&it["operator"]) {
@@ -39,16 +38,15 @@ fn requirement(it: &Value, value: Option<&str>) -> bool {
         "NotIn" => !listed,
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
-        "Gt" => pair.is_some_and(|(has, asked)| has > asked),
-        "Lt" => pair.is_some_and(|(has, asked)| has < asked),
+        "Gt" => operands.is_some_and(|(actual, bound)| actual > bound),
+        "Lt" => operands.is_some_and(|(actual, bound)| actual < bound),
         other => panic!("operator {other}"),
     }
 }
 
 /// An absent selector selects nothing, an empty one everything.
 fn selects(selector: &Value, labels: &Value) -> bool {
-    let pairs = selector["matchLabels"].as_object();
-    let mut pairs = pairs.into_iter().flatten();
+    let mut pairs = selector["matchLabels"].as_object().into_iter().flatten();
     selector.is_object()
         && pairs.all(|(key, value)| &labels[key] == value)
         && list(&selector["matchExpressions"])
@@ -66,16 +64,19 @@ fn tolerates(pod: &Value, taint: &Value) -> bool {
     })
 }
 
-fn taints_allow(pod: &Value, node: &Value) -> bool {
-    let taints = list(&node["spec"]["taints"]).iter();
-    let mut hard = taints.filter(|taint| taint["effect"] != "PreferNoSchedule");
+fn tolerates_taints(pod: &Value, node: &Value) -> bool {
+    let mut hard = list(&node["spec"]["taints"])
+        .iter()
+        .filter(|taint| taint["effect"] != "PreferNoSchedule");
     hard.all(|taint| tolerates(pod, taint))
 }
 
-fn is_admitted(pod: &Value, node: &Value) -> bool {
+fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
     let labels = &node["metadata"]["labels"];
-    let selector = pod["spec"]["nodeSelector"].as_object();
-    let mut selector = selector.into_iter().flatten();
+    let mut selector = pod["spec"]["nodeSelector"]
+        .as_object()
+        .into_iter()
+        .flatten();
     let required = &pod["spec"]["affinity"]["nodeAffinity"];
     let required = &required["requiredDuringSchedulingIgnoredDuringExecution"];
     selector.all(|(key, value)| &labels[key] == value)
@@ -104,25 +105,26 @@ fn milli(quantity: &Value) -> i64 {
     }
 }
 
-/// CPU of containers and sidecars together, or of the worst moment before they run.
+/// A pod's effective CPU request: that of its containers and sidecars, or the peak during initialization if that is higher.
 fn cpu(pod: &Value) -> i64 {
-    let of = |container: &Value| milli(&container["resources"]["requests"]["cpu"]);
-    let mut running: i64 = list(&pod["spec"]["containers"]).iter().map(of).sum();
-    let (mut sidecars, mut worst) = (0, 0);
+    let request = |container: &Value| milli(&container["resources"]["requests"]["cpu"]);
+    let mut running: i64 = list(&pod["spec"]["containers"]).iter().map(request).sum();
+    let (mut sidecars, mut peak) = (0, 0);
     for container in list(&pod["spec"]["initContainers"]) {
-        worst = worst.max(sidecars + of(container));
+        peak = peak.max(sidecars + request(container));
         if container["restartPolicy"] == "Always" {
-            sidecars += of(container);
+            sidecars += request(container);
         }
     }
     running += sidecars;
-    running.max(worst) + milli(&pod["spec"]["overhead"]["cpu"])
+    running.max(peak) + milli(&pod["spec"]["overhead"]["cpu"])
 }
 
 fn ports(pod: &Value) -> Vec<(&Value, &str)> {
-    let containers = list(&pod["spec"]["containers"]).iter();
-    let ports = containers.flat_map(|container| list(&container["ports"]));
-    let ports = ports.filter(|port| !port["hostPort"].is_null());
+    let ports = list(&pod["spec"]["containers"])
+        .iter()
+        .flat_map(|container| list(&container["ports"]))
+        .filter(|port| !port["hostPort"].is_null());
     ports
         .map(|port| {
             (
@@ -134,29 +136,31 @@ fn ports(pod: &Value) -> Vec<(&Value, &str)> {
 }
 
 fn claims(pod: &Value) -> impl Iterator<Item = &str> {
-    let volumes = list(&pod["spec"]["volumes"]).iter();
-    volumes.map(|volume| text(&volume["persistentVolumeClaim"]["claimName"]))
+    list(&pod["spec"]["volumes"])
+        .iter()
+        .map(|volume| text(&volume["persistentVolumeClaim"]["claimName"]))
 }
 
-impl World {
-    fn on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Value> {
-        let pods = self.pods.values().filter(move |(_, on)| on == node);
+impl Reference {
+    fn pods_on<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a Value> {
+        let pods = self.pods.values().filter(move |(_, name)| name == node);
         pods.map(|(pod, _)| pod)
     }
 
-    /// Pods with the node that they are on, where that is known.
+    /// Each pod whose node exists, with that node.
     fn placed(&self) -> impl Iterator<Item = (&Value, &Value)> {
-        let pods = self.pods.values();
-        pods.filter_map(|(pod, on)| Some((pod, self.nodes.get(on)?)))
+        self.pods
+            .values()
+            .filter_map(|(pod, other_node)| Some((pod, self.nodes.get(other_node)?)))
     }
 
-    /// Whether no node will do, whatever it is like.
-    pub fn is_hopeless(&self, pod: &Value) -> bool {
+    /// Whether the pod must be rejected regardless of the node.
+    pub fn fails_pre_filter(&self, pod: &Value) -> bool {
         claims(pod).any(|name| !self.claims.contains_key(name))
     }
 
-    /// The filters that refuse a node.
-    pub fn refusals(&self, pod: &Value, name: &str) -> BTreeSet<&'static str> {
+    /// The names of the plugins that reject a node.
+    pub fn failed_filters(&self, pod: &Value, name: &str) -> BTreeSet<&'static str> {
         let node = &self.nodes[name];
         let cordon =
             serde_json::json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"});
@@ -165,15 +169,15 @@ impl World {
                 "NodeUnschedulable",
                 node["spec"]["unschedulable"] != true || tolerates(pod, &cordon),
             ),
-            ("TaintToleration", taints_allow(pod, node)),
-            ("NodeAffinity", is_admitted(pod, node)),
-            ("NodePorts", self.has_ports(pod, name)),
-            ("NodeResourcesFit", self.has_room(pod, name)),
-            ("VolumeRestrictions", self.is_alone(pod)),
-            ("NodeVolumeLimits", self.attaches(pod, name)),
-            ("VolumeBinding", self.has_volumes(pod, node)),
-            ("PodTopologySpread", self.is_even(pod, node)),
-            ("InterPodAffinity", self.is_good_company(pod, node)),
+            ("TaintToleration", tolerates_taints(pod, node)),
+            ("NodeAffinity", matches_node_affinity(pod, node)),
+            ("NodePorts", self.has_free_ports(pod, name)),
+            ("NodeResourcesFit", self.has_resources(pod, name)),
+            ("VolumeRestrictions", self.has_exclusive_claims(pod)),
+            ("NodeVolumeLimits", self.within_volume_limit(pod, name)),
+            ("VolumeBinding", self.can_access_volumes(pod, node)),
+            ("PodTopologySpread", self.satisfies_spread(pod, node)),
+            ("InterPodAffinity", self.satisfies_pod_affinity(pod, node)),
         ];
         all.into_iter()
             .filter(|(_, admits)| !admits)
@@ -181,23 +185,24 @@ impl World {
             .collect()
     }
 
-    fn has_ports(&self, pod: &Value, node: &str) -> bool {
-        let used: Vec<_> = self.on(node).flat_map(ports).collect();
+    fn has_free_ports(&self, pod: &Value, node: &str) -> bool {
+        let used: Vec<_> = self.pods_on(node).flat_map(ports).collect();
         let any = "0.0.0.0";
         ports(pod).iter().all(|(port, ip)| {
-            used.iter()
-                .all(|(other, at)| other != port || (at != ip && *at != any && *ip != any))
+            used.iter().all(|(other, other_ip)| {
+                other != port || (other_ip != ip && *other_ip != any && *ip != any)
+            })
         })
     }
 
-    fn has_room(&self, pod: &Value, node: &str) -> bool {
+    fn has_resources(&self, pod: &Value, node: &str) -> bool {
         let all = &self.nodes[node]["status"]["allocatable"];
-        let used: i64 = self.on(node).map(cpu).sum();
+        let used: i64 = self.pods_on(node).map(cpu).sum();
         (cpu(pod) == 0 || used + cpu(pod) <= milli(&all["cpu"]))
-            && ((self.on(node).count() + 1) as i64) * 1000 <= milli(&all["pods"])
+            && ((self.pods_on(node).count() + 1) as i64) * 1000 <= milli(&all["pods"])
     }
 
-    fn is_alone(&self, pod: &Value) -> bool {
+    fn has_exclusive_claims(&self, pod: &Value) -> bool {
         claims(pod).all(|name| {
             let modes = list(&self.claims[name]["spec"]["accessModes"]);
             let mut pods = self.pods.values();
@@ -206,15 +211,15 @@ impl World {
         })
     }
 
-    fn attaches(&self, pod: &Value, node: &str) -> bool {
-        let there: BTreeSet<&str> = self.on(node).flat_map(claims).collect();
-        let all: BTreeSet<&str> = there.iter().copied().chain(claims(pod)).collect();
+    fn within_volume_limit(&self, pod: &Value, node: &str) -> bool {
+        let attached: BTreeSet<&str> = self.pods_on(node).flat_map(claims).collect();
+        let all: BTreeSet<&str> = attached.iter().copied().chain(claims(pod)).collect();
         let limit = self.limits.get(node).copied().unwrap_or(i64::MAX);
-        all.len() == there.len() || all.len() as i64 <= limit
+        all.len() == attached.len() || all.len() as i64 <= limit
     }
 
-    /// Bound claims have a volume that may say where it can be reached; others are served anywhere.
-    fn has_volumes(&self, pod: &Value, node: &Value) -> bool {
+    /// The volume of a bound claim may have a node affinity. Unbound claims can be provisioned on any node.
+    fn can_access_volumes(&self, pod: &Value, node: &Value) -> bool {
         claims(pod).all(|name| {
             let volume = text(&self.claims[name]["spec"]["volumeName"]);
             let required = self
@@ -230,9 +235,9 @@ impl World {
         })
     }
 
-    fn is_even(&self, pod: &Value, node: &Value) -> bool {
-        let constraints = list(&pod["spec"]["topologySpreadConstraints"]).iter();
-        let hard: Vec<_> = constraints
+    fn satisfies_spread(&self, pod: &Value, node: &Value) -> bool {
+        let hard: Vec<_> = list(&pod["spec"]["topologySpreadConstraints"])
+            .iter()
             .filter(|it| it["whenUnsatisfiable"] == "DoNotSchedule")
             .collect();
         let domain = |it: &Value, node: &Value| {
@@ -242,38 +247,40 @@ impl World {
         hard.iter().all(|constraint| {
             let selected = |other: &Value| {
                 let keys = list(&constraint["matchLabelKeys"]).iter().map(text);
-                let (own, its) = (&pod["metadata"]["labels"], &other["metadata"]["labels"]);
-                selects(&constraint["labelSelector"], its)
+                let (own_labels, other_labels) =
+                    (&pod["metadata"]["labels"], &other["metadata"]["labels"]);
+                selects(&constraint["labelSelector"], other_labels)
                     && keys
                         .clone()
-                        .filter(|key| own[key].is_string())
-                        .all(|key| own[key] == its[key])
+                        .filter(|key| own_labels[key].is_string())
+                        .all(|key| own_labels[key] == other_labels[key])
             };
             let counts = |node: &Value| {
                 hard.iter().all(|it| domain(it, node).is_some())
-                    && (constraint["nodeAffinityPolicy"] == "Ignore" || is_admitted(pod, node))
-                    && (constraint["nodeTaintsPolicy"] != "Honor" || taints_allow(pod, node))
+                    && (constraint["nodeAffinityPolicy"] == "Ignore"
+                        || matches_node_affinity(pod, node))
+                    && (constraint["nodeTaintsPolicy"] != "Honor" || tolerates_taints(pod, node))
             };
             let mut pods: BTreeMap<Option<String>, i64> = BTreeMap::new();
             for node in self.nodes.values().filter(|node| counts(node)) {
                 pods.entry(domain(constraint, node)).or_default();
             }
-            for (other, on) in self.placed().filter(|(_, on)| counts(on)) {
+            for (other, other_node) in self.placed().filter(|(_, other_node)| counts(other_node)) {
                 let counted = other["metadata"]["namespace"] == pod["metadata"]["namespace"]
                     && other["metadata"]["deletionTimestamp"].is_null()
                     && selected(other);
-                *pods.entry(domain(constraint, on)).or_default() += i64::from(counted);
+                *pods.entry(domain(constraint, other_node)).or_default() += i64::from(counted);
             }
             let enough = pods.len() as i64 >= constraint["minDomains"].as_i64().unwrap_or(1);
-            let least = pods.values().min().copied().filter(|_| enough).unwrap_or(0);
-            let here = domain(constraint, node);
-            let after = pods.get(&here).copied().unwrap_or(0) + i64::from(selected(pod));
-            here.is_some() && after - least <= constraint["maxSkew"].as_i64().unwrap()
+            let min_count = pods.values().min().copied().filter(|_| enough).unwrap_or(0);
+            let node_domain = domain(constraint, node);
+            let after = pods.get(&node_domain).copied().unwrap_or(0) + i64::from(selected(pod));
+            node_domain.is_some() && after - min_count <= constraint["maxSkew"].as_i64().unwrap()
         })
     }
 
-    /// Whether a term of `owner` is about `other`.
-    fn is_about(&self, term: &Value, owner: &Value, other: &Value) -> bool {
+    /// Whether an affinity term of the pod `owner` matches the pod `other`.
+    fn term_matches(&self, term: &Value, owner: &Value, other: &Value) -> bool {
         let namespace = &other["metadata"]["namespace"];
         let (names, by_label) = (list(&term["namespaces"]), &term["namespaceSelector"]);
         let in_namespace = if names.is_empty() && by_label.is_null() {
@@ -281,22 +288,24 @@ impl World {
         } else {
             names.contains(namespace) || selects(by_label, &self.namespaces[text(namespace)])
         };
-        let (own, its) = (&owner["metadata"]["labels"], &other["metadata"]["labels"]);
+        let (own_labels, other_labels) =
+            (&owner["metadata"]["labels"], &other["metadata"]["labels"]);
         let keys = |name: &str| {
             let keys = list(&term[name]).iter().map(text);
-            keys.filter(|key| own[key].is_string()).collect::<Vec<_>>()
+            keys.filter(|key| own_labels[key].is_string())
+                .collect::<Vec<_>>()
         };
         in_namespace
-            && selects(&term["labelSelector"], its)
+            && selects(&term["labelSelector"], other_labels)
             && keys("matchLabelKeys")
                 .iter()
-                .all(|key| own[key] == its[key])
+                .all(|key| own_labels[key] == other_labels[key])
             && keys("mismatchLabelKeys")
                 .iter()
-                .all(|key| own[key] != its[key])
+                .all(|key| own_labels[key] != other_labels[key])
     }
 
-    fn is_good_company(&self, pod: &Value, node: &Value) -> bool {
+    fn satisfies_pod_affinity(&self, pod: &Value, node: &Value) -> bool {
         let terms = |pod: &Value, rule: &str| {
             let rules = &pod["spec"]["affinity"][rule];
             list(&rules["requiredDuringSchedulingIgnoredDuringExecution"]).to_vec()
@@ -305,34 +314,45 @@ impl World {
             let value = node["metadata"]["labels"][text(&term["topologyKey"])].as_str();
             value.map(str::to_owned)
         };
-        let together = |term: &Value, on: &Value| {
-            domain(term, node).is_some() && domain(term, node) == domain(term, on)
+        let same_domain = |term: &Value, other_node: &Value| {
+            domain(term, node).is_some() && domain(term, node) == domain(term, other_node)
         };
-        let avoided = terms(pod, "podAntiAffinity").iter().any(|term| {
+        let violates_own = terms(pod, "podAntiAffinity").iter().any(|term| {
             let mut placed = self.placed();
-            placed.any(|(other, on)| self.is_about(term, pod, other) && together(term, on))
+            placed.any(|(other, other_node)| {
+                self.term_matches(term, pod, other) && same_domain(term, other_node)
+            })
         });
-        let avoids = self.placed().any(|(other, on)| {
+        let violates_existing = self.placed().any(|(other, other_node)| {
             let terms = terms(other, "podAntiAffinity");
             terms
                 .iter()
-                .any(|term| self.is_about(term, other, pod) && together(term, on))
+                .any(|term| self.term_matches(term, other, pod) && same_domain(term, other_node))
         });
-        let wanted = terms(pod, "podAffinity");
-        let is_friend = |other: &Value| wanted.iter().all(|term| self.is_about(term, pod, other));
-        let friends: Vec<_> = self
+        let affinity = terms(pod, "podAffinity");
+        let matches_affinity = |other: &Value| {
+            affinity
+                .iter()
+                .all(|term| self.term_matches(term, pod, other))
+        };
+        let peers: Vec<_> = self
             .placed()
-            .filter(|(other, _)| is_friend(other))
+            .filter(|(other, _)| matches_affinity(other))
             .collect();
-        let near = wanted
-            .iter()
-            .all(|term| friends.iter().any(|(_, on)| together(term, on)));
-        // The first of a kind that wants to be among its own may go anywhere that has the labels.
-        let counted =
-            |(_, on): &(&Value, &Value)| wanted.iter().any(|term| domain(term, on).is_some());
-        let first = !friends.iter().any(counted)
-            && is_friend(pod)
-            && wanted.iter().all(|term| domain(term, node).is_some());
-        !avoided && !avoids && (wanted.is_empty() || near || first)
+        let has_peer_in_domain = affinity.iter().all(|term| {
+            peers
+                .iter()
+                .any(|(_, other_node)| same_domain(term, other_node))
+        });
+        // The first pod of a group with affinity to itself may go to any node that has the topology labels.
+        let counted = |(_, other_node): &(&Value, &Value)| {
+            affinity
+                .iter()
+                .any(|term| domain(term, other_node).is_some())
+        };
+        let first = !peers.iter().any(counted)
+            && matches_affinity(pod)
+            && affinity.iter().all(|term| domain(term, node).is_some());
+        !violates_own && !violates_existing && (affinity.is_empty() || has_peer_in_domain || first)
     }
 }

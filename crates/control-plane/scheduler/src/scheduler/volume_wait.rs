@@ -1,22 +1,24 @@
 //! Pods that are waiting for their volumes. A node is chosen first, so that the volumes can be created for it; its resources
 //! stay reserved meanwhile.
 
-use crate::cache::Asked;
-use crate::decide::{Decision, pod_ref};
-use crate::framework::{Cycle, Plugin as _};
+use crate::cache::CounterLookups;
+use crate::cache::volumes::VolumeClaim;
+use crate::framework::profile::Profile;
+use crate::framework::{CycleState, Plugin as _};
 use crate::plugins::volume_binding::VolumeBinding;
-use crate::profile::Profile;
 use crate::scheduler::Scheduler;
-use crate::volumes::Need;
+use crate::scheduler::schedule_one::{Decision, pod_ref};
 
 impl Scheduler {
-    /// The claims of a pod that was decided for know its node. Once they have their volumes, `with_volumes` tells.
+    /// Holds back the binding of an assumed pod whose claims have a selected node, until its volumes are bound.
     pub fn wait_for_volumes(&mut self, uid: &str) {
         self.waiting.insert(uid.into());
         self.volumes_changed = true;
     }
 
-    /// Pods that waited for their volumes and have them now. Who can no longer have them on its node looks for another.
+    /// Returns the bindings of waiting pods whose volumes are now ready. Pods that can no longer get their volumes on the
+    /// selected node are requeued.
+    #[deprecated = "with_volumes=>take_ready_bindings later 7703"]
     pub fn with_volumes(&mut self, now_ms: u64) -> Vec<Decision> {
         let mut ready = Vec::new();
         if !std::mem::take(&mut self.volumes_changed) {
@@ -32,13 +34,13 @@ impl Scheduler {
         ready
     }
 
-    /// Takes a pod that waits for its volumes from its node. Whether it was such a one.
-    pub(crate) fn give_way(&mut self, uid: &str, now_ms: u64) -> bool {
-        let waits = self.waiting.remove(uid);
-        if waits {
+    /// Releases a pod's node if the pod is still waiting for its volumes, and returns whether it was.
+    pub(crate) fn release_if_waiting(&mut self, uid: &str, now_ms: u64) -> bool {
+        let was_waiting = self.waiting.remove(uid);
+        if was_waiting {
             self.bind_failed(uid, now_ms);
         }
-        waits
+        was_waiting
     }
 
     fn binding(&self, uid: &str) -> Option<Decision> {
@@ -49,24 +51,26 @@ impl Scheduler {
         })
     }
 
-    /// Whether a pod has all of its volumes; none if it cannot have them on its node.
+    /// Whether all of a pod's volumes are bound. `None` if the pod cannot get them on its node.
     fn has_volumes(&self, uid: &str) -> Option<bool> {
         let (pod, node) = (self.cache.pod(uid)?, self.cache.node_of(uid)?);
         let slot = self.cache.table.find(node)?;
         self.cache.table.nodes[slot].as_ref()?;
-        let (asked, profile) = (Asked::default(), Profile::default());
-        let mut cycle = Cycle::new(&self.cache, pod, &asked, &profile);
+        let (lookups, profile) = (CounterLookups::default(), Profile::default());
+        let mut cycle = CycleState::new(&self.cache, pod, &lookups, &profile);
         VolumeBinding.pre_filter(&mut cycle).ok()?;
         let mut claims = cycle.claims.iter();
-        if claims.any(|it| matches!(it, Need::Bound(None))) {
-            return Some(false); // the volume is so new that only its claim is known
+        if claims.any(|it| matches!(it, VolumeClaim::Bound(None))) {
+            return Some(false); // the claim's update was observed before its new volume
         }
         VolumeBinding.filter(&cycle, slot).ok()?;
         let mut has_all = true;
-        for need in &cycle.claims {
-            if let Need::Waiting(waiting) = need {
+        for claim in &cycle.claims {
+            if let VolumeClaim::Unbound(unbound) = claim {
                 // The provisioner may have removed the node from the claim.
-                waiting.node().filter(|chosen| *chosen == node)?;
+                unbound
+                    .selected_node()
+                    .filter(|selected| *selected == node)?;
                 has_all = false;
             }
         }

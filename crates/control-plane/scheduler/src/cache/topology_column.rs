@@ -1,21 +1,20 @@
-//! The values of a topology label on all nodes, as numbers. Affinity and spreading compare them.
+//! Topology domains: the value of one topology label on every node, interned as an integer id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// No value of the label.
+/// Domain id of a node that lacks the label.
 pub const NO_DOMAIN: u32 = u32::MAX;
 
-/// The id of the label's value per slot.
+/// The topology domain of each node, for one topology key.
 #[derive(Debug)]
-pub struct Column {
-    /// The label.
+pub struct TopologyColumn {
     pub key: Arc<str>,
-    /// Value id per slot, or `NO_DOMAIN`.
+    /// Domain id per slot, or `NO_DOMAIN`.
     pub ids: Vec<u32>,
-    /// Nodes by value id; 0 for an id that waits to be given again.
+    /// Number of nodes per domain id. An id with 0 nodes is free for reuse.
     pub sizes: Vec<u32>,
-    /// Changes whenever a node with pods gets another value, because sums by value must then be computed again.
+    /// Increases whenever a node with pods changes its domain, which invalidates pod counts per domain.
     pub version: u64,
     values: BTreeMap<Arc<str>, u32>,
     names: Vec<Arc<str>>,
@@ -23,8 +22,7 @@ pub struct Column {
     n_labeled: usize,
 }
 
-impl Column {
-    /// Without any node.
+impl TopologyColumn {
     pub fn new(key: Arc<str>) -> Self {
         Self {
             key,
@@ -38,8 +36,8 @@ impl Column {
         }
     }
 
-    /// Ids lie below this.
-    pub fn n_values(&self) -> usize {
+    /// The exclusive upper bound of domain ids.
+    pub fn n_domain_ids(&self) -> usize {
         self.sizes.len()
     }
 
@@ -48,7 +46,7 @@ impl Column {
         self.n_labeled == n_nodes
     }
 
-    /// Sets the value of a slot's node, on which there are pods or none.
+    /// Sets the label value of the node in `slot`.
     pub fn set(&mut self, slot: usize, value: Option<&String>, has_pods: bool) {
         if self.ids.len() <= slot {
             self.ids.resize(slot + 1, NO_DOMAIN);
@@ -63,7 +61,7 @@ impl Column {
             self.n_labeled += 1;
         }
         if old != NO_DOMAIN {
-            self.leave(old);
+            self.release(old);
         }
         self.ids[slot] = new;
         self.version += u64::from(has_pods);
@@ -84,7 +82,7 @@ impl Column {
         id
     }
 
-    fn leave(&mut self, id: u32) {
+    fn release(&mut self, id: u32) {
         self.n_labeled -= 1;
         self.sizes[id as usize] -= 1;
         if self.sizes[id as usize] == 0 {
@@ -99,8 +97,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_given_again_and_moved_pods_are_noted() {
-        let mut column = Column::new("zone".into());
+    fn ids_are_reused_and_moving_pods_bumps_the_version() {
+        let mut column = TopologyColumn::new("zone".into());
         let (a, b) = ("a".to_owned(), "b".to_owned());
         column.set(0, Some(&a), false);
         column.set(1, Some(&a), false);
@@ -110,7 +108,7 @@ mod tests {
         column.set(0, None, false);
         assert!(!column.is_complete(2));
         column.set(0, Some(&"c".to_owned()), false);
-        assert_eq!((&*column.ids, column.n_values()), (&[0, 1][..], 2));
+        assert_eq!((&*column.ids, column.n_domain_ids()), (&[0, 1][..], 2));
         assert!(column.is_complete(2));
     }
 }

@@ -1,6 +1,6 @@
-//! Devices: what drivers offer (ResourceSlices), their classes (DeviceClasses), and who uses them (ResourceClaims).
+//! Dynamic resource allocation: the cache of ResourceSlices, DeviceClasses and ResourceClaims.
 //!
-//! `allocate` finds devices for claims on a node; `selector` asks whether a device is one of those wanted.
+//! `allocate` picks devices for claims on a node, and `selector` evaluates CEL device selectors.
 
 mod allocate;
 mod selector;
@@ -22,85 +22,84 @@ use crate::pod_info::PodInfo;
 /// Driver, pool and name of a device.
 pub type DeviceId = (String, String, String);
 
-/// All that is known.
 #[derive(Debug, Default)]
 pub struct Devices {
     slices: BTreeMap<String, Arc<ResourceSlice>>,
-    /// The slices as searches read them, sorted when one first asks.
-    offers: OnceLock<Offers>,
-    classes: BTreeMap<String, Class>,
+    /// An index of `slices`, built on first use after a change.
+    slices_by_node: OnceLock<SlicesByNode>,
+    classes: BTreeMap<String, ParsedClass>,
     claims: BTreeMap<(String, String), Arc<Claim>>,
     /// Devices of claims whose allocation has not been stored yet.
-    assumed: BTreeMap<(String, String), Assumed>,
+    assumed: BTreeMap<(String, String), AssumedAllocation>,
 }
 
-/// Slices by the node that they are of, "" for those of several.
-type Offers = BTreeMap<String, Vec<Offer>>;
+/// Slices by node name. Slices that several nodes can access are under the empty name.
+type SlicesByNode = BTreeMap<String, Vec<PoolSlice>>;
 
-/// A slice of the newest state of its pool.
+/// A slice of its pool's latest generation.
 #[derive(Debug)]
-struct Offer {
+struct PoolSlice {
     slice: Arc<ResourceSlice>,
-    /// All slices of the pool are there; if not, its driver is replacing them.
-    is_whole: bool,
+    /// Whether all slices of the pool exist. If not, the driver is updating the pool.
+    is_pool_complete: bool,
 }
 
-/// A kind of device.
+/// A DeviceClass with compiled selectors.
 #[derive(Debug)]
-pub struct Class {
+pub struct ParsedClass {
     object: Arc<DeviceClass>,
     selectors: Vec<Selector>,
 }
 
-/// A claim with its requests as the search reads them.
+/// A ResourceClaim with parsed requests.
 #[derive(Debug)]
 pub struct Claim {
-    /// The object.
     pub object: Arc<ResourceClaim>,
     requests: Vec<Request>,
 }
 
-/// A request: one of its choices, the first that can be met.
+/// A device request. The first of its alternatives that can be satisfied is used.
 #[derive(Debug)]
 struct Request {
-    choices: Vec<Choice>,
+    alternatives: Vec<Alternative>,
 }
 
 #[derive(Debug)]
-struct Choice {
+struct Alternative {
     /// `request` or `request/subrequest`.
     name: String,
     class: String,
     selectors: Vec<Selector>,
-    /// How many; none for all that there are.
+    /// Number of devices. `None` requests all matching devices.
     count: Option<usize>,
-    /// It looks at devices and takes them from nobody.
+    /// Whether this is admin access, which does not take devices away from other claims.
     is_admin: bool,
 }
 
 #[derive(Debug)]
-struct Assumed {
+struct AssumedAllocation {
     pod_uid: Arc<str>,
     devices: Vec<DeviceId>,
 }
 
-/// What a pod's claims ask of a node.
+/// The ResourceClaims of a pending pod.
 #[derive(Debug, Default)]
-pub struct Needs {
-    /// Claims that have devices already, perhaps on some nodes only.
-    pub given: Vec<Arc<Claim>>,
-    /// Claims that are yet to get some.
-    pub open: Vec<Arc<Claim>>,
-    /// Devices that others have.
+pub struct PodResourceClaims {
+    /// Claims that are already allocated, which may restrict the pod to certain nodes.
+    pub allocated: Vec<Arc<Claim>>,
+    /// Claims that still need an allocation.
+    pub pending: Vec<Arc<Claim>>,
+    /// Devices that are allocated to other claims.
     pub taken: BTreeSet<DeviceId>,
 }
 
-/// What is to be written of a claim when its pod is bound.
+/// An update of a ResourceClaim that must be stored together with its pod's binding.
 #[derive(Debug, Clone, PartialEq)]
+#[deprecated = "Grant=>ClaimUpdate later 7701"]
 pub struct Grant {
-    /// The claim's name; it is in the pod's namespace.
+    /// The name of the claim, in the pod's namespace.
     pub claim: String,
-    /// What it gets; none where it has its devices already.
+    /// The new allocation. `None` if the claim is already allocated and only has to be reserved for the pod.
     pub allocation: Option<AllocationResult>,
 }
 
@@ -111,7 +110,7 @@ impl Claim {
             .into_iter()
             .flat_map(|it| it.requests.iter().flatten());
         let requests = requests.map(|request| Request {
-            choices: choices(request),
+            alternatives: alternatives(request),
         });
         Self {
             requests: requests.collect(),
@@ -119,7 +118,7 @@ impl Claim {
         }
     }
 
-    /// The nodes on which its devices can be reached; none for all.
+    /// Selects the nodes that can access the allocated devices. `None` means all nodes.
     pub fn nodes(&self) -> Option<&NodeSelector> {
         self.allocation()?.node_selector.as_ref()
     }
@@ -129,93 +128,93 @@ impl Claim {
     }
 }
 
-fn choices(request: &DeviceRequest) -> Vec<Choice> {
+fn alternatives(request: &DeviceRequest) -> Vec<Alternative> {
     let count = |mode: &Option<String>, count: Option<i64>| match mode.as_deref() {
         Some("All") => None,
         _ => Some(usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX)),
     };
     if let Some(exactly) = &request.exactly {
-        return vec![Choice {
+        return vec![Alternative {
             name: request.name.clone(),
             class: exactly.device_class_name.clone(),
-            selectors: Selector::all(exactly.selectors.as_deref()),
+            selectors: Selector::compile_all(exactly.selectors.as_deref()),
             count: count(&exactly.allocation_mode, exactly.count),
             is_admin: exactly.admin_access == Some(true),
         }];
     }
     let alternatives = request.first_available.iter().flatten();
-    let choice = |it: &k8s_openapi::api::resource::v1::DeviceSubRequest| Choice {
+    let alternative = |it: &k8s_openapi::api::resource::v1::DeviceSubRequest| Alternative {
         name: format!("{}/{}", request.name, it.name),
         class: it.device_class_name.clone(),
-        selectors: Selector::all(it.selectors.as_deref()),
+        selectors: Selector::compile_all(it.selectors.as_deref()),
         count: count(&it.allocation_mode, it.count),
         is_admin: false,
     };
-    alternatives.map(choice).collect()
+    alternatives.map(alternative).collect()
 }
 
-/// The devices of an allocation that nobody else may have.
-fn held(allocation: &AllocationResult) -> impl Iterator<Item = DeviceId> {
+/// The devices that an allocation holds exclusively.
+fn exclusive_devices(allocation: &AllocationResult) -> impl Iterator<Item = DeviceId> {
     let devices = allocation.devices.as_ref();
     let results = devices
         .into_iter()
         .flat_map(|it| it.results.iter().flatten());
-    let own = results.filter(|result| result.admin_access != Some(true));
-    own.map(|it| (it.driver.clone(), it.pool.clone(), it.device.clone()))
+    let exclusive = results.filter(|result| result.admin_access != Some(true));
+    exclusive.map(|it| (it.driver.clone(), it.pool.clone(), it.device.clone()))
 }
 
 impl Devices {
-    /// A slice appeared, changed or went.
+    /// Adds, replaces or (with `None`) removes a ResourceSlice.
     pub fn set_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
-        self.offers = OnceLock::new();
+        self.slices_by_node = OnceLock::new();
         match slice {
             Some(slice) => drop(self.slices.insert(name.to_owned(), slice)),
             None => drop(self.slices.remove(name)),
         }
     }
 
-    fn offers(&self) -> &Offers {
-        self.offers.get_or_init(|| {
+    fn slices_by_node(&self) -> &SlicesByNode {
+        self.slices_by_node.get_or_init(|| {
             let mut pools: BTreeMap<(&str, &str), Vec<&Arc<ResourceSlice>>> = BTreeMap::new();
             for slice in self.slices.values() {
-                let (driver, told) = (&slice.spec.driver, &slice.spec.pool);
-                let pool = pools.entry((driver, &told.name)).or_default();
-                let known = pool.first().map_or(i64::MIN, |it| it.spec.pool.generation);
-                if told.generation > known {
+                let (driver, slice_pool) = (&slice.spec.driver, &slice.spec.pool);
+                let pool = pools.entry((driver, &slice_pool.name)).or_default();
+                let latest = pool.first().map_or(i64::MIN, |it| it.spec.pool.generation);
+                if slice_pool.generation > latest {
                     pool.clear();
                 }
-                if told.generation >= known {
+                if slice_pool.generation >= latest {
                     pool.push(slice);
                 }
             }
-            let mut offers = Offers::new();
+            let mut slices_by_node = SlicesByNode::new();
             for pool in pools.into_values() {
                 for slice in &pool {
                     let node = slice.spec.node_name.clone().unwrap_or_default();
-                    offers.entry(node).or_default().push(Offer {
+                    slices_by_node.entry(node).or_default().push(PoolSlice {
                         slice: Arc::clone(slice),
-                        is_whole: pool.len() as i64 == slice.spec.pool.resource_slice_count,
+                        is_pool_complete: pool.len() as i64 == slice.spec.pool.resource_slice_count,
                     });
                 }
             }
-            offers
+            slices_by_node
         })
     }
 
-    /// A class appeared, changed or went.
+    /// Adds, replaces or (with `None`) removes a DeviceClass.
     pub fn set_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
         match class {
             Some(object) => {
-                let selectors = Selector::all(object.spec.selectors.as_deref());
-                let class = Class { object, selectors };
+                let selectors = Selector::compile_all(object.spec.selectors.as_deref());
+                let class = ParsedClass { object, selectors };
                 self.classes.insert(name.to_owned(), class);
             }
             None => drop(self.classes.remove(name)),
         }
     }
 
-    /// A claim appeared, changed or went. What was assumed of it holds until it has come, its pod is gone, or its binding
-    /// failed: a change that is older than the allocation takes no device back.
+    /// Adds, replaces or (with `None`) removes a ResourceClaim. An assumed allocation is kept until the stored one is observed,
+    /// the pod is deleted or its binding fails, so that an older update of the claim does not free the devices.
     pub fn set_claim(&mut self, key: (&str, &str), claim: Option<Arc<ResourceClaim>>) {
         let key = (key.0.to_owned(), key.1.to_owned());
         let claim = claim.map(|claim| Arc::new(Claim::new(claim)));
@@ -231,16 +230,16 @@ impl Devices {
         }
     }
 
-    /// A pod's binding failed, or it is gone: nothing is on its way to its claims. Returns whether devices came free.
+    /// Forgets the assumed allocations of a pod that was deleted or failed to bind. Returns whether any devices were freed.
     pub fn forget(&mut self, pod_uid: &str) -> bool {
         let n_before = self.assumed.len();
         self.assumed.retain(|_, it| &*it.pod_uid != pod_uid);
         self.assumed.len() < n_before
     }
 
-    /// What a pod's claims ask for, or why no node will do.
-    pub fn needs(&self, pod: &PodInfo) -> Result<Needs, String> {
-        let mut needs = Needs::default();
+    /// Looks up a pod's claims. The error is the reason why the pod cannot run on any node.
+    pub fn pod_claims(&self, pod: &PodInfo) -> Result<PodResourceClaims, String> {
+        let mut pod_claims = PodResourceClaims::default();
         let namespace = pod.namespace();
         for entry in entries(&pod.pod) {
             let name = match behind(&pod.pod, entry) {
@@ -267,7 +266,7 @@ impl Devices {
                 if n_consumers >= CONSUMERS && !is_reserved_for(&claim.object, &pod.uid) {
                     return Err("resourceclaim in use".to_owned());
                 }
-                needs.given.push(claim.clone());
+                pod_claims.allocated.push(claim.clone());
                 continue;
             }
             if self.assumed.contains_key(&key) {
@@ -275,56 +274,65 @@ impl Devices {
                     "resource claim {namespace}/{name} is in the process of being allocated"
                 ));
             }
-            for choice in claim.requests.iter().flat_map(|request| &request.choices) {
-                if !self.classes.contains_key(&choice.class) {
-                    let (request, class) = (&choice.name, &choice.class);
+            for alternative in claim
+                .requests
+                .iter()
+                .flat_map(|request| &request.alternatives)
+            {
+                if !self.classes.contains_key(&alternative.class) {
+                    let (request, class) = (&alternative.name, &alternative.class);
                     return Err(format!(
                         "request {request}: device class {class} does not exist"
                     ));
                 }
             }
-            needs.open.push(claim.clone());
+            pod_claims.pending.push(claim.clone());
         }
-        if !needs.open.is_empty() {
+        if !pod_claims.pending.is_empty() {
             let stored = self.claims.values().filter_map(|claim| claim.allocation());
-            needs.taken = stored.flat_map(held).collect();
+            pod_claims.taken = stored.flat_map(exclusive_devices).collect();
             let assumed = self.assumed.values().flat_map(|it| &it.devices);
-            needs.taken.extend(assumed.cloned());
+            pod_claims.taken.extend(assumed.cloned());
         }
-        Ok(needs)
+        Ok(pod_claims)
     }
 
-    /// What is to be written of a pod's claims when it is bound to a node that its filters let pass.
-    pub fn grants(&self, pod: &PodInfo, node: NodeRef<'_>) -> Vec<Grant> {
-        let Ok(needs) = self.needs(pod) else {
+    /// Computes the claim updates for binding a pod to a node that has passed the filters.
+    pub fn claim_updates(&self, pod: &PodInfo, node: NodeRef<'_>) -> Vec<Grant> {
+        let Ok(pod_claims) = self.pod_claims(pod) else {
             return Vec::new();
         };
         let name = |claim: &Claim| claim.object.metadata.name.clone().unwrap_or_default();
         let unreserved = |claim: &&Arc<Claim>| !is_reserved_for(&claim.object, &pod.uid);
-        let given = needs.given.iter().filter(unreserved).map(|claim| Grant {
-            claim: name(claim),
-            allocation: None,
-        });
-        let mut grants: Vec<Grant> = given.collect();
-        if let Ok(Some(results)) = allocate(self, &needs, node) {
-            let new = needs.open.iter().zip(results);
-            grants.extend(new.map(|(claim, result)| Grant {
+        let allocated = pod_claims
+            .allocated
+            .iter()
+            .filter(unreserved)
+            .map(|claim| Grant {
+                claim: name(claim),
+                allocation: None,
+            });
+        let mut claim_updates: Vec<Grant> = allocated.collect();
+        if let Ok(Some(results)) = allocate(self, &pod_claims, node) {
+            let new = pod_claims.pending.iter().zip(results);
+            claim_updates.extend(new.map(|(claim, result)| Grant {
                 claim: name(claim),
                 allocation: Some(result),
             }));
         }
-        grants
+        claim_updates
     }
 
     /// Marks these devices as allocated to a pod.
-    pub fn assume(&mut self, pod: &PodInfo, grants: &[Grant]) {
-        for grant in grants {
-            let Some(allocation) = &grant.allocation else {
+    pub fn assume(&mut self, pod: &PodInfo, claim_updates: &[Grant]) {
+        for update in claim_updates {
+            let Some(allocation) = &update.allocation else {
                 continue;
             };
-            let key = (pod.namespace().to_owned(), grant.claim.clone());
-            let (pod_uid, devices) = (pod.uid.clone(), held(allocation).collect());
-            self.assumed.insert(key, Assumed { pod_uid, devices });
+            let key = (pod.namespace().to_owned(), update.claim.clone());
+            let (pod_uid, devices) = (pod.uid.clone(), exclusive_devices(allocation).collect());
+            self.assumed
+                .insert(key, AssumedAllocation { pod_uid, devices });
         }
     }
 }

@@ -12,83 +12,79 @@ use kontiki_apimachinery::volumes::{
     SELECTED_NODE, allows, class_of, refusing_nodes, requested, volume_of,
 };
 
-use crate::by_label::{ByLabel, Label};
-use crate::labels::{Labels, Selector};
+use crate::cache::label_index::{Label, LabelIndex};
 use crate::pod_info::PodInfo;
+use crate::pod_info::selector::{Labels, Selector};
 
-/// What volumes that nobody makes by themselves name as their provisioner.
+/// The provisioner of StorageClasses whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-/// All that is known.
 #[derive(Debug, Default)]
 pub struct Volumes {
     claims: BTreeMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
     /// Volumes that can still be bound to a claim.
-    free: ByLabel<Arc<PersistentVolume>>,
+    free: LabelIndex<Arc<PersistentVolume>>,
     classes: BTreeMap<String, Arc<StorageClass>>,
-    /// How many volumes of each driver a node takes.
+    /// The maximum number of attached volumes, by node and CSI driver.
     limits: BTreeMap<String, BTreeMap<String, i64>>,
-    /// Drivers that tell how much space is left.
-    telling: BTreeSet<String>,
-    /// What they tell.
-    spaces: ByLabel<Space>,
+    /// The CSI drivers that publish CSIStorageCapacity objects.
+    capacity_drivers: BTreeSet<String>,
+    capacities: LabelIndex<StorageCapacity>,
 }
 
-/// Where a driver can make volumes of a class.
+/// A parsed CSIStorageCapacity.
 #[derive(Debug)]
-struct Space {
+struct StorageCapacity {
     class: String,
-    /// How large one may be.
-    most: Quantity,
+    /// The size of the largest volume that can be provisioned.
+    max_size: Quantity,
     nodes: Selector,
 }
 
-/// What one claim of a pod asks of a node.
+/// The binding state of one of a pod's claims.
 #[derive(Debug, Clone)]
-pub enum Need {
-    /// It waits for the pod's node.
-    Waiting(Waiting),
-    /// It is bound; none where its volume is gone.
+pub enum VolumeClaim {
+    /// The claim is unbound, and its class has the binding mode `WaitForFirstConsumer`.
+    Unbound(UnboundClaim),
+    /// The claim is bound to this volume. `None` if the volume does not exist.
     Bound(Option<Arc<PersistentVolume>>),
 }
 
 /// A claim that waits for its first consumer.
 #[derive(Debug, Clone)]
-pub struct Waiting {
-    /// The claim.
+pub struct UnboundClaim {
     pub claim: Arc<PersistentVolumeClaim>,
-    /// Its class.
     pub class: Arc<StorageClass>,
-    /// Bytes that it asks for.
+    /// The requested storage.
     size: Quantity,
 }
 
-impl Waiting {
-    /// The node that was chosen for it before.
-    pub fn node(&self) -> Option<&str> {
+impl UnboundClaim {
+    /// The node that the scheduler has already selected for the claim, if any.
+    pub fn selected_node(&self) -> Option<&str> {
         let annotations = self.claim.metadata.annotations.as_ref()?;
         annotations.get(SELECTED_NODE).map(String::as_str)
     }
 
-    /// Whether somebody makes volumes for it.
-    pub fn is_made(&self) -> bool {
+    /// Whether the claim's class provisions volumes dynamically.
+    pub fn is_dynamic(&self) -> bool {
         self.class.provisioner != NO_PROVISIONER
     }
 
-    /// Whether a volume can be made for it on a node with these labels.
-    pub fn can_be_made(&self, labels: &Labels) -> bool {
-        self.is_made() && allows(&self.class, labels)
+    /// Whether a volume can be provisioned for a node with these labels.
+    pub fn can_provision(&self, labels: &Labels) -> bool {
+        self.is_dynamic() && allows(&self.class, labels)
     }
 
-    /// Whether this node could not have its volume when it was asked last.
-    pub fn is_refused_by(&self, node: &str) -> bool {
+    /// Whether provisioning has recently failed on this node.
+    pub fn has_failed_on(&self, node: &str) -> bool {
         refusing_nodes(&self.claim).1.contains(&node)
     }
 }
 
 impl Volumes {
-    /// A claim appeared, changed or went.
+    /// Adds, replaces or (with `None`) removes a claim. The other setters work likewise.
     pub fn set_claim(&mut self, key: (&str, &str), claim: Option<Arc<PersistentVolumeClaim>>) {
         set(
             &mut self.claims,
@@ -97,21 +93,20 @@ impl Volumes {
         );
     }
 
-    /// A volume appeared, changed or went.
     pub fn set_volume(&mut self, name: &str, volume: Option<Arc<PersistentVolume>>) {
-        let free = volume.as_ref().filter(|volume| is_free(volume));
-        let free = free.map(|volume| (label_of(volume), volume.clone()));
+        let free = volume
+            .as_ref()
+            .filter(|volume| is_free(volume))
+            .map(|volume| (index_label(volume), volume.clone()));
         self.free.set(name, free);
         set(&mut self.volumes, name.to_owned(), volume);
     }
 
-    /// A class appeared, changed or went.
     pub fn set_class(&mut self, name: &str, class: Option<Arc<StorageClass>>) {
         set(&mut self.classes, name.to_owned(), class);
     }
 
-    /// The drivers of a node appeared, changed or went.
-    pub fn set_drivers(&mut self, name: &str, node: Option<&CSINode>) {
+    pub fn set_csi_node(&mut self, name: &str, node: Option<&CSINode>) {
         let drivers = node.into_iter().flat_map(|node| &node.spec.drivers);
         let limit = |driver: &k8s_openapi::api::storage::v1::CSINodeDriver| {
             let count = driver.allocatable.as_ref()?.count?;
@@ -122,54 +117,60 @@ impl Volumes {
         set(&mut self.limits, name.to_owned(), limits);
     }
 
-    /// A driver appeared, changed or went.
     pub fn set_driver(&mut self, name: &str, driver: Option<&CSIDriver>) {
         if driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true)) {
-            self.telling.insert(name.to_owned());
+            self.capacity_drivers.insert(name.to_owned());
         } else {
-            self.telling.remove(name);
+            self.capacity_drivers.remove(name);
         }
     }
 
-    /// Updates or removes a driver's storage capacity.
-    pub fn set_space(&mut self, key: (&str, &str), space: Option<&CSIStorageCapacity>) {
-        let parsed = |space: &CSIStorageCapacity| {
-            let most = space.maximum_volume_size.as_ref();
-            let most = most.or(space.capacity.as_ref())?;
-            let topology = space.node_topology.as_ref()?;
-            let label = topology.match_labels.iter().flatten().next();
-            let label = label.map(|(key, value)| (key.clone(), value.clone()));
-            let space = Space {
-                class: space.storage_class_name.clone(),
-                most: most.0.parse().ok()?,
+    pub fn set_capacity(&mut self, key: (&str, &str), capacity: Option<&CSIStorageCapacity>) {
+        let parsed = |capacity: &CSIStorageCapacity| {
+            let max_size = capacity
+                .maximum_volume_size
+                .as_ref()
+                .or(capacity.capacity.as_ref())?;
+            let topology = capacity.node_topology.as_ref()?;
+            let label = topology
+                .match_labels
+                .iter()
+                .flatten()
+                .next()
+                .map(|(key, value)| (key.clone(), value.clone()));
+            let capacity = StorageCapacity {
+                class: capacity.storage_class_name.clone(),
+                max_size: max_size.0.parse().ok()?,
                 nodes: Selector::new(Some(topology)),
             };
-            Some((label.unwrap_or_default(), space))
+            Some((label.unwrap_or_default(), capacity))
         };
         let name = format!("{}/{}", key.0, key.1);
-        self.spaces.set(&name, space.and_then(parsed));
+        self.capacities.set(&name, capacity.and_then(parsed));
     }
 
-    /// Whether there is space to make the volume of a claim for a node with these labels, as far as its driver tells.
-    pub fn has_space(&self, waiting: &Waiting, labels: &Labels) -> bool {
-        let class = waiting.class.metadata.name.as_deref().unwrap_or_default();
-        let suits = |space: &Space| {
-            space.class == class && space.most >= waiting.size && space.nodes.matches(labels)
+    /// Whether there is capacity for the claim on a node with these labels. True if the driver does not publish its capacity.
+    pub fn has_capacity(&self, unbound: &UnboundClaim, labels: &Labels) -> bool {
+        let class = unbound.class.metadata.name.as_deref().unwrap_or_default();
+        let fits = |capacity: &StorageCapacity| {
+            capacity.class == class
+                && capacity.max_size >= unbound.size
+                && capacity.nodes.matches(labels)
         };
-        !self.telling.contains(&waiting.class.provisioner) || self.spaces.near(labels).any(suits)
+        !self.capacity_drivers.contains(&unbound.class.provisioner)
+            || self.capacities.candidates(labels).any(fits)
     }
 
     /// Volumes that can still be bound to a claim. Most of those that a node with these labels cannot access are omitted.
     pub fn free<'a>(&'a self, labels: &Labels) -> impl Iterator<Item = &'a PersistentVolume> {
-        self.free.near(labels).map(|volume| &**volume)
+        self.free.candidates(labels).map(|volume| &**volume)
     }
 
-    /// A claim.
     pub fn claim(&self, namespace: &str, name: &str) -> Option<&Arc<PersistentVolumeClaim>> {
         self.claims.get(&(namespace.to_owned(), name.to_owned()))
     }
 
-    /// How many volumes of each driver a node takes, where there is a limit.
+    /// A node's limits of attached volumes, by CSI driver.
     pub fn limits(&self, node: &str) -> Option<&BTreeMap<String, i64>> {
         self.limits.get(node)
     }
@@ -182,16 +183,16 @@ impl Volumes {
         }
         let class = self.classes.get(class_of(claim))?;
         let (namespace, name) = (&claim.metadata.namespace, &claim.metadata.name);
-        let stand_in = format!("{}/{}", namespace.as_deref()?, name.as_deref()?);
-        Some((class.provisioner.clone(), stand_in))
+        let placeholder = format!("{}/{}", namespace.as_deref()?, name.as_deref()?);
+        Some((class.provisioner.clone(), placeholder))
     }
 
-    /// What a pod's claims ask for, the smallest first; or why no node will do.
-    pub fn needs(&self, pod: &PodInfo) -> Result<Vec<Need>, String> {
+    /// Looks up a pod's claims, ordered by ascending size. The error is the reason why the pod cannot run on any node.
+    pub fn pod_claims(&self, pod: &PodInfo) -> Result<Vec<VolumeClaim>, String> {
         let mut claims = Vec::new();
         for name in &pod.claims {
             let Some(claim) = self.claim(pod.namespace(), name) else {
-                return Err(missing(pod, name));
+                return Err(missing_claim_message(pod, name));
             };
             if claim.metadata.deletion_timestamp.is_some() {
                 return Err(format!("persistentvolumeclaim \"{name}\" is being deleted"));
@@ -206,23 +207,25 @@ impl Volumes {
             claims.push(claim);
         }
         claims.sort_by_key(|claim| requested(claim));
-        let needs = claims.into_iter().map(|claim| self.need(claim));
-        let needs: Option<Vec<Need>> = needs.collect();
-        needs.ok_or_else(|| "pod has unbound immediate PersistentVolumeClaims".into())
+        let states: Option<Vec<VolumeClaim>> = claims
+            .into_iter()
+            .map(|claim| self.claim_state(claim))
+            .collect();
+        states.ok_or_else(|| "pod has unbound immediate PersistentVolumeClaims".into())
     }
 
-    /// None for a claim that is bound without regard to its consumers, when that has not happened yet.
-    fn need(&self, claim: &Arc<PersistentVolumeClaim>) -> Option<Need> {
+    /// `None` for a claim with the binding mode `Immediate` that is not bound yet.
+    fn claim_state(&self, claim: &Arc<PersistentVolumeClaim>) -> Option<VolumeClaim> {
         let volume = volume_of(claim);
         let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
         if !volume.is_empty() && phase != Some("Pending") {
-            return Some(Need::Bound(self.volumes.get(volume).cloned()));
+            return Some(VolumeClaim::Bound(self.volumes.get(volume).cloned()));
         }
         let class = self.classes.get(class_of(claim))?;
-        let waits = volume.is_empty()
+        let is_delayed = volume.is_empty()
             && class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer");
-        waits.then(|| {
-            Need::Waiting(Waiting {
+        is_delayed.then(|| {
+            VolumeClaim::Unbound(UnboundClaim {
                 claim: claim.clone(),
                 class: class.clone(),
                 size: requested(claim),
@@ -238,14 +241,14 @@ fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     }
 }
 
-/// Whether no claim has a volume or had it: it may still name one.
+/// Whether a volume is not and was never bound. It may still be pre-bound through `claimRef`.
 fn is_free(volume: &PersistentVolume) -> bool {
     let phase = volume.status.as_ref().and_then(|it| it.phase.as_deref());
     !matches!(phase, Some("Bound" | "Released" | "Failed"))
 }
 
-/// A label that all nodes have from which a volume can be reached: that of its host or its zone, as a rule.
-fn label_of(volume: &PersistentVolume) -> Label {
+/// A label that every node with access to the volume has, usually its hostname or zone. Empty if there is no such label.
+fn index_label(volume: &PersistentVolume) -> Label {
     let spec = volume.spec.as_ref();
     let affinity = spec.and_then(|it| it.node_affinity.as_ref());
     let required = affinity.and_then(|it| it.required.as_ref());
@@ -261,9 +264,12 @@ fn label_of(volume: &PersistentVolume) -> Label {
     requirements.find_map(label).unwrap_or_default()
 }
 
-fn missing(pod: &PodInfo, name: &str) -> String {
-    let volumes = pod.spec().and_then(|spec| spec.volumes.as_ref());
-    let mut volumes = volumes.into_iter().flatten();
+fn missing_claim_message(pod: &PodInfo, name: &str) -> String {
+    let mut volumes = pod
+        .spec()
+        .and_then(|spec| spec.volumes.as_ref())
+        .into_iter()
+        .flatten();
     let named =
         |it: &k8s_openapi::api::core::v1::PersistentVolumeClaimVolumeSource| it.claim_name == name;
     if volumes.any(|volume| volume.persistent_volume_claim.as_ref().is_some_and(named)) {

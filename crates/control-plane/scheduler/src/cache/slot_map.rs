@@ -1,27 +1,23 @@
-//! A map for values of few nodes among many: a sorted list, which is small and fast to iterate over.
-
-/// Values by slot.
+//! A map from node slots to values that few nodes have. It is a sorted list, which is small and fast to iterate over.
 #[derive(Debug, Clone)]
-pub struct Sparse<T>(Vec<(u32, T)>);
+pub struct SlotMap<T>(Vec<(u32, T)>);
 
-impl<T> Default for Sparse<T> {
+impl<T> Default for SlotMap<T> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<T: Copy> Sparse<T> {
+impl<T: Copy> SlotMap<T> {
     fn find(&self, slot: u32) -> Result<usize, usize> {
-        self.0.binary_search_by_key(&slot, |(at, _)| *at)
+        self.0.binary_search_by_key(&slot, |(key, _)| *key)
     }
 
-    /// The value of a slot.
     pub fn get(&self, slot: usize) -> Option<T> {
         let idx = self.find(slot as u32).ok()?;
         Some(self.0[idx].1)
     }
 
-    /// Sets or removes the value of a slot.
     pub fn set(&mut self, slot: usize, value: Option<T>) {
         match (self.find(slot as u32), value) {
             (Ok(idx), Some(value)) => self.0[idx].1 = value,
@@ -36,7 +32,6 @@ impl<T: Copy> Sparse<T> {
         self.0.iter().map(|(slot, value)| (*slot as usize, *value))
     }
 
-    /// How many slots have a value.
     pub fn len(&self) -> usize {
         self.0.len()
     }

@@ -3,22 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::labels::{Labels, Selector};
+use crate::pod_info::selector::{Labels, Selector};
 use crate::pod_info::{PodInfo, PodSet};
 
 /// A controller that selects pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
-    /// `v1` ReplicationController.
     ReplicationController,
-    /// `apps/v1` ReplicaSet.
     ReplicaSet,
-    /// `apps/v1` StatefulSet.
     StatefulSet,
 }
 
 impl Owner {
-    fn of(api_version: &str, kind: &str) -> Option<Self> {
+    fn from_kind(api_version: &str, kind: &str) -> Option<Self> {
         match (api_version, kind) {
             ("v1", "ReplicationController") => Some(Self::ReplicationController),
             ("apps/v1", "ReplicaSet") => Some(Self::ReplicaSet),
@@ -28,18 +25,18 @@ impl Owner {
     }
 }
 
-type Pair = (String, String, String);
+/// A namespace, and the key and value of a label.
+type NamespacedLabel = (String, String, String);
 
-/// All that is known.
 #[derive(Debug, Default)]
 pub struct Workloads {
     services: BTreeMap<(String, String), Labels>,
-    /// Names of Services by namespace and the first pair of their selector.
-    by_pair: BTreeMap<Pair, BTreeSet<String>>,
+    /// Service names, indexed by the first label of their selector.
+    services_by_label: BTreeMap<NamespacedLabel, BTreeSet<String>>,
     owners: BTreeMap<(Owner, String, String), Selector>,
 }
 
-fn first_pair(namespace: &str, selector: &Labels) -> Option<Pair> {
+fn first_label(namespace: &str, selector: &Labels) -> Option<NamespacedLabel> {
     let (key, value) = selector.first_key_value()?;
     Some((namespace.to_owned(), key.clone(), value.clone()))
 }
@@ -52,19 +49,19 @@ impl Workloads {
             return;
         }
         let old = self.services.remove(&key);
-        if let Some(pair) = old.and_then(|old| first_pair(namespace, &old))
-            && let Some(names) = self.by_pair.get_mut(&pair)
+        if let Some(label) = old.and_then(|old| first_label(namespace, &old))
+            && let Some(names) = self.services_by_label.get_mut(&label)
         {
             names.remove(name);
             if names.is_empty() {
-                self.by_pair.remove(&pair);
+                self.services_by_label.remove(&label);
             }
         }
         if let Some(selector) = selector
-            && let Some(pair) = first_pair(namespace, &selector)
+            && let Some(label) = first_label(namespace, &selector)
         {
-            self.by_pair
-                .entry(pair)
+            self.services_by_label
+                .entry(label)
                 .or_default()
                 .insert(name.to_owned());
             self.services.insert(key, selector);
@@ -86,34 +83,35 @@ impl Workloads {
         }
     }
 
-    /// The pods that a pod is spread with by default; none when nothing selects it.
+    /// The pods that the default spread constraints count for `pod`. `None` if no Service or controller selects it.
     pub fn peers(&self, pod: &PodInfo) -> Option<PodSet> {
         let namespace = pod.namespace();
-        let mut wanted = Labels::new();
+        let mut service_labels = Labels::new();
         let labels = pod.labels();
         for (key, value) in labels.into_iter().flatten() {
-            let pair = (namespace.to_owned(), key.clone(), value.clone());
-            for name in self.by_pair.get(&pair).into_iter().flatten() {
+            let label = (namespace.to_owned(), key.clone(), value.clone());
+            for name in self.services_by_label.get(&label).into_iter().flatten() {
                 let service = self.services.get(&(namespace.to_owned(), name.clone()));
                 let selects = |selector: &&Labels| {
-                    let mut pairs = selector.iter();
-                    pairs.all(|(key, value)| labels.is_some_and(|it| it.get(key) == Some(value)))
+                    selector
+                        .iter()
+                        .all(|(key, value)| labels.is_some_and(|it| it.get(key) == Some(value)))
                 };
                 for (key, value) in service.filter(selects).into_iter().flatten() {
-                    wanted.insert(key.clone(), value.clone());
+                    service_labels.insert(key.clone(), value.clone());
                 }
             }
         }
-        let mut selector = Selector::of_labels(&wanted);
+        let mut selector = Selector::from_labels(&service_labels);
         let mut owners = pod.pod.metadata.owner_references.iter().flatten();
         let owner = owners.find(|owner| owner.controller == Some(true));
         if let Some(owner) = owner
-            && let Some(kind) = Owner::of(&owner.api_version, &owner.kind)
-            && let Some(more) = self
-                .owners
-                .get(&(kind, namespace.to_owned(), owner.name.clone()))
+            && let Some(kind) = Owner::from_kind(&owner.api_version, &owner.kind)
+            && let Some(owner_selector) =
+                self.owners
+                    .get(&(kind, namespace.to_owned(), owner.name.clone()))
         {
-            selector = selector.and(more);
+            selector = selector.and(owner_selector);
         }
         (!selector.is_empty()).then(|| PodSet {
             namespaces: BTreeSet::from([namespace.to_owned()]),

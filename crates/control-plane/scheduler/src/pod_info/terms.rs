@@ -1,58 +1,48 @@
-//! Affinity terms and spread constraints as hash keys, so that pods with equal rules share a counter.
+//! Affinity terms and spread constraints in a comparable form, so that pods with equal ones share a counter.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PodAffinityTerm, TopologySpreadConstraint};
 
-use crate::labels::{Labels, Selector};
+use crate::pod_info::selector::{Labels, Selector};
 
-/// The host label.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
-/// The zone label.
 pub const ZONE: &str = "topology.kubernetes.io/zone";
-/// Topology and largest skew of the constraints that pods without any have (upstream's system defaults).
+/// The topology key and `maxSkew` of upstream's system default constraints, for pods that have none.
 const DEFAULTS: [(&str, i64); 2] = [(HOSTNAME, 3), (ZONE, 5)];
 
-/// Which pods a counter counts: those of some namespaces that match a selector.
+/// Selects pods by namespace and labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodSet {
-    /// Namespaces by name.
     pub namespaces: BTreeSet<String>,
-    /// Namespaces by label.
     pub namespace_selector: Option<Selector>,
-    /// Labels of the pods.
     pub selector: Selector,
 }
 
-/// An affinity or anti-affinity term: a set of pods and the label that says what "together" means.
+/// A pod affinity or anti-affinity term.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Term {
-    /// The pods.
+pub struct AffinityTerm {
     pub pods: Arc<PodSet>,
-    /// Node label.
     pub topology_key: Arc<str>,
 }
 
-/// One topology spread constraint.
+/// A topology spread constraint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Spread {
-    /// The pods that count.
+pub struct SpreadConstraint {
     pub pods: Arc<PodSet>,
-    /// Node label.
     pub topology_key: Arc<str>,
-    /// Largest allowed difference.
     pub max_skew: i64,
-    /// Fewest domains; below it the global minimum is 0.
+    /// With fewer eligible domains than this, the global minimum counts as 0.
     pub min_domains: i64,
-    /// Count only nodes that the pod's node affinity admits (the default).
+    /// Whether only nodes that match the pod's node affinity are counted (the default).
     pub honor_affinity: bool,
-    /// Only nodes whose taints the pod tolerates count.
+    /// Whether only nodes whose taints the pod tolerates are counted.
     pub honor_taints: bool,
 }
 
-impl Term {
-    /// Parses a term of a pod with these labels.
+impl AffinityTerm {
+    /// `namespace` and `labels` are those of the pod that has the term.
     pub fn new(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> Self {
         let mut namespaces: BTreeSet<String> = term.namespaces.iter().flatten().cloned().collect();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
@@ -73,8 +63,8 @@ impl Term {
     }
 }
 
-impl Spread {
-    /// Parses a constraint of a pod with these labels.
+impl SpreadConstraint {
+    /// `namespace` and `labels` are those of the pod that has the constraint.
     pub fn new(constraint: &TopologySpreadConstraint, namespace: &str, labels: &Labels) -> Self {
         let selector = Selector::new(constraint.label_selector.as_ref()).with_label_keys(
             constraint.match_label_keys.as_deref(),

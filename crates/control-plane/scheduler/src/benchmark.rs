@@ -7,34 +7,34 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
-use crate::decide::Decision;
 use crate::scheduler::Scheduler;
+use crate::scheduler::schedule_one::Decision;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const HOST: &str = "kubernetes.io/hostname";
-/// Decisions taken at once, as on a leader.
+/// Decisions per batch, as on the leader.
 const BATCH: usize = 500;
 
-/// One workload.
+/// A benchmark workload.
 #[derive(Debug, Clone, Copy)]
 pub struct Case {
-    /// Upstream's name, if it has such a workload.
+    /// The name in upstream's `scheduler_perf`, if the workload exists there.
     pub name: &'static str,
-    /// Zones that the nodes are in.
+    /// Nodes are distributed evenly over these zones.
     zones: &'static [&'static str],
-    /// What the pods are that are there before.
-    before: Kind,
-    /// What the pods are that are scheduled.
-    measured: Kind,
-    /// Whether nodes, Services and urgent pods come and go meanwhile.
+    /// The pods that are placed before the measurement starts.
+    initial: PodTemplate,
+    /// The pods whose scheduling is measured.
+    measured: PodTemplate,
+    /// Whether nodes, Services and high-priority pods are created and deleted during the measurement.
     churn: bool,
-    /// Whether a Service selects the pods, which are spread for it.
+    /// Whether a Service selects the pods, so that the default spread constraints apply.
     has_service: bool,
 }
 
-/// What a pod asks for besides cpu and memory.
+/// The scheduling constraints of a benchmark pod, besides its CPU and memory requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum PodTemplate {
     Plain,
     AntiAffinity,
     Affinity,
@@ -45,61 +45,76 @@ enum Kind {
     PreferredSpread,
 }
 
-const fn case(name: &'static str, before: Kind, measured: Kind) -> Case {
+const fn case(name: &'static str, initial: PodTemplate, measured: PodTemplate) -> Case {
     Case {
         name,
         zones: &["zone1"],
-        before,
+        initial,
         measured,
         churn: false,
         has_service: false,
     }
 }
 
-/// All workloads.
 pub const CASES: &[Case] = &[
-    case("SchedulingBasic", Kind::Plain, Kind::Plain),
+    case("SchedulingBasic", PodTemplate::Plain, PodTemplate::Plain),
     case(
         "SchedulingPodAntiAffinity",
-        Kind::AntiAffinity,
-        Kind::AntiAffinity,
+        PodTemplate::AntiAffinity,
+        PodTemplate::AntiAffinity,
     ),
-    case("SchedulingPodAffinity", Kind::Affinity, Kind::Affinity),
+    case(
+        "SchedulingPodAffinity",
+        PodTemplate::Affinity,
+        PodTemplate::Affinity,
+    ),
     case(
         "SchedulingPreferredPodAffinity",
-        Kind::Plain,
-        Kind::PreferredAffinity,
+        PodTemplate::Plain,
+        PodTemplate::PreferredAffinity,
     ),
     case(
         "SchedulingPreferredPodAntiAffinity",
-        Kind::Plain,
-        Kind::PreferredAntiAffinity,
+        PodTemplate::Plain,
+        PodTemplate::PreferredAntiAffinity,
     ),
-    case("SchedulingNodeAffinity", Kind::Plain, Kind::NodeAffinity),
+    case(
+        "SchedulingNodeAffinity",
+        PodTemplate::Plain,
+        PodTemplate::NodeAffinity,
+    ),
     Case {
         zones: &["moon-1", "moon-2", "moon-3"],
-        ..case("TopologySpreading", Kind::Plain, Kind::Spread)
+        ..case("TopologySpreading", PodTemplate::Plain, PodTemplate::Spread)
     },
     Case {
         zones: &["moon-1", "moon-2", "moon-3"],
         ..case(
             "PreferredTopologySpreading",
-            Kind::Plain,
-            Kind::PreferredSpread,
+            PodTemplate::Plain,
+            PodTemplate::PreferredSpread,
         )
     },
     Case {
         churn: true,
-        ..case("SchedulingWithMixedChurn", Kind::Plain, Kind::Plain)
+        ..case(
+            "SchedulingWithMixedChurn",
+            PodTemplate::Plain,
+            PodTemplate::Plain,
+        )
     },
     Case {
         zones: &["moon-1", "moon-2", "moon-3"],
         has_service: true,
-        ..case("DefaultTopologySpreading", Kind::Plain, Kind::Plain)
+        ..case(
+            "DefaultTopologySpreading",
+            PodTemplate::Plain,
+            PodTemplate::Plain,
+        )
     },
 ];
 
-impl Kind {
+impl PodTemplate {
     fn spec(self) -> (&'static str, Value) {
         let term = |color: &str, key: &str| {
             json!({"topologyKey": key, "namespaces": ["sched-0", "sched-1"],
@@ -165,20 +180,20 @@ fn node(name: &str, zone: &str) -> Result<Arc<Node>, serde_json::Error> {
 
 /// A workload that is ready to be measured.
 #[derive(Debug)]
-pub struct Run {
+pub struct PreparedCase {
     scheduler: Scheduler,
     pods: Vec<Arc<Pod>>,
     churn: bool,
 }
 
 impl Case {
-    /// Makes the nodes, the pods that are there before and `n_pods` to be scheduled.
+    /// Creates the nodes, places `n_initial` pods, and generates `n_pods` pods to schedule.
     pub fn prepare(
         &self,
         n_nodes: usize,
-        n_before: usize,
+        n_initial: usize,
         n_pods: usize,
-    ) -> Result<Run, serde_json::Error> {
+    ) -> Result<PreparedCase, serde_json::Error> {
         let mut scheduler = Scheduler::default();
         for idx in 0..n_nodes {
             let zone = self.zones[idx % self.zones.len()];
@@ -189,13 +204,13 @@ impl Case {
             let selector = [("color".to_owned(), color.to_owned())].into();
             scheduler.service_changed("sched-1", "all", Some(selector));
         }
-        let pods = |kind: Kind, namespace: &str, n: usize| -> Result<Vec<_>, _> {
+        let pods = |template: PodTemplate, namespace: &str, n: usize| -> Result<Vec<_>, _> {
             let names = (0..n).map(|idx| format!("{namespace}-{idx}"));
-            names.map(|name| kind.pod(namespace, &name)).collect()
+            names.map(|name| template.pod(namespace, &name)).collect()
         };
-        let mut run = Run {
+        let mut run = PreparedCase {
             scheduler,
-            pods: pods(self.before, "sched-0", n_before)?,
+            pods: pods(self.initial, "sched-0", n_initial)?,
             churn: false,
         };
         run.go();
@@ -205,14 +220,15 @@ impl Case {
     }
 }
 
-impl Run {
-    /// Lets the pods be scheduled and shows them to the scheduler once they are bound; answers how many were.
+impl PreparedCase {
+    /// Schedules the pods and feeds each bound pod back to the scheduler. Returns the number of bound pods.
+    #[deprecated = "go=>schedule_all later 7706"]
     pub fn go(&mut self) -> usize {
         let mut n_bound = 0;
         let pods = std::mem::take(&mut self.pods);
         for (round, batch) in pods.chunks(BATCH).enumerate() {
             if self.churn {
-                self.disturb(round);
+                self.apply_churn(round);
             }
             let uid = |pod: &Arc<Pod>| pod.metadata.uid.clone().unwrap_or_default();
             let by_uid: BTreeMap<String, &Arc<Pod>> =
@@ -228,7 +244,7 @@ impl Run {
                     continue;
                 };
                 let mut pod = Pod::clone(pod);
-                // As a binding does.
+                // Binding copies the node's zone label to the pod.
                 if let Some(zone) = self.zone(&node) {
                     let labels = pod.metadata.labels.get_or_insert_default();
                     labels.insert(ZONE.to_owned(), zone);
@@ -248,8 +264,8 @@ impl Run {
         table.labels(table.find(node)?)?.get(ZONE).cloned()
     }
 
-    /// A node, a Service and a pod that is large and urgent come and go.
-    fn disturb(&mut self, round: usize) {
+    /// Creates a node, a Service and an unschedulable high-priority pod, and deletes those of the previous round.
+    fn apply_churn(&mut self, round: usize) {
         let name = format!("churn-{round}");
         if let Ok(node) = node(&name, "zone1") {
             self.scheduler.node_upserted(node, 0);
@@ -257,7 +273,7 @@ impl Run {
         let selector = [("app".to_owned(), name.clone())].into();
         self.scheduler
             .service_changed("sched-1", &name, Some(selector));
-        if let Ok(pod) = Kind::Plain.pod("sched-1", &name) {
+        if let Ok(pod) = PodTemplate::Plain.pod("sched-1", &name) {
             let mut pod = Pod::clone(&pod);
             if let Some(spec) = &mut pod.spec {
                 spec.priority = Some(10);
@@ -265,8 +281,8 @@ impl Run {
             }
             self.scheduler.pod_upserted(Arc::new(pod), 0);
         }
-        if let Some(before) = round.checked_sub(1) {
-            let name = format!("churn-{before}");
+        if let Some(previous) = round.checked_sub(1) {
+            let name = format!("churn-{previous}");
             self.scheduler.node_removed(&name, 0);
             self.scheduler.service_changed("sched-1", &name, None);
             self.scheduler.pod_removed(&name, 0);

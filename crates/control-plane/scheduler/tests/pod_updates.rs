@@ -1,5 +1,4 @@
-//! News of pods that the scheduler knows: each takes the room that it asks for now, and one that cannot be read any more
-//! that which it took.
+//! Updates of placed pods: a resized pod uses its new requests, and one that fails to decode keeps its previous ones.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -9,15 +8,15 @@ use kontiki_scheduler::{Decision, Object, Scheduler};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-struct Told<'a>(&'a str, &'a Value);
+struct JsonObject<'a>(&'a str, &'a Value);
 
-impl Told<'_> {
+impl JsonObject<'_> {
     fn text(&self, field: &str) -> &str {
         self.1["metadata"][field].as_str().unwrap_or_default()
     }
 }
 
-impl Object for Told<'_> {
+impl Object for JsonObject<'_> {
     fn resource(&self) -> &str {
         self.0
     }
@@ -50,46 +49,46 @@ fn node() -> Value {
 }
 
 #[test]
-fn a_pod_that_cannot_be_read_keeps_its_room() {
+fn undecodable_pod_keeps_its_resources() {
     let mut scheduler = Scheduler::default();
-    scheduler.observe(&Told("nodes", &node()), true, 0);
+    scheduler.observe(&JsonObject("nodes", &node()), true, 0);
     let mut first = pod("first", "3");
     first["spec"]["nodeName"] = json!("n1");
-    scheduler.observe(&Told("pods", &first), true, 0);
+    scheduler.observe(&JsonObject("pods", &first), true, 0);
     first["status"] = json!("odd");
-    scheduler.observe(&Told("pods", &first), true, 0);
-    scheduler.observe(&Told("pods", &pod("second", "3")), true, 0);
+    scheduler.observe(&JsonObject("pods", &first), true, 0);
+    scheduler.observe(&JsonObject("pods", &pod("second", "3")), true, 0);
     let decisions = scheduler.schedule(0, 10);
     assert!(matches!(decisions[..], [Decision::Unschedulable { .. }]));
-    scheduler.observe(&Told("pods", &first), false, 0);
+    scheduler.observe(&JsonObject("pods", &first), false, 0);
     let decisions = scheduler.schedule(600_000, 10);
     assert!(matches!(decisions[..], [Decision::Bind { .. }]));
 }
 
 #[test]
-fn a_pod_that_got_smaller_gives_room_back() {
+fn downsized_pod_frees_resources() {
     let mut scheduler = Scheduler::default();
     let node = node();
-    scheduler.observe(&Told("nodes", &node), true, 0);
+    scheduler.observe(&JsonObject("nodes", &node), true, 0);
     let mut first = pod("first", "3");
-    scheduler.observe(&Told("pods", &first), true, 0);
+    scheduler.observe(&JsonObject("pods", &first), true, 0);
     let decisions = scheduler.schedule(0, 10);
     assert!(matches!(decisions[..], [Decision::Bind { .. }]));
 
     first["spec"]["nodeName"] = json!("n1");
-    scheduler.observe(&Told("pods", &first), true, 0);
+    scheduler.observe(&JsonObject("pods", &first), true, 0);
     first["status"] = json!({"phase": "Running"});
-    scheduler.observe(&Told("pods", &first), true, 0);
+    scheduler.observe(&JsonObject("pods", &first), true, 0);
 
     let second = pod("second", "3");
-    scheduler.observe(&Told("pods", &second), true, 0);
+    scheduler.observe(&JsonObject("pods", &second), true, 0);
     let decisions = scheduler.schedule(0, 10);
     let is_full = matches!(decisions[..], [Decision::Unschedulable { .. }]);
-    assert!(is_full, "the first still takes its room");
+    assert!(is_full, "the first pod still holds its resources");
 
     let mut smaller = pod("first", "1");
     smaller["spec"]["nodeName"] = json!("n1");
-    scheduler.observe(&Told("pods", &smaller), true, 0);
+    scheduler.observe(&JsonObject("pods", &smaller), true, 0);
     let decisions = scheduler.schedule(600_000, 10);
     assert!(matches!(decisions[..], [Decision::Bind { .. }]));
 }

@@ -1,27 +1,27 @@
-//! The words of a FailedScheduling event, as upstream's `FitError.Error()`.
+//! The message of a FailedScheduling event, as upstream's `FitError.Error()` formats it.
 
 use std::collections::BTreeMap;
 
-use crate::evaluate::Refusals;
-use crate::framework::{Refused, Rejection};
+use crate::framework::evaluate::NodeRejections;
+use crate::framework::{PreFilterRejection, Rejection};
 
-/// Why a pod has no node.
+/// The reason why a pod fits on no node.
 #[derive(Debug, Clone)]
-pub enum Failure {
-    /// PreFilter refused: it is the same for every node.
-    Everywhere(Refused),
-    /// Each node refuses for a reason of its own.
-    Each(Refusals),
+pub enum FitError {
+    /// A PreFilter plugin rejected the pod, regardless of the node.
+    PreFilter(PreFilterRejection),
+    /// Every node failed a filter.
+    Filter(NodeRejections),
 }
 
-impl Failure {
-    /// The plugins that refused, a bit each; all where there was no node to refuse, for then any change may help.
+impl FitError {
+    /// A bit mask of the plugins that rejected the pod. If there were no nodes, all bits are set, because any event may help.
     pub fn plugins(&self) -> u32 {
         match self {
-            Self::Everywhere(refused) => 1 << refused.plugin,
-            Self::Each(refusals) => match refusals.plugins() {
+            Self::PreFilter(rejected) => 1 << rejected.plugin,
+            Self::Filter(rejections) => match rejections.plugins() {
                 0 => u32::MAX,
-                refused => refused,
+                rejected => rejected,
             },
         }
     }
@@ -32,10 +32,10 @@ impl Failure {
             return "no nodes available to schedule pods".into();
         }
         let mut text = match self {
-            Self::Everywhere(refused) => {
-                format!("0/{n_nodes} nodes are available: {}.", refused.reason)
+            Self::PreFilter(rejected) => {
+                format!("0/{n_nodes} nodes are available: {}.", rejected.reason)
             }
-            Self::Each(refusals) => message(n_nodes, &refusals.counts()),
+            Self::Filter(rejections) => message(n_nodes, &rejections.counts()),
         };
         if !preemption.is_empty() {
             text.push_str(" preemption: ");
@@ -45,7 +45,7 @@ impl Failure {
     }
 }
 
-/// `0/2 nodes are available: 2 Insufficient cpu.`, of refusals each with the number of its nodes.
+/// Formats rejections and their node counts: `0/2 nodes are available: 2 Insufficient cpu.`
 pub fn message(n_nodes: usize, rejections: &[(&Rejection, usize)]) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for (rejection, n) in rejections {
@@ -53,8 +53,8 @@ pub fn message(n_nodes: usize, rejections: &[(&Rejection, usize)]) -> String {
             *counts.entry(reason).or_default() += n;
         }
     }
-    let parts = counts.iter();
-    let mut parts: Vec<_> = parts
+    let mut parts: Vec<_> = counts
+        .iter()
         .map(|(reason, count)| format!("{count} {reason}"))
         .collect();
     parts.sort();

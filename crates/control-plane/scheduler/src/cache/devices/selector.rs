@@ -1,4 +1,4 @@
-//! Selectors of devices: CEL over `device`, compiled once.
+//! Device selectors: CEL expressions over the variable `device`, compiled once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,17 +8,16 @@ use kontiki_apimachinery::semver::Version;
 use kontiki_cel::{Budget, Program, Value, Variables};
 use kontiki_kinds::resource::devices::{DEVICE, compile};
 
-/// A selector, or what is wrong with it.
+/// A compiled selector, or its compile error.
 #[derive(Debug)]
 pub struct Selector {
     program: Result<Program, String>,
-    /// Texts that it has: among them are the domains that it looks at.
-    words: Vec<String>,
+    /// The string literals in the expression, which include every domain that it looks up.
+    literals: Vec<String>,
 }
 
 impl Selector {
-    /// Compiles selectors.
-    pub fn all(selectors: Option<&[DeviceSelector]>) -> Vec<Self> {
+    pub fn compile_all(selectors: Option<&[DeviceSelector]>) -> Vec<Self> {
         let sources = selectors.into_iter().flatten().map(|selector| {
             let cel = selector.cel.as_ref();
             cel.map(|cel| cel.expression.as_str()).unwrap_or_default()
@@ -29,7 +28,7 @@ impl Selector {
     fn new(source: &str) -> Self {
         Self {
             program: compile(source).map_err(|error| error.to_string()),
-            words: source
+            literals: source
                 .split(['"', '\''])
                 .skip(1)
                 .step_by(2)
@@ -39,17 +38,17 @@ impl Selector {
     }
 
     /// Whether the selector matches a device, or an error message if it cannot be evaluated.
-    pub fn admits(&self, driver: &str, device: &Device) -> Result<bool, String> {
+    pub fn matches(&self, driver: &str, device: &Device) -> Result<bool, String> {
         let program = self.program.as_ref().map_err(String::clone)?;
         let variables = Variables::new().with(DEVICE, self.value(driver, device));
-        let admits = program.evaluate_bool(&variables, &mut Budget::default());
-        admits.map_err(|error| format!("CEL runtime error: {error}"))
+        let matches = program.evaluate_bool(&variables, &mut Budget::default());
+        matches.map_err(|error| format!("CEL runtime error: {error}"))
     }
 
     fn value(&self, driver: &str, device: &Device) -> Value<'static> {
         let attributes = device.attributes.iter().flatten();
-        let attributes =
-            attributes.filter_map(|(name, attribute)| Some((name.as_str(), plain(attribute)?)));
+        let attributes = attributes
+            .filter_map(|(name, attribute)| Some((name.as_str(), attribute_value(attribute)?)));
         let capacity = device.capacity.iter().flatten();
         let capacity = capacity.filter_map(|(name, capacity)| {
             let quantity = capacity.value.0.parse().ok()?;
@@ -68,31 +67,35 @@ impl Selector {
         )
     }
 
-    /// Names without a domain are of the driver's. A domain that the device has nothing of is empty, not absent.
+    /// Groups values by domain, which defaults to the driver's name. A domain without values is an empty map, not a missing key.
     fn by_domain<'a>(
         &self,
         driver: &str,
         values: impl Iterator<Item = (&'a str, Value<'static>)>,
     ) -> Value<'static> {
-        let known = self.words.iter().map(|word| (word.clone(), Vec::new()));
-        let mut domains: BTreeMap<String, Vec<(Value<'static>, Value<'static>)>> = known.collect();
+        let empty_domains = self.literals.iter().map(|word| (word.clone(), Vec::new()));
+        let mut domains: BTreeMap<String, Vec<(Value<'static>, Value<'static>)>> =
+            empty_domains.collect();
         for (name, value) in values {
             let (domain, name) = name.split_once('/').unwrap_or((driver, name));
             let domain = domains.entry(domain.to_owned()).or_default();
             domain.push((Value::text(name.to_owned()), value));
         }
-        let domains = domains.into_iter();
-        let domains = domains.map(|(domain, values)| (Value::text(domain), Value::map(values)));
+        let domains = domains
+            .into_iter()
+            .map(|(domain, values)| (Value::text(domain), Value::map(values)));
         Value::map(domains.collect())
     }
 }
 
-fn plain(attribute: &DeviceAttribute) -> Option<Value<'static>> {
+fn attribute_value(attribute: &DeviceAttribute) -> Option<Value<'static>> {
     let number = attribute.int.map(Value::Int);
-    let truth = attribute.bool.map(Value::Bool);
+    let boolean = attribute.bool.map(Value::Bool);
     let text = attribute.string.clone().map(Value::text);
-    let version = attribute.version.as_deref();
-    let version = version.and_then(|text| Version::parse(text).ok());
-    let version = version.map(|version| Value::Semver(Arc::new(version)));
-    number.or(truth).or(text).or(version)
+    let version = attribute
+        .version
+        .as_deref()
+        .and_then(|text| Version::parse(text).ok())
+        .map(|version| Value::Semver(Arc::new(version)));
+    number.or(boolean).or(text).or(version)
 }

@@ -1,4 +1,4 @@
-//! The parsed scheduling rules of a pod, as filters and scores need them. Pods with the same template share them.
+//! The parsed scheduling constraints of a pod. Pods with the same template share them.
 
 use std::sync::Arc;
 
@@ -9,72 +9,68 @@ use k8s_openapi::api::core::v1::{
 use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
 use kontiki_apimachinery::pod::requests::{Resources, is_infeasible, pod_requests};
 
-use crate::counters::Carry;
-use crate::labels::Labels;
-use crate::terms::{Spread, Term};
+use crate::cache::pod_counters::TermKind;
+use crate::pod_info::selector::Labels;
+use crate::pod_info::terms::{AffinityTerm, SpreadConstraint};
 
-/// The parsed rules.
 #[derive(Debug)]
-pub struct Rules {
-    /// Priority.
+pub struct PodConstraints {
     pub priority: i32,
-    /// Declared requests.
     pub requests: Resources,
-    /// Requests with scoring defaults for cpu and memory.
-    pub assumed: Resources,
-    /// Host ports.
+    /// `requests` with defaults for missing CPU and memory requests. Used for scoring.
+    pub non_zero_requests: Resources,
     pub ports: Vec<HostPort>,
     /// Required affinity.
-    pub affinity: Vec<Term>,
+    pub affinity: Vec<AffinityTerm>,
     /// Required anti-affinity.
-    pub anti_affinity: Vec<Term>,
+    pub anti_affinity: Vec<AffinityTerm>,
     /// Preferred affinity (positive) and anti-affinity (negative) with weights.
-    pub preferred: Vec<(i64, Term)>,
-    /// Hard spread constraints.
-    pub hard_spread: Vec<Spread>,
-    /// Soft spread constraints.
-    pub soft_spread: Vec<Spread>,
-    /// The only nodes that its node affinity names, if it names any: DaemonSets do.
-    pub only_on: Option<Vec<String>>,
-    /// Pods with equal signatures get the same answers of node-local plugins.
+    pub preferred: Vec<(i64, AffinityTerm)>,
+    /// `DoNotSchedule` spread constraints.
+    pub hard_spread: Vec<SpreadConstraint>,
+    /// `ScheduleAnyway` spread constraints.
+    pub soft_spread: Vec<SpreadConstraint>,
+    /// The sorted names of the only nodes that the node affinity allows, if it selects by name, as for DaemonSet pods.
+    pub node_names: Option<Vec<String>>,
+    /// Node-local plugins give the same results for pods with equal signatures.
     pub signature: Arc<str>,
 }
 
 /// The constraints of a pod that refer to other pods, as the API defines them.
-struct Wishes<'a> {
-    together: &'a [PodAffinityTerm],
-    apart: &'a [PodAffinityTerm],
-    rather_together: &'a [WeightedPodAffinityTerm],
-    rather_apart: &'a [WeightedPodAffinityTerm],
+struct InterPodSpec<'a> {
+    required_affinity: &'a [PodAffinityTerm],
+    required_anti_affinity: &'a [PodAffinityTerm],
+    preferred_affinity: &'a [WeightedPodAffinityTerm],
+    preferred_anti_affinity: &'a [WeightedPodAffinityTerm],
     spread: &'a [TopologySpreadConstraint],
 }
 
-impl<'a> Wishes<'a> {
-    fn of(spec: &'a PodSpec) -> Self {
+impl<'a> InterPodSpec<'a> {
+    fn new(spec: &'a PodSpec) -> Self {
         let affinity = spec.affinity.as_ref();
-        let together = affinity.and_then(|it| it.pod_affinity.as_ref());
-        let apart = affinity.and_then(|it| it.pod_anti_affinity.as_ref());
+        let required_affinity = affinity.and_then(|it| it.pod_affinity.as_ref());
+        let required_anti_affinity = affinity.and_then(|it| it.pod_anti_affinity.as_ref());
         let spread = spec.topology_spread_constraints.as_deref();
         Self {
-            together: together
+            required_affinity: required_affinity
                 .and_then(|it| {
                     it.required_during_scheduling_ignored_during_execution
                         .as_deref()
                 })
                 .unwrap_or_default(),
-            apart: apart
+            required_anti_affinity: required_anti_affinity
                 .and_then(|it| {
                     it.required_during_scheduling_ignored_during_execution
                         .as_deref()
                 })
                 .unwrap_or_default(),
-            rather_together: together
+            preferred_affinity: required_affinity
                 .and_then(|it| {
                     it.preferred_during_scheduling_ignored_during_execution
                         .as_deref()
                 })
                 .unwrap_or_default(),
-            rather_apart: apart
+            preferred_anti_affinity: required_anti_affinity
                 .and_then(|it| {
                     it.preferred_during_scheduling_ignored_during_execution
                         .as_deref()
@@ -84,19 +80,25 @@ impl<'a> Wishes<'a> {
         }
     }
 
-    /// Whether some wish takes values of the pod's own labels.
-    fn read_labels(&self) -> bool {
-        let weighted = self.rather_together.iter().chain(self.rather_apart);
-        let terms = self.together.iter().chain(self.apart);
-        let mut terms = terms.chain(weighted.map(|it| &it.pod_affinity_term));
+    /// Whether any term or constraint uses the values of the pod's own labels.
+    fn uses_pod_labels(&self) -> bool {
+        let weighted = self
+            .preferred_affinity
+            .iter()
+            .chain(self.preferred_anti_affinity);
+        let mut terms = self
+            .required_affinity
+            .iter()
+            .chain(self.required_anti_affinity)
+            .chain(weighted.map(|it| &it.pod_affinity_term));
         terms.any(|it| it.match_label_keys.is_some() || it.mismatch_label_keys.is_some())
             || self.spread.iter().any(|it| it.match_label_keys.is_some())
     }
 }
 
-/// Whether the rules of two pods are equal: `Rules::new` reads nothing else than what is compared here. Labels matter to
-/// few of them, and a pod gets some when it is bound.
-pub fn ask_the_same(one: &Pod, other: &Pod) -> bool {
+/// Whether two pods have equal constraints. This must compare everything that `PodConstraints::new` reads. Labels are only
+/// compared if a constraint uses them, because binding adds labels to a pod.
+pub fn have_same_constraints(one: &Pod, other: &Pod) -> bool {
     let (Some(spec), Some(others)) = (&one.spec, &other.spec) else {
         return false;
     };
@@ -115,23 +117,24 @@ pub fn ask_the_same(one: &Pod, other: &Pod) -> bool {
         && spec.host_network == others.host_network
         && spec.resources == others.resources
         && spec.overhead == others.overhead
-        && held(one).eq(held(other))
+        && status_requests(one).eq(status_requests(other))
         && is_infeasible(one) == is_infeasible(other)
-        && (one.metadata.labels == other.metadata.labels || !Wishes::of(spec).read_labels())
+        && (one.metadata.labels == other.metadata.labels
+            || !InterPodSpec::new(spec).uses_pod_labels())
 }
 
-/// What the containers of a pod were promised and have, as far as its node tells.
-fn held(pod: &Pod) -> impl Iterator<Item = impl PartialEq + '_> {
+/// The actual and the allocated requests of each container, as its node reports them.
+fn status_requests(pod: &Pod) -> impl Iterator<Item = impl PartialEq + '_> {
     let status = pod.status.as_ref();
     let statuses = status.into_iter().flat_map(|status| {
         let containers = status.container_statuses.iter().flatten();
         containers.chain(status.init_container_statuses.iter().flatten())
     });
-    let held = statuses.map(|it| {
-        let has = it.resources.as_ref().and_then(|it| it.requests.as_ref());
-        (&it.name, has, it.allocated_resources.as_ref())
+    let status_requests = statuses.map(|it| {
+        let actual = it.resources.as_ref().and_then(|it| it.requests.as_ref());
+        (&it.name, actual, it.allocated_resources.as_ref())
     });
-    held.filter(|(_, has, promised)| has.is_some() || promised.is_some())
+    status_requests.filter(|(_, actual, allocated)| actual.is_some() || allocated.is_some())
 }
 
 fn same_containers(some: &[Container], others: &[Container]) -> bool {
@@ -144,56 +147,66 @@ fn same_containers(some: &[Container], others: &[Container]) -> bool {
     some.len() == others.len() && some.iter().zip(others).all(same)
 }
 
-impl Rules {
-    /// Parses. What it reads is compared in `ask_the_same`.
+impl PodConstraints {
+    /// Every field that is read here must be compared in `have_same_constraints`.
     pub fn new(pod: &Pod) -> Self {
-        let (requests, assumed) = pod_requests(pod);
+        let (requests, non_zero_requests) = pod_requests(pod);
         let empty_labels = Labels::new();
         let labels = pod.metadata.labels.as_ref().unwrap_or(&empty_labels);
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let default_spec = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&default_spec);
-        let wishes = Wishes::of(spec);
-        let term = |term: &PodAffinityTerm| Term::new(term, namespace, labels);
+        let inter_pod = InterPodSpec::new(spec);
+        let term = |term: &PodAffinityTerm| AffinityTerm::new(term, namespace, labels);
         let weighted = |sign: i64| {
             move |it: &WeightedPodAffinityTerm| {
                 let weight = sign * i64::from(it.weight);
                 (weight, term(&it.pod_affinity_term))
             }
         };
-        let rather_together = wishes.rather_together.iter().map(weighted(1));
-        let rather_apart = wishes.rather_apart.iter().map(weighted(-1));
-        let constraints = wishes.spread.iter();
+        let preferred_affinity = inter_pod.preferred_affinity.iter().map(weighted(1));
+        let preferred_anti_affinity = inter_pod.preferred_anti_affinity.iter().map(weighted(-1));
+        let constraints = inter_pod.spread.iter();
         let (hard, soft): (Vec<_>, Vec<_>) =
             constraints.partition(|it| it.when_unsatisfiable != "ScheduleAnyway");
-        let spread = |it: &TopologySpreadConstraint| Spread::new(it, namespace, labels);
+        let spread = |it: &TopologySpreadConstraint| SpreadConstraint::new(it, namespace, labels);
         let ports = host_ports(spec);
         Self {
             priority: spec.priority.unwrap_or(0),
-            affinity: wishes.together.iter().map(term).collect(),
-            anti_affinity: wishes.apart.iter().map(term).collect(),
-            preferred: rather_together.chain(rather_apart).collect(),
+            affinity: inter_pod.required_affinity.iter().map(term).collect(),
+            anti_affinity: inter_pod.required_anti_affinity.iter().map(term).collect(),
+            preferred: preferred_affinity.chain(preferred_anti_affinity).collect(),
             hard_spread: hard.into_iter().map(spread).collect(),
             soft_spread: soft.into_iter().map(spread).collect(),
-            only_on: node_terms(spec).and_then(only_on),
-            signature: signature(spec, &requests, &assumed, &ports),
+            node_names: node_terms(spec).and_then(node_names),
+            signature: signature(spec, &requests, &non_zero_requests, &ports),
             ports,
             requests,
-            assumed,
+            non_zero_requests,
         }
     }
 
-    /// Terms that concern later pods, too.
-    pub fn carried(&self) -> impl Iterator<Item = (Carry, &Term)> {
-        let apart = self.anti_affinity.iter().map(|term| (Carry::Apart, term));
-        let together = self.affinity.iter().map(|term| (Carry::Together, term));
-        let preferred = self.preferred.iter();
-        let preferred = preferred.map(|(weight, term)| (Carry::Preferred(*weight), term));
-        apart.chain(together).chain(preferred)
+    /// All inter-pod terms. Once the pod is placed, they also affect pods that are scheduled later.
+    pub fn affinity_terms(&self) -> impl Iterator<Item = (TermKind, &AffinityTerm)> {
+        let required_anti_affinity = self
+            .anti_affinity
+            .iter()
+            .map(|term| (TermKind::RequiredAntiAffinity, term));
+        let required_affinity = self
+            .affinity
+            .iter()
+            .map(|term| (TermKind::RequiredAffinity, term));
+        let preferred = self
+            .preferred
+            .iter()
+            .map(|(weight, term)| (TermKind::Preferred(*weight), term));
+        required_anti_affinity
+            .chain(required_affinity)
+            .chain(preferred)
     }
 }
 
-/// The terms of required node affinity; none when there is none.
+/// The terms of the required node affinity, if any.
 fn node_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
     let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
     let required = affinity
@@ -202,8 +215,8 @@ fn node_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
     Some(&required.node_selector_terms)
 }
 
-/// Names that the terms allow; none when some term allows nodes whatever their name.
-fn only_on(terms: &[NodeSelectorTerm]) -> Option<Vec<String>> {
+/// The node names that the terms allow. `None` if any term does not restrict the name.
+fn node_names(terms: &[NodeSelectorTerm]) -> Option<Vec<String>> {
     if terms.is_empty() {
         return None;
     }
@@ -216,7 +229,10 @@ fn only_on(terms: &[NodeSelectorTerm]) -> Option<Vec<String>> {
             let values = field.values.clone().unwrap_or_default();
             allowed = Some(match allowed {
                 None => values,
-                Some(known) => known.into_iter().filter(|it| values.contains(it)).collect(),
+                Some(previous) => previous
+                    .into_iter()
+                    .filter(|it| values.contains(it))
+                    .collect(),
             });
         }
         names.extend(allowed?);
@@ -226,11 +242,11 @@ fn only_on(terms: &[NodeSelectorTerm]) -> Option<Vec<String>> {
     Some(names)
 }
 
-/// What node-local plugins read.
+/// Serializes everything that node-local plugins read from a pod.
 fn signature(
     spec: &PodSpec,
     requests: &Resources,
-    assumed: &Resources,
+    non_zero_requests: &Resources,
     ports: &[HostPort],
 ) -> Arc<str> {
     let ports: Vec<_> = ports
@@ -247,10 +263,10 @@ fn signature(
         affinity,
         &spec.tolerations,
         requests.amounts(),
-        assumed.amounts(),
+        non_zero_requests.amounts(),
         ports,
     );
     serde_json::to_string(&parts)
-        .expect("maps with text as keys can always be written")
+        .expect("maps with string keys always serialize to JSON")
         .into()
 }

@@ -1,7 +1,7 @@
 //! Nodes as a struct of arrays, so that filters iterate over columns of integers.
 //!
-//! A node keeps its slot for life; slots of removed nodes are reused. Whoever caches something per slot asks the two
-//! logs what changed.
+//! A node's index in the arrays is its slot. It keeps the slot until it is removed, after which the slot is reused. Caches of
+//! per-slot results read the two change logs to find out what to recompute.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,90 +10,85 @@ use k8s_openapi::api::core::v1::{ContainerImage, Node, Taint};
 use kontiki_apimachinery::pod::host_ports::HostPort;
 use kontiki_apimachinery::pod::requests::{Resources, units};
 
-use crate::column::Column;
-use crate::labels::Labels;
+use crate::cache::slot_map::SlotMap;
+use crate::cache::topology_column::TopologyColumn;
 use crate::pod_info::PodInfo;
-use crate::sparse::Sparse;
+use crate::pod_info::selector::Labels;
 
 /// The number of remembered slot changes. A cache that is further behind has to be rebuilt.
-const LOG: usize = 1 << 16;
-/// Topology labels kept; beyond it all are dropped and made again as asked.
-const COLUMNS: usize = 256;
+const MAX_LOG_LEN: usize = 1 << 16;
+/// Maximum number of topology columns. At this limit all are dropped, and rebuilt on demand.
+const MAX_COLUMNS: usize = 256;
 
 /// Slots in the order in which they changed.
 #[derive(Debug, Default)]
-pub struct Log {
+pub struct ChangeLog {
     slots: Vec<u32>,
     base: u64,
 }
 
-impl Log {
-    /// Notes a change.
+impl ChangeLog {
     pub fn push(&mut self, slot: usize) {
-        if self.slots.len() >= LOG {
+        if self.slots.len() >= MAX_LOG_LEN {
             self.base += self.slots.len() as u64;
             self.slots.clear();
         }
         self.slots.push(slot as u32);
     }
 
-    /// Where the log ends now.
+    /// The position of the log's current end.
     pub fn cursor(&self) -> u64 {
         self.base + self.slots.len() as u64
     }
 
-    /// Slots changed since a cursor; none when that is too long ago.
+    /// The slots that have changed since `cursor`, or `None` if the log no longer reaches back that far.
     pub fn since(&self, cursor: u64) -> Option<&[u32]> {
         let start = cursor.checked_sub(self.base)?;
         self.slots.get(start as usize..)
     }
 }
 
-/// All nodes.
 #[derive(Debug, Default)]
 pub struct NodeTable {
     slots: BTreeMap<Arc<str>, u32>,
     free: Vec<u32>,
-    /// The object per slot; `None` for a free slot or a node that pods name but nobody has seen.
+    /// `None` for a free slot, or for a node that pods refer to but that does not exist.
     pub nodes: Vec<Option<Arc<Node>>>,
-    /// What the node offers.
     pub allocatable: Vec<Resources>,
-    /// How many pods it takes.
     pub allocatable_pods: Vec<i64>,
-    /// What its pods ask for.
+    /// The sum of the requests of the node's pods.
     pub requested: Vec<Resources>,
-    /// The same with scoring defaults.
-    pub assumed: Vec<Resources>,
-    /// Pods on it.
+    /// Like `requested`, but with defaults for missing CPU and memory requests. Used for scoring.
+    pub non_zero_requests: Vec<Resources>,
     pub n_pods: Vec<i64>,
-    /// Claims that its pods name, counted for each pod.
+    /// The number of PersistentVolumeClaims of the node's pods. A shared claim counts once per pod.
     pub n_claims: Vec<i64>,
     /// Host ports in use.
     pub ports: Vec<Vec<HostPort>>,
-    /// Sizes of images in bytes, by the names that nodes have for them.
-    pub images: BTreeMap<String, Sparse<i64>>,
-    /// Nodes that became others, in their labels, taints or capacity.
-    pub changed: Log,
+    /// For each image name, the image's size in bytes on the nodes that have it.
+    pub images: BTreeMap<String, SlotMap<i64>>,
+    /// Nodes whose labels, taints or capacity have changed.
+    pub changed: ChangeLog,
     /// Nodes whose pods have changed.
-    pub used: Log,
-    /// Topology labels that some rule has asked for.
-    pub columns: Vec<Column>,
+    pub used: ChangeLog,
+    /// One column for each topology key that a constraint uses.
+    pub columns: Vec<TopologyColumn>,
     column_ids: BTreeMap<Arc<str>, usize>,
     n_present: usize,
 }
 
 impl NodeTable {
-    /// Slots, free ones included.
+    /// The number of slots, including free ones.
     pub fn n_slots(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Nodes that exist.
+    /// The number of nodes that exist.
     pub fn n_present(&self) -> usize {
         self.n_present
     }
 
-    /// The slot of a node, made when missing: pods may be seen before their node.
+    /// Returns a node's slot, and allocates one if necessary, because pods may be observed before their node.
     pub fn slot(&mut self, name: &str) -> usize {
         if let Some(slot) = self.slots.get(name) {
             return *slot as usize;
@@ -107,35 +102,32 @@ impl NodeTable {
             self.allocatable.push(Resources::default());
             self.allocatable_pods.push(0);
             self.requested.push(Resources::default());
-            self.assumed.push(Resources::default());
+            self.non_zero_requests.push(Resources::default());
             self.n_pods.push(0);
             self.n_claims.push(0);
             self.ports.push(Vec::new());
-            let columns = self.columns.iter_mut();
-            columns.for_each(|column| column.set(slot, None, false));
+            self.columns
+                .iter_mut()
+                .for_each(|column| column.set(slot, None, false));
         }
         self.slots.insert(name.into(), slot as u32);
         slot
     }
 
-    /// The slot of a known node.
     pub fn find(&self, name: &str) -> Option<usize> {
         self.slots.get(name).map(|slot| *slot as usize)
     }
 
-    /// Name of the node in a slot.
     pub fn name(&self, slot: usize) -> &str {
         let node = self.nodes[slot].as_ref();
         node.and_then(|node| node.metadata.name.as_deref())
             .unwrap_or_default()
     }
 
-    /// Labels of the node in a slot.
     pub fn labels(&self, slot: usize) -> Option<&Labels> {
         self.nodes[slot].as_ref()?.metadata.labels.as_ref()
     }
 
-    /// Taints of the node in a slot.
     pub fn taints(&self, slot: usize) -> &[Taint] {
         let spec = self.nodes[slot]
             .as_ref()
@@ -152,12 +144,12 @@ impl NodeTable {
         spec.and_then(|spec| spec.unschedulable) == Some(true)
     }
 
-    /// Adds or replaces a node; tells whether anything that scheduling reads has changed.
+    /// Adds or replaces a node. Returns whether any field that affects scheduling has changed.
     pub fn upsert(&mut self, node: Arc<Node>) -> bool {
         let name: Arc<str> = node.metadata.name.as_deref().unwrap_or_default().into();
         let slot = self.slot(&name);
         let changed = match &self.nodes[slot] {
-            Some(old) => relevant(old) != relevant(&node),
+            Some(old) => scheduling_fields(old) != scheduling_fields(&node),
             None => {
                 self.n_present += 1;
                 true
@@ -189,7 +181,7 @@ impl NodeTable {
         if images(old) == images(new.as_deref()) {
             return;
         }
-        for (name, _) in names_of_images(old) {
+        for (name, _) in image_sizes(old) {
             if let Some(nodes) = self.images.get_mut(name) {
                 nodes.set(slot, None);
                 if nodes.len() == 0 {
@@ -197,13 +189,13 @@ impl NodeTable {
                 }
             }
         }
-        for (name, size) in names_of_images(new.as_deref()) {
+        for (name, size) in image_sizes(new.as_deref()) {
             let nodes = self.images.entry(name.clone()).or_default();
             nodes.set(slot, Some(size));
         }
     }
 
-    /// Forgets a node; its slot stays while pods are on it.
+    /// Removes a node. Its slot stays allocated while pods are on it.
     pub fn remove(&mut self, name: &str) {
         let Some(slot) = self.find(name) else { return };
         if let Some(old) = self.nodes[slot].take() {
@@ -213,13 +205,14 @@ impl NodeTable {
         self.allocatable[slot] = Resources::default();
         self.allocatable_pods[slot] = 0;
         let has_pods = self.n_pods[slot] > 0;
-        let columns = self.columns.iter_mut();
-        columns.for_each(|column| column.set(slot, None, has_pods));
+        self.columns
+            .iter_mut()
+            .for_each(|column| column.set(slot, None, has_pods));
         self.changed.push(slot);
         self.free_if_unused(name, slot);
     }
 
-    /// Gives the slot of a node that is gone and has no pods any more to another.
+    /// Frees the slot of a removed node once it has no pods.
     pub fn free_if_unused(&mut self, name: &str, slot: usize) {
         if self.nodes[slot].is_none() && self.n_pods[slot] == 0 {
             self.slots.remove(name);
@@ -227,12 +220,15 @@ impl NodeTable {
         }
     }
 
-    /// Counts a pod in (`sign` 1) or out (-1).
+    /// Adds (`sign` 1) or subtracts (`sign` -1) a pod's usage.
     pub fn account(&mut self, slot: usize, pod: &PodInfo, sign: i64) {
         self.requested[slot].add(&pod.requests, sign);
-        self.assumed[slot].add(&pod.assumed, sign);
+        self.non_zero_requests[slot].add(&pod.non_zero_requests, sign);
         self.n_pods[slot] += sign;
-        assert!(self.n_pods[slot] >= 0, "a pod was counted out twice");
+        assert!(
+            self.n_pods[slot] >= 0,
+            "a pod was removed from its node twice"
+        );
         self.n_claims[slot] += sign * pod.claims.len() as i64;
         for port in &pod.ports {
             if sign > 0 {
@@ -244,12 +240,12 @@ impl NodeTable {
         self.used.push(slot);
     }
 
-    /// The place of a topology label's column, which is made when missing.
+    /// Returns the index of a topology key's column, and creates the column if necessary.
     pub fn column(&mut self, key: &Arc<str>) -> usize {
         if let Some(idx) = self.column_ids.get(key) {
             return *idx;
         }
-        let mut column = Column::new(key.clone());
+        let mut column = TopologyColumn::new(key.clone());
         for slot in 0..self.nodes.len() {
             let value = self.labels(slot).and_then(|labels| labels.get(&**key));
             column.set(slot, value, false);
@@ -259,9 +255,9 @@ impl NodeTable {
         self.columns.len() - 1
     }
 
-    /// Drops all columns once there are too many; tells whether it did.
-    pub fn tidy(&mut self) -> bool {
-        let is_full = self.columns.len() >= COLUMNS;
+    /// Drops all columns if there are too many, and returns whether it did.
+    pub fn collect_garbage(&mut self) -> bool {
+        let is_full = self.columns.len() >= MAX_COLUMNS;
         if is_full {
             self.columns.clear();
             self.column_ids.clear();
@@ -275,15 +271,15 @@ impl NodeTable {
     }
 }
 
-type Relevant<'a> = (
+type SchedulingFields<'a> = (
     Option<&'a Labels>,
     Option<&'a [Taint]>,
     Option<bool>,
     Option<&'a BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>>,
 );
 
-/// The parts of a node that decide placement: heartbeats and conditions do not wake pending pods.
-fn relevant(node: &Node) -> Relevant<'_> {
+/// The fields of a node that affect scheduling. Heartbeats and conditions must not requeue pending pods.
+fn scheduling_fields(node: &Node) -> SchedulingFields<'_> {
     let spec = node.spec.as_ref();
     let status = node.status.as_ref();
     (
@@ -301,7 +297,7 @@ fn images(node: Option<&Node>) -> &[ContainerImage] {
         .unwrap_or_default()
 }
 
-fn names_of_images(node: Option<&Node>) -> impl Iterator<Item = (&String, i64)> {
+fn image_sizes(node: Option<&Node>) -> impl Iterator<Item = (&String, i64)> {
     images(node).iter().flat_map(|image| {
         let size = image.size_bytes.unwrap_or(0);
         image.names.iter().flatten().map(move |name| (name, size))

@@ -1,10 +1,9 @@
-//! Label selectors as hash keys, so that pods with equal selectors share a counter.
+//! Label selectors in a canonical, ordered form, so that pods with equal selectors share a counter.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// Labels of an object.
 pub type Labels = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,12 +21,12 @@ enum Operator {
     DoesNotExist,
 }
 
-/// A selector: all requirements must hold; `None` inside matches nothing, as an absent selector does.
+/// A label selector, whose requirements must all hold. `None` matches nothing, like an absent selector.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Selector(Option<Vec<Requirement>>);
 
 impl Selector {
-    /// From the API's form; absent selects nothing, empty selects everything.
+    /// An absent selector matches nothing, and an empty one matches everything.
     pub fn new(selector: Option<&LabelSelector>) -> Self {
         let Some(selector) = selector else {
             return Self(None);
@@ -60,8 +59,8 @@ impl Selector {
         Self(Some(requirements))
     }
 
-    /// All of these labels.
-    pub fn of_labels(labels: &Labels) -> Self {
+    /// A selector that requires all of these labels.
+    pub fn from_labels(labels: &Labels) -> Self {
         let requirement = |(key, value): (&String, &String)| Requirement {
             key: key.clone(),
             operator: Operator::In,
@@ -70,7 +69,7 @@ impl Selector {
         Self(Some(labels.iter().map(requirement).collect()))
     }
 
-    /// Both selectors at once; one that selects nothing adds nothing.
+    /// Adds the requirements of `other`. Has no effect if either selector matches nothing.
     pub fn and(mut self, other: &Self) -> Self {
         if let (Some(requirements), Some(more)) = (&mut self.0, &other.0) {
             requirements.extend(more.iter().cloned());
@@ -80,12 +79,12 @@ impl Selector {
         self
     }
 
-    /// Whether it asks for nothing: it selects everything.
+    /// Whether the selector has no requirements, and so matches everything.
     pub fn is_empty(&self) -> bool {
         self.0.as_ref().is_some_and(Vec::is_empty)
     }
 
-    /// Narrows to the pod's own values of `keys` (`matchLabelKeys`), or away from them (`mismatchLabelKeys`).
+    /// Requires `keys` to have the same values as in `labels` (`matchLabelKeys`), or other values (`mismatchLabelKeys`).
     pub fn with_label_keys(mut self, keys: Option<&[String]>, labels: &Labels, same: bool) -> Self {
         let operator = if same { Operator::In } else { Operator::NotIn };
         if let Some(requirements) = &mut self.0 {
@@ -106,7 +105,6 @@ impl Selector {
         self
     }
 
-    /// Whether `labels` meet it.
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0.as_ref().is_some_and(|requirements| {
             requirements.iter().all(|requirement| {
@@ -128,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn absent_matches_nothing_and_empty_everything() {
+    fn absent_selector_matches_nothing_and_empty_selector_matches_everything() {
         let labels = Labels::from([("app".into(), "web".into())]);
         assert!(!Selector::new(None).matches(&labels));
         let all = Selector::new(Some(&LabelSelector::default()));

@@ -11,12 +11,12 @@ use k8s_openapi::api::resource::v1::{
 use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_apimachinery::volumes::NodeRef;
 
-use super::{Choice, Claim, DeviceId, Devices, Needs, Offer};
+use super::{Alternative, Claim, DeviceId, Devices, PodResourceClaims, PoolSlice};
 
-/// Devices that one claim may have (upstream's `AllocationResultsMaxSize`).
-const RESULTS: usize = 32;
-/// Steps of one search; what is not found until then counts as not there.
-const STEPS: usize = 10_000;
+/// Maximum number of devices per claim (upstream's `AllocationResultsMaxSize`).
+const MAX_DEVICES_PER_CLAIM: usize = 32;
+/// Maximum number of steps per search. A search that exceeds it counts as finding no allocation.
+const MAX_SEARCH_STEPS: usize = 10_000;
 
 /// A device that a node can reach.
 struct Candidate<'a> {
@@ -25,11 +25,11 @@ struct Candidate<'a> {
     slice: &'a ResourceSliceSpec,
 }
 
-/// A device that was chosen: of which request, by which of its choices.
+/// A selected device, as indexes of the request, its alternative and the candidate.
 #[derive(Clone, Copy)]
-struct Chosen {
+struct Selection {
     request: usize,
-    choice: usize,
+    alternative_idx: usize,
     candidate: usize,
 }
 
@@ -37,48 +37,51 @@ struct Search<'a> {
     devices: &'a Devices,
     taken: &'a BTreeSet<DeviceId>,
     candidates: Vec<Candidate<'a>>,
-    /// All requests of all claims: the claim, and the request within it.
-    requests: Vec<(usize, &'a [Choice])>,
+    /// The requests of all claims, each as the index of its claim and its alternatives.
+    requests: Vec<(usize, &'a [Alternative])>,
     claims: Vec<&'a Claim>,
-    chosen: Vec<Chosen>,
-    verdicts: BTreeMap<(usize, usize, usize), bool>,
+    chosen: Vec<Selection>,
+    /// Memoized results of `matches`.
+    match_cache: BTreeMap<(usize, usize, usize), bool>,
     n_steps: usize,
-    /// A pool is being replaced: nobody knows what all devices are.
-    is_changing: bool,
+    /// Whether a pool is being updated, in which case requests for all devices cannot be satisfied.
+    has_incomplete_pool: bool,
 }
 
 /// Allocates devices on a node. Returns them in the order of the claims, `None` if there are not enough, or an error message if
 /// a selector cannot be evaluated.
 pub fn allocate(
     devices: &Devices,
-    needs: &Needs,
+    pod_claims: &PodResourceClaims,
     node: NodeRef<'_>,
 ) -> Result<Option<Vec<AllocationResult>>, String> {
-    let claims: Vec<&Claim> = needs.open.iter().map(|claim| &**claim).collect();
+    let claims: Vec<&Claim> = pod_claims.pending.iter().map(|claim| &**claim).collect();
     let requests = claims.iter().enumerate().flat_map(|(idx, claim)| {
-        let requests = claim.requests.iter();
-        requests.map(move |request| (idx, request.choices.as_slice()))
+        claim
+            .requests
+            .iter()
+            .map(move |request| (idx, request.alternatives.as_slice()))
     });
-    let (candidates, is_changing) = candidates(devices, node);
+    let (candidates, has_incomplete_pool) = candidates(devices, node);
     let mut search = Search {
         devices,
-        taken: &needs.taken,
+        taken: &pod_claims.taken,
         candidates,
-        is_changing,
+        has_incomplete_pool,
         requests: requests.collect(),
         claims,
         chosen: Vec::new(),
-        verdicts: BTreeMap::new(),
+        match_cache: BTreeMap::new(),
         n_steps: 0,
     };
-    if !search.request(0)? {
+    if !search.satisfy_request(0)? {
         return Ok(None);
     }
     let claims = 0..search.claims.len();
     Ok(Some(claims.map(|claim| search.result(claim)).collect()))
 }
 
-fn reaches(slice: &ResourceSliceSpec, node: NodeRef<'_>) -> bool {
+fn is_reachable(slice: &ResourceSliceSpec, node: NodeRef<'_>) -> bool {
     let by_labels = |selector: &NodeSelector| {
         node_terms_match(&selector.node_selector_terms, node.labels, node.name)
     };
@@ -87,15 +90,19 @@ fn reaches(slice: &ResourceSliceSpec, node: NodeRef<'_>) -> bool {
         || slice.node_selector.as_ref().is_some_and(by_labels)
 }
 
-/// The devices of pools that are complete, and whether there are pools near that are not: their drivers replace them.
+/// The reachable devices of complete pools, and whether any reachable pool is incomplete.
 fn candidates<'a>(devices: &'a Devices, node: NodeRef<'_>) -> (Vec<Candidate<'a>>, bool) {
-    let offers = devices.offers();
-    let near = [node.name, ""].map(|name| offers.get(name));
-    let near = near.into_iter().flatten().flatten();
-    let near = near.filter(|offer| reaches(&offer.slice.spec, node));
-    let (whole, partial): (Vec<&Offer>, Vec<&Offer>) = near.partition(|offer| offer.is_whole);
-    let candidates = whole.into_iter().flat_map(|offer| {
-        let slice = &offer.slice.spec;
+    let slices_by_node = devices.slices_by_node();
+    let reachable = [node.name, ""].map(|name| slices_by_node.get(name));
+    let reachable = reachable
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|pool_slice| is_reachable(&pool_slice.slice.spec, node));
+    let (complete, partial): (Vec<&PoolSlice>, Vec<&PoolSlice>) =
+        reachable.partition(|pool_slice| pool_slice.is_pool_complete);
+    let candidates = complete.into_iter().flat_map(|pool_slice| {
+        let slice = &pool_slice.slice.spec;
         let devices = slice.devices.iter().flatten();
         devices.map(move |device| Candidate {
             id: (
@@ -111,21 +118,21 @@ fn candidates<'a>(devices: &'a Devices, node: NodeRef<'_>) -> (Vec<Candidate<'a>
 }
 
 impl<'a> Search<'a> {
-    /// Meets this request and all after it.
-    fn request(&mut self, request: usize) -> Result<bool, String> {
-        let Some((_, choices)) = self.requests.get(request).copied() else {
+    /// Tries to satisfy the request at this index and all later ones.
+    fn satisfy_request(&mut self, request: usize) -> Result<bool, String> {
+        let Some((_, alternatives)) = self.requests.get(request).copied() else {
             return Ok(true);
         };
-        for (choice, wanted) in choices.iter().enumerate() {
-            let count = match wanted.count {
+        for (alternative_idx, alternative) in alternatives.iter().enumerate() {
+            let count = match alternative.count {
                 Some(count) => count,
-                None if self.is_changing => continue,
-                None => match self.count_all(request, choice)? {
+                None if self.has_incomplete_pool => continue,
+                None => match self.count_all(request, alternative_idx)? {
                     0 => continue,
                     all => all,
                 },
             };
-            if self.take(request, choice, count, 0)? {
+            if self.allocate_from(request, alternative_idx, count, 0)? {
                 return Ok(true);
             }
         }
@@ -133,48 +140,48 @@ impl<'a> Search<'a> {
     }
 
     /// The number of matching devices, including allocated ones.
-    fn count_all(&mut self, request: usize, choice: usize) -> Result<usize, String> {
+    fn count_all(&mut self, request: usize, alternative_idx: usize) -> Result<usize, String> {
         let mut all = 0;
         for candidate in 0..self.candidates.len() {
-            all += usize::from(self.matches(request, choice, candidate)?);
+            all += usize::from(self.matches(request, alternative_idx, candidate)?);
         }
         Ok(all)
     }
 
     /// Allocates `count` devices for a request, starting at a given candidate, and continues with the next request.
-    fn take(
+    fn allocate_from(
         &mut self,
         request: usize,
-        choice: usize,
+        alternative_idx: usize,
         count: usize,
         from: usize,
     ) -> Result<bool, String> {
         if count == 0 {
-            return self.request(request + 1);
+            return self.satisfy_request(request + 1);
         }
         let (claim, _) = self.requests[request];
-        let of_claim = |it: &&Chosen| self.requests[it.request].0 == claim;
-        if self.chosen.iter().filter(of_claim).count() >= RESULTS {
+        let in_claim = |it: &&Selection| self.requests[it.request].0 == claim;
+        if self.chosen.iter().filter(in_claim).count() >= MAX_DEVICES_PER_CLAIM {
             return Ok(false);
         }
         for candidate in from..self.candidates.len() {
             self.n_steps += 1;
-            if self.n_steps > STEPS {
+            if self.n_steps > MAX_SEARCH_STEPS {
                 return Ok(false);
             }
-            let new = Chosen {
+            let new = Selection {
                 request,
-                choice,
+                alternative_idx,
                 candidate,
             };
             if !self.is_free(new)
-                || !self.matches(request, choice, candidate)?
-                || !self.keeps_constraints(new)
+                || !self.matches(request, alternative_idx, candidate)?
+                || !self.satisfies_constraints(new)
             {
                 continue;
             }
             self.chosen.push(new);
-            if self.take(request, choice, count - 1, candidate + 1)? {
+            if self.allocate_from(request, alternative_idx, count - 1, candidate + 1)? {
                 return Ok(true);
             }
             self.chosen.pop();
@@ -182,40 +189,46 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    fn choice(&self, of: Chosen) -> &'a Choice {
-        &self.requests[of.request].1[of.choice]
+    fn alternative(&self, chosen: Selection) -> &'a Alternative {
+        &self.requests[chosen.request].1[chosen.alternative_idx]
     }
 
     /// Whether a device is free. For admin access, it need not be.
-    fn is_free(&self, new: Chosen) -> bool {
-        if self.choice(new).is_admin {
+    fn is_free(&self, new: Selection) -> bool {
+        if self.alternative(new).is_admin {
             return true;
         }
-        let same = |it: &Chosen| it.candidate == new.candidate && !self.choice(*it).is_admin;
+        let same =
+            |it: &Selection| it.candidate == new.candidate && !self.alternative(*it).is_admin;
         let id = &self.candidates[new.candidate].id;
         !self.taken.contains(id) && !self.chosen.iter().any(same)
     }
 
-    /// Whether a device is what a request asks for, by its class and its own selectors.
-    fn matches(&mut self, request: usize, choice: usize, candidate: usize) -> Result<bool, String> {
-        let key = (request, choice, candidate);
-        if let Some(verdict) = self.verdicts.get(&key) {
-            return Ok(*verdict);
+    /// Whether a device matches the selectors of both the request and its class.
+    fn matches(
+        &mut self,
+        request: usize,
+        alternative_idx: usize,
+        candidate: usize,
+    ) -> Result<bool, String> {
+        let key = (request, alternative_idx, candidate);
+        if let Some(matches) = self.match_cache.get(&key) {
+            return Ok(*matches);
         }
-        let wanted = &self.requests[request].1[choice];
+        let alternative = &self.requests[request].1[alternative_idx];
         let found = &self.candidates[candidate];
-        let class = self.devices.classes.get(&wanted.class);
+        let class = self.devices.classes.get(&alternative.class);
         let selectors = class.into_iter().flat_map(|class| &class.selectors);
         let mut matches = class.is_some();
-        for selector in selectors.chain(&wanted.selectors) {
-            matches = matches && selector.admits(&found.slice.driver, found.device)?;
+        for selector in selectors.chain(&alternative.selectors) {
+            matches = matches && selector.matches(&found.slice.driver, found.device)?;
         }
-        self.verdicts.insert(key, matches);
+        self.match_cache.insert(key, matches);
         Ok(matches)
     }
 
-    /// Devices of requests that a constraint names agree in its attribute.
-    fn keeps_constraints(&self, new: Chosen) -> bool {
+    /// Whether a device satisfies the claim's `matchAttribute` constraints, given the devices selected so far.
+    fn satisfies_constraints(&self, new: Selection) -> bool {
         let (claim, _) = self.requests[new.request];
         let devices = self.claims[claim].object.spec.devices.as_ref();
         let constraints = devices
@@ -223,50 +236,50 @@ impl<'a> Search<'a> {
             .flat_map(|it| it.constraints.iter().flatten());
         for constraint in constraints {
             let Some(attribute) = &constraint.match_attribute else {
-                return false; // one that nobody here knows
+                return false; // an unknown kind of constraint
             };
             let requests = constraint.requests.as_deref().unwrap_or_default();
-            let concerns = |it: &Chosen| {
-                let name = &self.choice(*it).name;
-                let request = name.split('/').next().unwrap_or_default();
+            let is_constrained = |it: &Selection| {
                 self.requests[it.request].0 == claim
-                    && (requests.is_empty()
-                        || requests.iter().any(|it| it == name || it == request))
+                    && (requests.is_empty() || lists_request(requests, &self.alternative(*it).name))
             };
-            if !concerns(&new) {
+            if !is_constrained(&new) {
                 continue;
             }
-            let value = |it: &Chosen| attribute_of(&self.candidates[it.candidate], attribute);
-            let Some(wanted) = value(&new) else {
+            let value = |it: &Selection| attribute_of(&self.candidates[it.candidate], attribute);
+            let Some(expected) = value(&new) else {
                 return false;
             };
-            let mut others = self.chosen.iter().filter(|it| concerns(it));
-            if others.any(|it| value(it) != Some(wanted)) {
+            let mut others = self.chosen.iter().filter(|it| is_constrained(it));
+            if others.any(|it| value(it) != Some(expected)) {
                 return false;
             }
         }
         true
     }
 
-    /// What a claim gets.
+    /// Builds a claim's allocation from the selected devices.
     fn result(&self, claim: usize) -> AllocationResult {
-        let own = self.chosen.iter();
-        let own: Vec<&Chosen> = own
+        let selected: Vec<&Selection> = self
+            .chosen
+            .iter()
             .filter(|it| self.requests[it.request].0 == claim)
             .collect();
-        let results = own.iter().map(|it| {
-            let (choice, id) = (self.choice(**it), &self.candidates[it.candidate].id);
+        let results = selected.iter().map(|it| {
+            let (alternative, id) = (self.alternative(**it), &self.candidates[it.candidate].id);
             DeviceRequestAllocationResult {
-                request: choice.name.clone(),
+                request: alternative.name.clone(),
                 driver: id.0.clone(),
                 pool: id.1.clone(),
                 device: id.2.clone(),
-                admin_access: choice.is_admin.then_some(true),
+                admin_access: alternative.is_admin.then_some(true),
                 ..DeviceRequestAllocationResult::default()
             }
         });
-        let slices = own.iter().map(|it| self.candidates[it.candidate].slice);
-        let config = self.config(claim, &own);
+        let slices = selected
+            .iter()
+            .map(|it| self.candidates[it.candidate].slice);
+        let config = self.config(claim, &selected);
         AllocationResult {
             devices: Some(DeviceAllocationResult {
                 config: (!config.is_empty()).then_some(config),
@@ -277,32 +290,29 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Configuration for the drivers: of the classes first, then the claim's own.
-    fn config(&self, claim: usize, own: &[&Chosen]) -> Vec<DeviceAllocationConfiguration> {
+    /// The driver configuration of an allocation: first that of the classes, then the claim's own.
+    fn config(&self, claim: usize, selected: &[&Selection]) -> Vec<DeviceAllocationConfiguration> {
         let mut by_class: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        for choice in own.iter().map(|it| self.choice(**it)) {
-            let requests = by_class.entry(&choice.class).or_default();
-            requests.insert(&choice.name);
+        for alternative in selected.iter().map(|it| self.alternative(**it)) {
+            let requests = by_class.entry(&alternative.class).or_default();
+            requests.insert(&alternative.name);
         }
-        let names: BTreeSet<&str> = own
+        let names: BTreeSet<&str> = selected
             .iter()
-            .map(|it| self.choice(**it).name.as_str())
+            .map(|it| self.alternative(**it).name.as_str())
             .collect();
-        // No requests means all of them.
+        // An empty list of requests means all requests.
         let listed = |requests: Vec<String>| {
-            let all = names.iter().all(|name| {
-                let request = name.split('/').next().unwrap_or_default();
-                requests.iter().any(|it| it == name || it == request)
-            });
+            let all = names.iter().all(|name| lists_request(&requests, name));
             (!all && !requests.is_empty()).then_some(requests)
         };
         let mut config = Vec::new();
         for (name, requests) in by_class {
             let class = self.devices.classes.get(name);
-            let of_class = class
+            let class_configs = class
                 .into_iter()
                 .flat_map(|it| it.object.spec.config.iter().flatten());
-            config.extend(of_class.map(|found| DeviceAllocationConfiguration {
+            config.extend(class_configs.map(|found| DeviceAllocationConfiguration {
                 source: "FromClass".to_owned(),
                 requests: listed(requests.iter().map(|it| (*it).to_owned()).collect()),
                 opaque: found.opaque.clone(),
@@ -314,11 +324,7 @@ impl<'a> Search<'a> {
             .flat_map(|it| it.config.iter().flatten())
         {
             let requests = found.requests.clone().unwrap_or_default();
-            let concerns = |name: &&str| {
-                let request = name.split('/').next().unwrap_or_default();
-                requests.iter().any(|it| it == name || it == request)
-            };
-            if requests.is_empty() || names.iter().any(concerns) {
+            if requests.is_empty() || names.iter().any(|name| lists_request(&requests, name)) {
                 config.push(DeviceAllocationConfiguration {
                     source: "FromClaim".to_owned(),
                     requests: listed(requests),
@@ -330,7 +336,13 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A device's attribute by its full name; one without a domain is of the driver's.
+/// Whether `requests` contains `name` or, if that is `request/subrequest`, its parent request.
+fn lists_request(requests: &[String], name: &str) -> bool {
+    let parent = name.split('/').next().unwrap_or_default();
+    requests.iter().any(|it| it == name || it == parent)
+}
+
+/// Looks up an attribute by its qualified name. Attributes without a domain belong to the driver's domain.
 fn attribute_of<'a>(candidate: &Candidate<'a>, name: &str) -> Option<&'a DeviceAttribute> {
     let attributes = candidate.device.attributes.as_ref()?;
     let short = name
@@ -340,15 +352,15 @@ fn attribute_of<'a>(candidate: &Candidate<'a>, name: &str) -> Option<&'a DeviceA
     attributes.get(name).or(short)
 }
 
-/// The nodes from which all devices can be reached; none for all nodes.
+/// Selects the nodes that can access all of these slices. `None` means all nodes.
 fn node_selector<'a>(slices: impl Iterator<Item = &'a ResourceSliceSpec>) -> Option<NodeSelector> {
     let mut all = NodeSelectorTerm::default();
     let add = |to: &mut Option<Vec<NodeSelectorRequirement>>,
                more: &Option<Vec<NodeSelectorRequirement>>| {
         for requirement in more.iter().flatten() {
-            let known = to.get_or_insert_default();
-            if !known.contains(requirement) {
-                known.push(requirement.clone());
+            let requirements = to.get_or_insert_default();
+            if !requirements.contains(requirement) {
+                requirements.push(requirement.clone());
             }
         }
     };
@@ -371,8 +383,8 @@ fn node_selector<'a>(slices: impl Iterator<Item = &'a ResourceSliceSpec>) -> Opt
             add(&mut all.match_fields, &term.match_fields);
         }
     }
-    let is_some = all.match_expressions.is_some() || all.match_fields.is_some();
-    is_some.then(|| NodeSelector {
+    let is_restricted = all.match_expressions.is_some() || all.match_fields.is_some();
+    is_restricted.then(|| NodeSelector {
         node_selector_terms: vec![all],
     })
 }
