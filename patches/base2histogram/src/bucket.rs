@@ -1,18 +1,16 @@
-//! Buckets of a value: exact below 8, then four to each power of two, over all of `u64`.
+//! Maps `u64` values to buckets: one per value below 8, and four per power of two above that.
 //!
-//! A value's bucket is its highest bit and the two bits after it, so a bucket is at most a quarter of its values wide.
+//! A value's highest set bit and the two bits after it select the bucket, so a bucket's width is at most 25% of its lower bound.
 
 use std::ops::RangeInclusive;
 
-/// Bits of a value that choose its bucket within its power of two.
+/// The number of bits that select the bucket within a power of two.
 const DETAIL_BITS: u32 = 2;
-/// Buckets to a power of two.
 const PER_POWER: usize = 1 << DETAIL_BITS;
-/// Buckets in all: the values below `PER_POWER`, and every power of two from there on.
+/// The total number of buckets: one per value below `PER_POWER`, and `PER_POWER` for every higher power of two.
 pub(crate) const BUCKETS: usize = PER_POWER * (u64::BITS - DETAIL_BITS + 1) as usize;
 
-/// The bucket of a value.
-pub(crate) fn of(value: u64) -> usize {
+pub(crate) fn index(value: u64) -> usize {
     if value < PER_POWER as u64 {
         return value as usize;
     }
@@ -21,7 +19,7 @@ pub(crate) fn of(value: u64) -> usize {
     PER_POWER * (shift as usize + 1) + detail
 }
 
-/// The values of a bucket.
+/// The range of values in a bucket.
 pub(crate) fn values(bucket: usize) -> RangeInclusive<u64> {
     if bucket < PER_POWER {
         return bucket as u64..=bucket as u64;
@@ -36,20 +34,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_follow_one_another_without_gap_over_all_values() {
+    fn buckets_cover_all_values_without_gaps() {
         let mut next = 0;
         for bucket in 0..BUCKETS {
             let values = values(bucket);
             assert_eq!(*values.start(), next, "bucket {bucket}");
-            assert_eq!(of(*values.start()), bucket);
-            assert_eq!(of(*values.end()), bucket);
+            assert_eq!(index(*values.start()), bucket);
+            assert_eq!(index(*values.end()), bucket);
             next = values.end().wrapping_add(1);
         }
         assert_eq!(next, 0, "the last bucket ends with the last value");
     }
 
     #[test]
-    fn small_values_are_exact_and_large_ones_known_to_a_quarter() {
+    fn bucket_width_is_at_most_a_quarter_of_its_lower_bound() {
         for bucket in 0..BUCKETS {
             let (first, last) = values(bucket).into_inner();
             assert!(bucket >= 8 || first == last, "bucket {bucket}");

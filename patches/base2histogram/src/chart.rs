@@ -1,32 +1,30 @@
-//! A chart of several histograms in text, one under the other.
+//! Renders histograms as text bar charts, one below the other.
 
 use std::fmt;
 
 use crate::{Histogram, bucket};
 
-/// Longest bar, in characters.
-const BAR: u64 = 50;
+/// The length of the longest bar, in characters.
+const MAX_BAR_LEN: u64 = 50;
 
-/// Histograms with their names.
+/// A list of named histograms.
 #[derive(Debug, Clone, Default)]
 pub struct AsciiChart {
     series: Vec<(String, Histogram)>,
 }
 
 impl AsciiChart {
-    /// Without histograms.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// With one more.
     #[must_use]
     pub fn add(mut self, name: impl Into<String>, histogram: Histogram) -> Self {
         self.series.push((name.into(), histogram));
         self
     }
 
-    /// The chart, ready to print.
+    /// Returns the chart for printing. There is only one level of detail.
     pub fn detailed(&self) -> &Self {
         self
     }
@@ -36,10 +34,11 @@ impl fmt::Display for AsciiChart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, histogram) in &self.series {
             writeln!(f, "{name}: {} samples", histogram.total())?;
-            let most = histogram.counts.iter().copied().max().unwrap_or_default();
+            let max_count = histogram.counts.iter().copied().max().unwrap_or_default();
             for (idx, count) in histogram.counts.iter().enumerate() {
                 if *count > 0 {
-                    let length = u128::from(*count) * u128::from(BAR) / u128::from(most);
+                    let length =
+                        u128::from(*count) * u128::from(MAX_BAR_LEN) / u128::from(max_count);
                     let bar = "█".repeat(length.max(1) as usize);
                     writeln!(f, "{:>20} {bar} {count}", bucket::values(idx).start())?;
                 }
@@ -54,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bucket_with_samples_has_a_bar_as_long_as_it_is_full() {
+    fn bar_lengths_are_proportional_to_counts() {
         let mut histogram = Histogram::new();
         histogram.record_n(3, 100);
         histogram.record_n(40, 50);

@@ -1,11 +1,11 @@
-//! Stands in for the crate of this name: the part that openraft calls, without 22 MiB of tables in every process.
+//! A replacement for the part of the `base2histogram` crate that openraft uses, without 22 MiB of tables in every process.
 //!
-//! openraft counts the sizes of its batches and prints them on request; nothing that it decides reads them. The
-//! published crate fills lookup tables for sixteen resolutions at its first use, of which one is ever used
-//! (`docs/decisions/2026-11-25-a-histogram-of-our-own.md`). Here a bucket is computed from the value's bits.
+//! openraft only uses histograms to report its batch sizes, never to make decisions. On first use, the published crate
+//! fills lookup tables for sixteen resolutions, of which one is needed (see `docs/design/dependencies.md`). This crate
+//! computes a bucket from the value's bits instead.
 //!
-//! Exact: how many samples there are, and in which bucket each is. Estimated: where in a bucket wider than one value
-//! a percentile lies; it is never outside of that bucket. Deliberately absent: sliding windows, other resolutions.
+//! Sample counts per bucket are exact. A percentile is estimated within its bucket, and never falls outside of it. Sliding
+//! windows and other resolutions are not supported.
 
 mod bucket;
 mod chart;
@@ -17,7 +17,7 @@ use bucket::BUCKETS;
 pub use chart::AsciiChart;
 pub use percentile::PercentileStats;
 
-/// How often values of each size were seen. `T` is what the published crate keeps beside a window; here nothing does.
+/// Counts samples in logarithmic buckets. `T` is the published crate's per-window metadata, and is unused here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: Box<[u64]>,
@@ -32,7 +32,6 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// Without samples.
     pub fn new() -> Self {
         Self {
             counts: vec![0; BUCKETS].into_boxed_slice(),
@@ -41,19 +40,18 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// Counts a value.
     pub fn record(&mut self, value: u64) {
         self.record_n(value, 1);
     }
 
-    /// Counts a value `count` times.
+    /// Records a value `count` times.
     pub fn record_n(&mut self, value: u64, count: u64) {
-        let bucket = &mut self.counts[bucket::of(value)];
+        let bucket = &mut self.counts[bucket::index(value)];
         *bucket = bucket.saturating_add(count);
         self.total = self.total.saturating_add(count);
     }
 
-    /// Samples counted so far.
+    /// The number of recorded samples.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -71,12 +69,12 @@ mod tests {
         histogram.record(u64::MAX);
         assert_eq!(histogram.total(), 5);
         assert_eq!(histogram.counts.iter().sum::<u64>(), 5);
-        assert_eq!(histogram.counts[bucket::of(21)], 3);
+        assert_eq!(histogram.counts[bucket::index(21)], 3);
         assert_eq!(histogram.counts[BUCKETS - 1], 1);
     }
 
     #[test]
-    fn counts_stay_at_the_top_rather_than_begin_anew() {
+    fn counts_saturate_instead_of_wrapping() {
         let mut histogram = Histogram::<()>::new();
         histogram.record_n(7, u64::MAX);
         histogram.record(7);

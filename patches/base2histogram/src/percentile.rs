@@ -1,29 +1,20 @@
-//! Percentiles: the bucket of the sample of that rank, and in it where the rank stands among the bucket's samples.
+//! Estimates percentiles by finding the bucket that holds a rank, and interpolating within it.
 
 use std::fmt;
 
 use crate::{Histogram, bucket};
 
-/// The percentiles that are usually asked for.
+/// The sample count and common percentiles. `p0_1` is the 0.1th percentile, and `p99_9` the 99.9th.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
-    /// Samples counted.
     pub samples: u64,
-    /// One in a thousand is not above this.
     pub p0_1: u64,
-    /// 1 % are not above this.
     pub p1: u64,
-    /// 5 % are not above this.
     pub p5: u64,
-    /// 10 % are not above this.
     pub p10: u64,
-    /// The median.
     pub p50: u64,
-    /// 90 % are not above this.
     pub p90: u64,
-    /// 99 % are not above this.
     pub p99: u64,
-    /// All but one in a thousand are not above this.
     pub p99_9: u64,
 }
 
@@ -47,20 +38,19 @@ impl fmt::Display for PercentileStats {
 }
 
 impl<T> Histogram<T> {
-    /// The value that `part` (0 to 1) of the samples do not exceed; 0 without samples.
-    pub fn percentile(&self, part: f64) -> u64 {
-        let rank = (self.total as f64 * part).ceil().max(1.0) as u64;
+    /// The value that `fraction` (0 to 1) of the samples do not exceed, or 0 if there are no samples.
+    pub fn percentile(&self, fraction: f64) -> u64 {
+        let rank = (self.total as f64 * fraction).ceil().max(1.0) as u64;
         let mut before = 0u64;
         for (bucket, count) in self.counts.iter().enumerate() {
             if *count > 0 && rank <= before.saturating_add(*count) {
-                return within(bucket, rank - before, *count);
+                return interpolate(bucket, rank - before, *count);
             }
             before = before.saturating_add(*count);
         }
         0
     }
 
-    /// The usual percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total,
@@ -76,8 +66,8 @@ impl<T> Histogram<T> {
     }
 }
 
-/// Where the sample of a rank lies if the bucket's samples are spread evenly over it.
-fn within(bucket: usize, rank: u64, count: u64) -> u64 {
+/// Estimates the sample with a given rank in a bucket, assuming that the bucket's samples are evenly spread.
+fn interpolate(bucket: usize, rank: u64, count: u64) -> u64 {
     let (first, last) = bucket::values(bucket).into_inner();
     let width = u128::from(last - first);
     let offset = width * (2 * u128::from(rank) - 1) / (2 * u128::from(count));
@@ -95,16 +85,16 @@ mod tests {
     }
 
     #[test]
-    fn small_values_come_back_exactly() {
+    fn small_values_are_exact() {
         let mut histogram = Histogram::<()>::new();
         (0..8).for_each(|value| histogram.record(value));
-        for (part, value) in [(0.001, 0), (0.125, 0), (0.126, 1), (0.5, 3), (1.0, 7)] {
-            assert_eq!(histogram.percentile(part), value, "{part}");
+        for (fraction, value) in [(0.001, 0), (0.125, 0), (0.126, 1), (0.5, 3), (1.0, 7)] {
+            assert_eq!(histogram.percentile(fraction), value, "{fraction}");
         }
     }
 
     #[test]
-    fn a_percentile_is_in_the_bucket_of_the_sample_that_it_stands_for() {
+    fn percentile_lies_in_the_bucket_of_the_exact_sample() {
         let mut histogram = Histogram::<()>::new();
         let mut samples: Vec<u64> = (0..1000u64).map(|n| n * n * 37 % 50_021).collect();
         samples.iter().for_each(|sample| histogram.record(*sample));
@@ -114,16 +104,16 @@ mod tests {
             let exact = samples[permille - 1];
             // Floating point may round a rank up by one.
             let next = samples[permille.min(999)];
-            let buckets = [exact, next].map(bucket::of);
+            let buckets = [exact, next].map(bucket::index);
             assert!(
-                buckets.contains(&bucket::of(found)),
+                buckets.contains(&bucket::index(found)),
                 "{permille}: {found}, not {exact}"
             );
         }
     }
 
     #[test]
-    fn percentiles_never_fall_as_the_part_grows() {
+    fn percentiles_are_monotonic() {
         let mut histogram = Histogram::<()>::new();
         for (value, count) in [(3, 10), (900, 1), (1000, 500), (u64::MAX, 2)] {
             histogram.record_n(value, count);
@@ -132,6 +122,6 @@ mod tests {
             .map(|n| histogram.percentile(n as f64 / 100.0))
             .collect();
         assert!(found.is_sorted());
-        assert_eq!(bucket::of(found[100]), bucket::BUCKETS - 1);
+        assert_eq!(bucket::index(found[100]), bucket::BUCKETS - 1);
     }
 }

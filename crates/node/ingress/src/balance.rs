@@ -1,4 +1,4 @@
-//! The endpoints of a backend, and the choice of the next one.
+//! Load balancing: picks a backend by weight, and one of its endpoints round-robin.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -10,38 +10,35 @@ use kontiki_routes::{Backend, Port};
 /// The ready endpoints of one port of a Service.
 #[derive(Debug, Default)]
 pub struct Endpoints {
-    /// Addresses of pods.
     pub ready: Vec<SocketAddr>,
-    /// They speak HTTP/2 without TLS (`appProtocol: kubernetes.io/h2c`).
+    /// Whether the endpoints speak HTTP/2 without TLS (`appProtocol: kubernetes.io/h2c`).
     pub is_h2c: bool,
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
 }
 
 impl Endpoints {
-    /// Endpoints that take turns.
+    /// The round-robin starts at a random endpoint.
     pub fn new(ready: Vec<SocketAddr>, is_h2c: bool) -> Self {
-        let turn = SystemRandom.below(ready.len() as u64) as usize;
+        let cursor = SystemRandom.below(ready.len() as u64) as usize;
         Self {
             ready,
             is_h2c,
-            turn: AtomicUsize::new(turn),
+            cursor: AtomicUsize::new(cursor),
         }
     }
 
-    /// The next one.
     pub(crate) fn next(&self) -> Option<SocketAddr> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let cursor = self.cursor.fetch_add(1, Ordering::Relaxed);
         let n_ready = self.ready.len();
-        (n_ready > 0).then(|| self.ready[turn % n_ready])
+        (n_ready > 0).then(|| self.ready[cursor % n_ready])
     }
 }
 
-/// Ports of Services that exist, by the backends that name them.
+/// The endpoints of all existing Service ports, by namespace, Service name and port.
 #[derive(Debug, Default)]
 pub struct Backends(HashMap<(String, String, Port), Endpoints>);
 
 impl Backends {
-    /// Adds a port of a Service.
     pub fn insert(&mut self, backend: &Backend, endpoints: Endpoints) {
         self.0.insert(key(backend), endpoints);
     }
@@ -51,7 +48,6 @@ impl Backends {
         self.0.get(&key(backend))
     }
 
-    /// All addresses.
     pub(crate) fn addresses(&self) -> HashSet<SocketAddr> {
         let ready = self.0.values().flat_map(|endpoints| &endpoints.ready);
         ready.copied().collect()
@@ -66,13 +62,13 @@ fn key(backend: &Backend) -> (String, String, Port) {
     )
 }
 
-/// One of a rule's backends, by weight; none when nobody has any.
+/// Picks a backend at random, in proportion to its weight. `None` if all weights are 0.
 pub(crate) fn choose(backends: &[Backend]) -> Option<&Backend> {
     let total: u64 = backends.iter().map(|it| u64::from(it.weight)).sum();
-    let mut drawn = SystemRandom.below(total);
+    let mut remaining = SystemRandom.below(total);
     backends.iter().filter(|it| it.weight > 0).find(|backend| {
-        let is_drawn = drawn < u64::from(backend.weight);
-        drawn = drawn.saturating_sub(u64::from(backend.weight));
-        is_drawn
+        let is_chosen = remaining < u64::from(backend.weight);
+        remaining = remaining.saturating_sub(u64::from(backend.weight));
+        is_chosen
     })
 }

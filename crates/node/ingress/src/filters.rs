@@ -5,28 +5,27 @@ use http::uri::{PathAndQuery, Uri};
 use http::{Response, StatusCode};
 use kontiki_routes::{Header, HeaderFilter, PathChange, RedirectFilter};
 
-use crate::answer::{Body, respond};
+use crate::response::{Body, respond};
 
-/// Changes headers.
-pub fn change_headers(headers: &mut HeaderMap, filter: &HeaderFilter) {
+pub fn modify_headers(headers: &mut HeaderMap, filter: &HeaderFilter) {
     for name in &filter.remove {
         headers.remove(name.as_str());
     }
-    for (name, value) in filter.set.iter().filter_map(parsed) {
+    for (name, value) in filter.set.iter().filter_map(parse_header) {
         headers.insert(name, value);
     }
-    for (name, value) in filter.add.iter().filter_map(parsed) {
+    for (name, value) in filter.add.iter().filter_map(parse_header) {
         headers.append(name, value);
     }
 }
 
-/// The kind's schema lets nothing else in but values with control characters, which no header may have.
-fn parsed(header: &Header) -> Option<(HeaderName, HeaderValue)> {
+/// The CRD's schema validates names, so only values with control characters fail to parse.
+fn parse_header(header: &Header) -> Option<(HeaderName, HeaderValue)> {
     Some((header.name.parse().ok()?, header.value.parse().ok()?))
 }
 
-/// Another path, with the query that was there.
-pub fn change_path(uri: &Uri, change: &PathChange, prefix_bytes: usize) -> Option<PathAndQuery> {
+/// Applies a path modifier, and keeps the query.
+pub fn modify_path(uri: &Uri, change: &PathChange, prefix_bytes: usize) -> Option<PathAndQuery> {
     let path = match (&change.replace_full_path, &change.replace_prefix_match) {
         (Some(full), _) => full.clone(),
         (None, Some(prefix)) => {
@@ -42,39 +41,41 @@ pub fn change_path(uri: &Uri, change: &PathChange, prefix_bytes: usize) -> Optio
     format!("{slash}{path}{query}").parse().ok()
 }
 
-/// The request's own place.
-pub struct Place<'a> {
-    /// Whether it came by TLS.
+/// The parts of a request's URL from which a redirect is built.
+pub struct RequestUrl<'a> {
+    /// Whether the request arrived over TLS.
     pub secure: bool,
-    /// Its host.
     pub host: &'a str,
-    /// The port that the client named.
+    /// The port in the request's authority, if any.
     pub port: Option<u16>,
-    /// Its path and query.
     pub uri: &'a Uri,
-    /// Bytes of the path that the rule's prefix matched.
+    /// The length of the path prefix that the rule matched.
     pub prefix_bytes: usize,
 }
 
-/// An answer that names another place.
-pub fn redirect(filter: &RedirectFilter, from: &Place<'_>) -> Response<Body> {
-    let own_scheme = if from.secure { "https" } else { "http" };
-    let scheme = filter.scheme.as_deref().unwrap_or(own_scheme);
-    let host = filter.hostname.as_deref().unwrap_or(from.host);
-    // Another scheme has another port; the same one is on the port that the client found it at.
+/// Builds the response of a `RequestRedirect` filter.
+pub fn redirect(filter: &RedirectFilter, url: &RequestUrl<'_>) -> Response<Body> {
+    let request_scheme = if url.secure { "https" } else { "http" };
+    let scheme = filter.scheme.as_deref().unwrap_or(request_scheme);
+    let host = filter.hostname.as_deref().unwrap_or(url.host);
+    // An explicit scheme implies its default port. Otherwise the request's port is kept.
     let port = match filter.port {
-        None if filter.scheme.is_none() => from.port,
+        None if filter.scheme.is_none() => url.port,
         port => port,
     };
-    let usual = if scheme == "https" { 443 } else { 80 };
-    let port = port.filter(|port| *port != usual);
-    let port = port.map_or_else(String::new, |port| format!(":{port}"));
+    let default_port = if scheme == "https" { 443 } else { 80 };
+    let port = port
+        .filter(|port| *port != default_port)
+        .map_or_else(String::new, |port| format!(":{port}"));
     let change = filter.path.clone().unwrap_or_default();
-    let path = change_path(from.uri, &change, from.prefix_bytes);
+    let path = modify_path(url.uri, &change, url.prefix_bytes);
     let path = path.as_ref().map_or("/", PathAndQuery::as_str);
     let location = HeaderValue::try_from(format!("{scheme}://{host}{port}{path}"));
     let code = StatusCode::from_u16(filter.status_code.unwrap_or(302));
-    let mut response = respond(code.unwrap_or(StatusCode::FOUND), "the page is elsewhere");
+    let mut response = respond(
+        code.unwrap_or(StatusCode::FOUND),
+        "redirecting to the URL in the Location header",
+    );
     if let Ok(location) = location {
         response.headers_mut().insert(header::LOCATION, location);
     }
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_replaced_by_element() {
+    fn prefix_replacement_respects_path_segments() {
         for (path, matched, replacement, expected) in [
             ("/foo/bar", "/foo", "/xyz", "/xyz/bar"),
             ("/foo/bar", "/foo", "/xyz/", "/xyz/bar"),
@@ -105,15 +106,15 @@ mod tests {
             ("/bar", "", "/x", "/x/bar"),
         ] {
             let uri: Uri = path.parse().unwrap();
-            let changed = change_path(&uri, &prefix(replacement), matched.len()).unwrap();
+            let changed = modify_path(&uri, &prefix(replacement), matched.len()).unwrap();
             assert_eq!(changed, expected, "{path} with {replacement}");
         }
     }
 
     #[test]
-    fn redirects_keep_what_they_do_not_name() {
+    fn redirect_defaults_to_the_request_url() {
         let uri: Uri = "/a/b?q".parse().unwrap();
-        let place = |port| Place {
+        let url = |port| RequestUrl {
             secure: false,
             host: "x.io",
             port,
@@ -121,7 +122,7 @@ mod tests {
             prefix_bytes: 2,
         };
         let location = |filter: &RedirectFilter, port| {
-            let response = redirect(filter, &place(port));
+            let response = redirect(filter, &url(port));
             let location = response.headers()["location"].to_str().unwrap().to_owned();
             format!("{} {location}", response.status().as_u16())
         };
@@ -151,7 +152,7 @@ mod tests {
             set: vec![header("X-Set", "1"), header("X-New", "2")],
             add: vec![header("X-Add", "3")],
         };
-        change_headers(&mut headers, &filter);
+        modify_headers(&mut headers, &filter);
         let mut all: Vec<_> = headers
             .iter()
             .map(|(name, value)| format!("{name}={}", value.to_str().unwrap()))

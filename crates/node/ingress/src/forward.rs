@@ -1,7 +1,7 @@
 //! Forwards one request: finds its rule, applies the filters, and proxies it to a pod.
 //!
-//! A request goes to another endpoint only while nothing of it was sent. The one exception is HTTP's own (RFC 9110, 9.2.2):
-//! a safe request without a body is repeated when a connection that was kept open turns out to be closed.
+//! A request is only retried on another endpoint if none of it was sent. The one exception is from RFC 9110, 9.2.2: a safe
+//! request without a body is retried if a pooled connection turns out to be closed.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,20 +14,20 @@ use http_body::Body as _;
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
-use kontiki_routes::{Backend, Filter, Found};
+use kontiki_routes::{Backend, Filter, MatchedRule};
 
-use crate::answer::{Body, respond};
 use crate::balance::{Endpoints, choose};
-use crate::filters::{Place, change_headers, change_path, redirect};
-use crate::upstream::{Failure, Lent};
+use crate::filters::{RequestUrl, modify_headers, modify_path, redirect};
+use crate::pool::{SendError, SharedBody};
+use crate::response::{Body, respond};
 use crate::{Proxy, tunnel};
 
-/// Longest wait for the head of an answer where the route names no other (nginx's `proxy_read_timeout`).
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Endpoints that one request is offered to.
-const ATTEMPTS: usize = 3;
+/// The timeout for response headers, unless the route sets one (like nginx's `proxy_read_timeout`).
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of endpoints that one request is tried on.
+const MAX_ATTEMPTS: usize = 3;
 
-/// Headers that are about one connection.
+/// Headers that apply to a single connection, and must not be forwarded.
 const HOP_BY_HOP: [HeaderName; 6] = [
     header::CONNECTION,
     header::PROXY_AUTHENTICATE,
@@ -40,17 +40,16 @@ const HOP_BY_HOP: [HeaderName; 6] = [
 /// The client of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Client {
-    /// Its address.
     pub address: IpAddr,
-    /// Whether it is connected by TLS.
+    /// Whether the client is connected over TLS.
     pub secure: bool,
 }
 
-/// Answers a request, with a pod's response or one of the proxy itself.
-pub async fn answer(proxy: &Proxy, client: Client, request: Request<Incoming>) -> Response<Body> {
+/// Handles a request, and returns either a pod's response or one from the proxy itself.
+pub async fn handle(proxy: &Proxy, client: Client, request: Request<Incoming>) -> Response<Body> {
     match forward(proxy, client, request).await {
         Ok(response) => response.map(Either::Left),
-        Err(own) => own,
+        Err(response) => response,
     }
 }
 
@@ -60,108 +59,125 @@ async fn forward(
     client: Client,
     mut request: Request<Incoming>,
 ) -> Result<Response<Incoming>, Response<Body>> {
-    let authority = check(&request)?;
+    let authority = validate(&request)?;
     let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    let upgrade = tunnel::wanted(request.headers());
-    let client_side = upgrade.is_some().then(|| tunnel::of_client(&mut request));
+    let upgrade = tunnel::requested_protocol(request.headers());
+    let client_side = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
     let (mut parts, body) = request.into_parts();
-    let found = proxy.0.table.load_full().find(client.secure, &host, &parts);
-    let unknown = || {
-        let text = "no Ingress or route is for this host and path";
+    let matched = proxy.0.table.load_full().find(client.secure, &host, &parts);
+    let not_found = || {
+        let text = "no Ingress or HTTPRoute matches this host and path";
         respond(StatusCode::NOT_FOUND, text)
     };
-    let found = found.ok_or_else(unknown)?;
-    let place = Place {
+    let matched = matched.ok_or_else(not_found)?;
+    let url = RequestUrl {
         secure: client.secure,
         host: &host,
         port: authority.port_u16(),
         uri: &parts.uri,
-        prefix_bytes: found.prefix_bytes,
+        prefix_bytes: matched.prefix_bytes,
     };
-    let mut redirects = found.rule.filters.iter();
+    let mut redirects = matched.rule.filters.iter();
     if let Some(filter) = redirects.find_map(|it| it.request_redirect.as_ref()) {
-        return Err(redirect(filter, &place));
+        return Err(redirect(filter, &url));
     }
-    let backend = choose(&found.rule.backends).filter(|it| !it.service.is_empty());
+    let backend = choose(&matched.rule.backends).filter(|it| !it.service.is_empty());
     let backend = backend.ok_or_else(|| {
-        let text = "the route has no backend that it may use";
+        let text = "the route has no valid backend";
         respond(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
-    let filters: Vec<&Filter> = found.rule.filters.iter().chain(&backend.filters).collect();
-    cleanse(&mut parts.headers);
-    introduce(&mut parts, client, &authority);
-    let authority = prepare(&mut parts, &filters, authority, found.prefix_bytes);
+    let filters: Vec<&Filter> = matched
+        .rule
+        .filters
+        .iter()
+        .chain(&backend.filters)
+        .collect();
+    remove_hop_by_hop_headers(&mut parts.headers);
+    set_forwarded_headers(&mut parts, client, &authority);
+    let authority = apply_request_filters(&mut parts, &filters, authority, matched.prefix_bytes);
     if let Some(protocol) = upgrade {
         let headers = &mut parts.headers;
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol);
     }
-    let mut response = send(proxy, &found, backend, parts, Lent::new(body), &authority).await?;
-    adapt(&mut response, client_side)?;
+    let mut response = send(
+        proxy,
+        &matched,
+        backend,
+        parts,
+        SharedBody::new(body),
+        &authority,
+    )
+    .await?;
+    adapt_response(&mut response, client_side)?;
     let modifiers = filters.iter();
     for filter in modifiers.filter_map(|it| it.response_header_modifier.as_ref()) {
-        change_headers(response.headers_mut(), filter);
+        modify_headers(response.headers_mut(), filter);
     }
     Ok(response)
 }
 
-/// Refuses requests that cannot be forwarded. Returns the host and port that a request names.
-fn check(request: &Request<Incoming>) -> Result<Authority, Response<Body>> {
+/// Rejects requests that cannot be forwarded, and returns the authority of the others.
+fn validate(request: &Request<Incoming>) -> Result<Authority, Response<Body>> {
     if request.method() == Method::CONNECT {
-        let text = "this is no forward proxy";
+        let text = "CONNECT is not supported: this is not a forward proxy";
         return Err(respond(StatusCode::METHOD_NOT_ALLOWED, text));
     }
     let Some(authority) = authority(request) else {
-        let text = "the request names no host";
+        let text = "the request has no valid Host header";
         return Err(respond(StatusCode::BAD_REQUEST, text));
     };
-    if !is_plain(request.uri().path()) {
-        let text = "the path has elements `.` or `..`";
+    if !has_no_dot_segments(request.uri().path()) {
+        let text = "the path must not contain `.` or `..` segments";
         return Err(respond(StatusCode::BAD_REQUEST, text));
     }
     Ok(authority)
 }
 
-/// Makes a pod's response one of this connection. If the pod switches protocols, joins its connection with the client's.
-fn adapt(
+/// Prepares a pod's response for the client's connection. If the pod switches protocols, starts a tunnel between the two.
+fn adapt_response(
     response: &mut Response<Incoming>,
     client_side: Option<OnUpgrade>,
 ) -> Result<(), Response<Body>> {
     *response.version_mut() = Version::HTTP_11;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        cleanse(response.headers_mut());
+        remove_hop_by_hop_headers(response.headers_mut());
         return Ok(());
     }
     let Some(client_side) = client_side else {
-        let text = "the pod upgrades what nobody asked for";
+        let text = "the pod switched protocols without an upgrade request";
         return Err(respond(StatusCode::BAD_GATEWAY, text));
     };
     tunnel::join(client_side, response);
     Ok(())
 }
 
-/// Host and port that a request names: HTTP/2 has them in its URI.
+/// The request's host and port, from the URI (HTTP/2) or else from the `Host` header.
 fn authority(request: &Request<Incoming>) -> Option<Authority> {
-    let of_header = || {
+    let from_header = || {
         let host = request.headers().get(header::HOST)?;
         host.to_str().ok()?.parse().ok()
     };
-    request.uri().authority().cloned().or_else(of_header)
+    request.uri().authority().cloned().or_else(from_header)
 }
 
-/// Whether a path says where it leads: `/public/../admin` would be matched here by its beginning and served there by its
-/// end. Clients resolve such elements before they ask. Pods differ in what separates elements, and in what belongs to them.
-fn is_plain(path: &str) -> bool {
-    let path = path.to_ascii_lowercase().replace("%2e", ".");
-    let path = path.replace("%2f", "/").replace("%5c", "/");
-    let is_dots = |element: &str| matches!(element.split(';').next(), Some("." | ".."));
+/// Whether a path has no `.` or `..` segments. `/public/../admin` would match the route for `/public`, but the pod might serve
+/// `/admin`. Clients normally resolve such segments themselves. Servers differ in how they split a path, so encoded
+/// separators, backslashes and `;` parameters are all taken into account.
+fn has_no_dot_segments(path: &str) -> bool {
+    let path = path
+        .to_ascii_lowercase()
+        .replace("%2e", ".")
+        .replace("%2f", "/")
+        .replace("%5c", "/");
+    let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
     !path.split(['/', '\\']).any(is_dots)
 }
 
-/// Takes away what is about the connection that it came by.
-fn cleanse(headers: &mut HeaderMap) {
-    let lines = headers.get_all(header::CONNECTION).iter();
-    let lines: Vec<String> = lines
+fn remove_hop_by_hop_headers(headers: &mut HeaderMap) {
+    let lines: Vec<String> = headers
+        .get_all(header::CONNECTION)
+        .iter()
         .filter_map(|line| Some(line.to_str().ok()?.to_owned()))
         .collect();
     for name in lines.iter().flat_map(|line| line.split(',')) {
@@ -177,14 +193,14 @@ fn cleanse(headers: &mut HeaderMap) {
     }
 }
 
-/// Tells the pod who asked and how. What clients say of that themselves is not believed.
-fn introduce(parts: &mut Parts, client: Client, authority: &Authority) {
-    let (scheme, usual_port) = if client.secure {
+/// Sets the `X-Forwarded-*` and `X-Real-IP` headers. Values that the client sent are overwritten, because they may be forged.
+fn set_forwarded_headers(parts: &mut Parts, client: Client, authority: &Authority) {
+    let (scheme, default_port) = if client.secure {
         ("https", 443)
     } else {
         ("http", 80)
     };
-    let port = authority.port_u16().unwrap_or(usual_port);
+    let port = authority.port_u16().unwrap_or(default_port);
     let address = client.address.to_string();
     for (name, value) in [
         ("x-forwarded-for", address.as_str()),
@@ -199,8 +215,8 @@ fn introduce(parts: &mut Parts, client: Client, authority: &Authority) {
     }
 }
 
-/// Applies filters and gives the host that the pod is to see.
-fn prepare(
+/// Applies header and URL rewrite filters. Returns the authority to send to the pod.
+fn apply_request_filters(
     parts: &mut Parts,
     filters: &[&Filter],
     authority: Authority,
@@ -210,7 +226,7 @@ fn prepare(
     let mut path = parts.uri.path_and_query().cloned();
     for filter in filters {
         if let Some(change) = &filter.request_header_modifier {
-            change_headers(&mut parts.headers, change);
+            modify_headers(&mut parts.headers, change);
         }
         let Some(rewrite) = &filter.url_rewrite else {
             continue;
@@ -223,75 +239,80 @@ fn prepare(
             host = name;
         }
         if let Some(change) = &rewrite.path {
-            path = change_path(&parts.uri, change, prefix_bytes);
+            path = modify_path(&parts.uri, change, prefix_bytes);
         }
     }
     parts.uri = Uri::from(path.unwrap_or_else(|| PathAndQuery::from_static("/")));
     host
 }
 
-/// Offers a request to endpoints until one answers; or says why none did.
+/// Tries endpoints until one responds. The error is the proxy's own response.
 async fn send(
     proxy: &Proxy,
-    found: &Found,
+    matched: &MatchedRule,
     backend: &Backend,
     parts: Parts,
-    body: Lent,
+    body: SharedBody,
     host: &Authority,
 ) -> Result<Response<Incoming>, Response<Body>> {
     let backends = proxy.0.backends.load_full();
     let Some(endpoints) = backends.get(backend) else {
-        let code = if found.rule.is_missing_500 {
+        let code = if matched.rule.is_missing_500 {
             StatusCode::INTERNAL_SERVER_ERROR
         } else {
             StatusCode::SERVICE_UNAVAILABLE
         };
         return Err(respond(code, "the Service or its port does not exist"));
     };
-    let timeout = match found.rule.timeout_ms {
-        0 => ANSWER_TIMEOUT,
+    let timeout = match matched.rule.timeout_ms {
+        0 => RESPONSE_TIMEOUT,
         timeout_ms => Duration::from_millis(timeout_ms),
     };
     let is_repeatable = parts.method.is_safe() && body.is_end_stream();
     let attempts = async {
-        let mut n_left = ATTEMPTS;
+        let mut n_left = MAX_ATTEMPTS;
         loop {
-            let Some(to) = endpoints.next() else {
+            let Some(target) = endpoints.next() else {
                 return Err(respond(
                     StatusCode::SERVICE_UNAVAILABLE,
-                    "no pod of the Service is ready",
+                    "the Service has no ready endpoints",
                 ));
             };
             let request = request(parts.clone(), body.clone(), host, endpoints);
-            let Failure {
-                why,
+            let SendError {
+                reason,
                 is_unsent,
-                was_kept,
-            } = match proxy.0.upstreams.send(to, endpoints.is_h2c, request).await {
+                was_pooled,
+            } = match proxy.0.pool.send(target, endpoints.is_h2c, request).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             n_left -= 1;
-            let again = (is_unsent && body.is_whole()) || (was_kept && is_repeatable);
-            if !again || n_left == 0 {
-                tracing::debug!(%to, why, "no answer from a pod");
+            let can_retry = (is_unsent && body.is_unread()) || (was_pooled && is_repeatable);
+            if !can_retry || n_left == 0 {
+                tracing::debug!(%target, reason, "request to a pod failed");
                 return Err(respond(StatusCode::BAD_GATEWAY, "the pod did not answer"));
             }
         }
     };
-    let late = || {
+    let timed_out = || {
         respond(
             StatusCode::GATEWAY_TIMEOUT,
-            "the pod did not answer in time",
+            "timed out waiting for the pod's response",
         )
     };
-    let answered = tokio::time::timeout(timeout, attempts).await;
-    answered.unwrap_or_else(|_| Err(late()))
+    let result = tokio::time::timeout(timeout, attempts).await;
+    result.unwrap_or_else(|_| Err(timed_out()))
 }
 
-/// The request in the protocol version of the endpoint.
-fn request(mut parts: Parts, body: Lent, host: &Authority, to: &Endpoints) -> Request<Lent> {
-    if to.is_h2c {
+/// Builds the request in the HTTP version that the endpoints speak.
+fn request(
+    mut parts: Parts,
+    body: SharedBody,
+    host: &Authority,
+    target: &Endpoints,
+) -> Request<SharedBody> {
+    if target.is_h2c {
         parts.version = Version::HTTP_2;
         parts.headers.remove(header::HOST);
         let mut uri = parts.uri.into_parts();
@@ -307,10 +328,13 @@ fn request(mut parts: Parts, body: Lent, host: &Authority, to: &Endpoints) -> Re
     Request::from_parts(parts, body)
 }
 
-/// HTTP/2 may send cookies apart; HTTP/1.1 has them in one line (RFC 9113, 8.2.3).
+/// HTTP/2 may split cookies over several headers, but HTTP/1.1 requires a single one (RFC 9113, 8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
-    let cookies = headers.get_all(header::COOKIE).iter();
-    let cookies: Vec<&[u8]> = cookies.map(HeaderValue::as_bytes).collect();
+    let cookies: Vec<&[u8]> = headers
+        .get_all(header::COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {

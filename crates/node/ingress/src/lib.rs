@@ -1,21 +1,21 @@
 //! The HTTP proxy of a node: accepts requests for Ingresses and HTTPRoutes and forwards them to pods.
 //!
 //! ```text
-//!  client ─▶ listener (port 80, 443) ─▶ TLS by name ─▶ table: host, path ─▶ filters ─▶ a ready endpoint
+//!  client ─▶ listener (port 80, 443) ─▶ TLS by SNI ─▶ table: host, path ─▶ filters ─▶ a ready endpoint
 //! ```
-//! Routes, endpoints and certificates are replaced as wholes while requests run: each request takes what is there when it
-//! comes, and no connection notices.
+//! Routes, endpoints and certificates are each swapped atomically. A request uses the ones that are current when it arrives,
+//! and open connections are not affected.
 //!
-//! Deliberately absent: Kubernetes' objects (`kontiki-routes` reads them) and the decision who is served where.
+//! This crate does not read Kubernetes objects (`kontiki-routes` does), and does not decide which nodes serve which routes.
 
-mod answer;
 mod balance;
 mod filters;
 mod forward;
 mod listener;
+mod pool;
+mod response;
 mod tls;
 mod tunnel;
-mod upstream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ pub use balance::{Backends, Endpoints};
 use kontiki_routes::{Certificate, Table};
 pub use listener::serve;
 
+use self::pool::ConnectionPool;
 use self::tls::Certificates;
-use self::upstream::Upstreams;
 
-/// The proxy; cloning gives another handle.
+/// A handle to the proxy. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Proxy(Arc<Shared>);
 
@@ -37,7 +37,7 @@ struct Shared {
     table: ArcSwap<Table>,
     backends: ArcSwap<Backends>,
     certificates: Arc<Certificates>,
-    upstreams: Upstreams,
+    pool: ConnectionPool,
 }
 
 impl Proxy {
@@ -50,7 +50,7 @@ impl Proxy {
     pub fn set_backends(&self, backends: Backends) {
         let backends = Arc::new(backends);
         self.0.backends.store(Arc::clone(&backends));
-        self.0.upstreams.retain(&backends);
+        self.0.pool.retain(&backends);
     }
 
     /// Replaces the certificates, by the names of their Secrets. If one is invalid, a warning is logged and the previous one

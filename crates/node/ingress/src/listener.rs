@@ -20,21 +20,20 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{Proxy, forward, tls};
 
-/// Longest silence between two requests, and from a request's first byte to the end of its headers (nginx's
-/// `keepalive_timeout`).
-const CLIENT_IDLE: Duration = Duration::from_secs(75);
-/// How long open requests may take to end once the proxy stops.
-const GRACE: Duration = Duration::from_secs(10);
-/// Pause after an accept error that concerns the process (out of file descriptors), lest the loop spin.
+/// The timeout for an idle client connection, and for reading a request's headers (like nginx's `keepalive_timeout`).
+const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// How long shutdown waits for requests in flight.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+/// The pause after an accept error such as running out of file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Bytes of a request's headers.
-const HEAD_BYTES: usize = 64 * 1024;
-/// Quiet HTTP/2 connections are pinged this often, and closed when no answer comes.
+/// Maximum size of a request's headers.
+const MAX_HEADER_BYTES: usize = 64 * 1024;
+/// Idle HTTP/2 connections are pinged at this interval, and closed if they do not respond.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Streams that a peer may reset before we looked at them (rapid reset, CVE-2023-44487).
-const PENDING_RESETS: usize = 64;
+/// Maximum number of streams that a peer may reset before they are accepted (rapid reset, CVE-2023-44487).
+const MAX_PENDING_RESETS: usize = 64;
 
-/// Serves a port until `shutdown`, then lets open requests end.
+/// Serves a port until `shutdown` completes, then waits for requests in flight.
 pub async fn serve(
     proxy: Proxy,
     listener: TcpListener,
@@ -43,7 +42,7 @@ pub async fn serve(
 ) {
     let acceptor = secure.then(|| TlsAcceptor::from(tls::config(proxy.0.certificates.clone())));
     let builder = Arc::new(builder());
-    let slots = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS));
     let graceful = GracefulShutdown::new();
     let mut shutdown = pin!(shutdown);
     loop {
@@ -59,23 +58,23 @@ pub async fn serve(
                 continue;
             }
         };
-        // Full: closing at once is the cheapest answer.
-        let Ok(slot) = slots.clone().try_acquire_owned() else {
+        // At the connection limit, closing the new connection is the cheapest response.
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             continue;
         };
         let (proxy, builder) = (proxy.clone(), Arc::clone(&builder));
         let (acceptor, watcher) = (acceptor.clone(), graceful.watcher());
         spawn(TaskKind::Connection, async move {
             connection(proxy, &builder, acceptor, stream, peer, watcher).await;
-            drop(slot);
+            drop(permit);
         });
     }
     drop(listener);
-    if tokio::time::timeout(GRACE, graceful.shutdown())
+    if tokio::time::timeout(SHUTDOWN_GRACE, graceful.shutdown())
         .await
         .is_err()
     {
-        tracing::info!("some requests did not end in time; they continue");
+        tracing::info!("some requests are still running after the shutdown grace period");
     }
 }
 
@@ -84,15 +83,15 @@ fn builder() -> Builder<TokioExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(CLIENT_IDLE)
-        .max_buf_size(HEAD_BYTES);
+        .header_read_timeout(CLIENT_IDLE_TIMEOUT)
+        .max_buf_size(MAX_HEADER_BYTES);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .max_pending_accept_reset_streams(PENDING_RESETS)
-        .max_header_list_size(HEAD_BYTES as u32);
+        .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
+        .max_header_list_size(MAX_HEADER_BYTES as u32);
     builder
 }
 
@@ -106,16 +105,16 @@ async fn connection(
 ) {
     let _ = stream.set_nodelay(true);
     let Some(acceptor) = acceptor else {
-        return requests(proxy, builder, stream, peer, false, watcher).await;
+        return serve_requests(proxy, builder, stream, peer, false, watcher).await;
     };
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => requests(proxy, builder, stream, peer, true, watcher).await,
-        Ok(Err(error)) => tracing::debug!(%peer, %error, "no TLS"),
-        Err(_) => tracing::debug!(%peer, "no TLS handshake in time"),
+        Ok(Ok(stream)) => serve_requests(proxy, builder, stream, peer, true, watcher).await,
+        Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake failed"),
+        Err(_) => tracing::debug!(%peer, "TLS handshake timed out"),
     }
 }
 
-async fn requests<S>(
+async fn serve_requests<S>(
     proxy: Proxy,
     builder: &Builder<TokioExecutor>,
     stream: S,
@@ -131,7 +130,7 @@ async fn requests<S>(
     };
     let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
         let proxy = proxy.clone();
-        async move { Ok::<_, Infallible>(forward::answer(&proxy, client, request).await) }
+        async move { Ok::<_, Infallible>(forward::handle(&proxy, client, request).await) }
     });
     let stream = TokioIo::new(GuardedIo::new(stream));
     let connection = builder.serve_connection_with_upgrades(stream, service);

@@ -1,4 +1,4 @@
-//! Requests through a proxy to real servers of this process.
+//! Sends requests through a proxy to HTTP servers in the test process.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,14 +26,14 @@ async fn listen() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// A pod that tells what it was asked, with a trailer, and echoes after an upgrade.
+/// Starts a server that describes each request in its response, adds a trailer, and echoes bytes after an upgrade.
 async fn pod() -> SocketAddr {
     let (listener, address) = listen().await;
     spawn(TaskKind::Listener, async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             spawn(TaskKind::Connection, async move {
-                let service = hyper::service::service_fn(tell);
+                let service = hyper::service::service_fn(describe_request);
                 let builder = Builder::new(TokioExecutor::new());
                 let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
                 drop(served.await);
@@ -43,7 +43,7 @@ async fn pod() -> SocketAddr {
     address
 }
 
-async fn tell(
+async fn describe_request(
     mut request: Request<Incoming>,
 ) -> Result<Response<http_body_util::combinators::BoxBody<Bytes, Infallible>>, Infallible> {
     if request.headers().contains_key("upgrade") {
@@ -107,7 +107,7 @@ fn backend(service: &str) -> Backend {
     }
 }
 
-/// A proxy whose hosts `NAME.io` are served by the Services `NAME`, and its two ports.
+/// Starts a proxy that routes `NAME.io` to the Service `NAME`. Returns it with its HTTP and HTTPS addresses.
 async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAddr, SocketAddr) {
     let proxy = Proxy::default();
     let rules = services.iter().map(|(name, ..)| Rule {
@@ -143,8 +143,8 @@ async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAd
     (proxy, addresses[0], addresses[1])
 }
 
-async fn connect(to: SocketAddr) -> http1::SendRequest<Full<Bytes>> {
-    let stream = TokioIo::new(TcpStream::connect(to).await.unwrap());
+async fn connect(address: SocketAddr) -> http1::SendRequest<Full<Bytes>> {
+    let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
     let (sender, connection) = http1::handshake(stream).await.unwrap();
     spawn(TaskKind::Connection, connection.with_upgrades());
     sender
@@ -157,31 +157,35 @@ fn request(method: &str, host: &str, path: &str) -> http::request::Builder {
         .header("host", host)
 }
 
-/// Status and body of the answer to one request.
-async fn ask(to: SocketAddr, request: http::request::Builder, body: &'static str) -> (u16, String) {
+/// Sends one request, and returns the response's status and body.
+async fn send(
+    address: SocketAddr,
+    request: http::request::Builder,
+    body: &'static str,
+) -> (u16, String) {
     let request = request.body(Full::from(body)).unwrap();
-    let response = connect(to).await.send_request(request).await.unwrap();
+    let response = connect(address).await.send_request(request).await.unwrap();
     let status = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
 #[tokio::test]
-async fn requests_reach_pods_and_say_who_asked() {
-    let (_, gone) = listen().await;
-    let web = vec![gone, pod().await, gone];
+async fn requests_reach_pods_with_forwarded_headers() {
+    let (_, dead) = listen().await;
+    let web = vec![dead, pod().await, dead];
     let (_, plain, _) = proxy(vec![("web", web, false), ("empty", vec![], false)]).await;
     for _ in 0..3 {
         let forged = request("POST", "WEB.io:80", "/a?b")
             .header("x-forwarded-for", "6.6.6.6")
             .header("connection", "x-hop")
             .header("x-hop", "1");
-        let (status, text) = ask(plain, forged, "+body").await;
+        let (status, text) = send(plain, forged, "+body").await;
         let expected = "HTTP/1.1 POST WEB.io:80/a 127.0.0.1 http WEB.io:80 - -+body";
         assert_eq!(
             (status, text.as_str()),
             (200, expected),
-            "a dead endpoint is passed over"
+            "dead endpoints must be skipped"
         );
     }
     for (host, path, expected) in [
@@ -192,18 +196,18 @@ async fn requests_reach_pods_and_say_who_asked() {
         ("web.io", "/a/..%2Fb", 400),
         ("web.io", "/a/..;/b", 400),
     ] {
-        let (status, _) = ask(plain, request("GET", host, path), "").await;
+        let (status, _) = send(plain, request("GET", host, path), "").await;
         assert_eq!(status, expected, "{host}{path}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_asks_nothing_is_closed() {
+async fn idle_client_connection_is_closed() {
     let (_, plain, _) = proxy(vec![]).await;
-    for said in ["", "PRI"] {
+    for prefix in ["", "PRI"] {
         let mut stream = TcpStream::connect(plain).await.unwrap();
-        stream.write_all(said.as_bytes()).await.unwrap();
-        assert_eq!(stream.read(&mut [0; 64]).await.unwrap(), 0, "{said:?}");
+        stream.write_all(prefix.as_bytes()).await.unwrap();
+        assert_eq!(stream.read(&mut [0; 64]).await.unwrap(), 0, "{prefix:?}");
     }
 }
 
@@ -213,8 +217,11 @@ async fn an_upgraded_connection_outlives_its_route() {
     let tunnel = request("GET", "web.io", "/")
         .header("connection", "Upgrade")
         .header("upgrade", "h2c");
-    let (status, _) = ask(plain, tunnel, "").await;
-    assert_eq!(status, 200, "requests within it would pass by the routes");
+    let (status, _) = send(plain, tunnel, "").await;
+    assert_eq!(
+        status, 200,
+        "an h2c upgrade must be ignored, because it would bypass routing"
+    );
     let mut sender = connect(plain).await;
     let upgrade = request("GET", "web.io", "/")
         .header("connection", "Upgrade")
@@ -231,7 +238,7 @@ async fn an_upgraded_connection_outlives_its_route() {
     let mut echo = [0; 5];
     stream.read_exact(&mut echo).await.unwrap();
     assert_eq!(&echo, b"hello");
-    assert_eq!(ask(plain, request("GET", "web.io", "/"), "").await.0, 404);
+    assert_eq!(send(plain, request("GET", "web.io", "/"), "").await.0, 404);
 }
 
 /// A certificate for a host, in the format of a Secret.
@@ -249,7 +256,7 @@ fn certificate(host: &str) -> (Certificate, rcgen::Certificate) {
 }
 
 async fn tls(
-    to: SocketAddr,
+    address: SocketAddr,
     host: &'static str,
     trusted: &rcgen::Certificate,
 ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
@@ -262,7 +269,7 @@ async fn tls(
         .with_root_certificates(roots)
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let stream = TcpStream::connect(to).await?;
+    let stream = TcpStream::connect(address).await?;
     let name = ServerName::try_from(host).unwrap();
     TlsConnector::from(Arc::new(config))
         .connect(name, stream)
@@ -270,7 +277,7 @@ async fn tls(
 }
 
 #[tokio::test]
-async fn a_new_certificate_drops_no_connection_and_a_broken_one_is_not_taken() {
+async fn certificate_rotation_keeps_connections_and_ignores_invalid_certificates() {
     let (proxy, _, secure) = proxy(vec![("rpc", vec![pod().await], true)]).await;
     let (old, old_root) = certificate("rpc.io");
     proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), old.clone())]));
@@ -305,17 +312,21 @@ async fn a_new_certificate_drops_no_connection_and_a_broken_one_is_not_taken() {
     assert!(tls(secure, "rpc.io", &new_root).await.is_ok());
     assert!(
         tls(secure, "web.io", &new_root).await.is_err(),
-        "no certificate, no TLS"
+        "the handshake must fail for a host without a certificate"
     );
-    assert_eq!(call().await, expected, "the open connection goes on");
+    assert_eq!(
+        call().await,
+        expected,
+        "the open connection must keep working"
+    );
     proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), broken)]));
     assert!(tls(secure, "rpc.io", &new_root).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_closed_connection_that_was_kept_costs_no_request() {
-    // Answers one request a connection, says that it stays open, and closes it.
-    let (listener, rude) = listen().await;
+async fn request_is_retried_when_a_pooled_connection_was_closed() {
+    // This server closes each connection after one response, without sending `Connection: close`.
+    let (listener, server) = listen().await;
     spawn(TaskKind::Listener, async move {
         let connections = futures::stream::repeat(()).then(|()| listener.accept());
         let mut connections = std::pin::pin!(connections);
@@ -327,9 +338,9 @@ async fn a_closed_connection_that_was_kept_costs_no_request() {
             }
         }
     });
-    let (_, plain, _) = proxy(vec![("web", vec![rude], false)]).await;
+    let (_, plain, _) = proxy(vec![("web", vec![server], false)]).await;
     for _ in 0..50 {
-        let answer = ask(plain, request("GET", "web.io", "/"), "").await;
+        let answer = send(plain, request("GET", "web.io", "/"), "").await;
         assert_eq!(answer, (200, "ok".to_owned()));
     }
 }

@@ -8,7 +8,7 @@ use kontiki_routes::{Certificate, HostMap};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -16,45 +16,45 @@ use rustls::sign::CertifiedKey;
 /// Certificates by host, replaceable while connections are accepted.
 #[derive(Default)]
 pub struct Certificates {
-    shown: ArcSwap<HostMap<Arc<CertifiedKey>>>,
-    /// By Secret, with what each was read from.
-    known: Mutex<BTreeMap<String, (Certificate, Arc<CertifiedKey>)>>,
+    by_host: ArcSwap<HostMap<Arc<CertifiedKey>>>,
+    /// The parsed certificates with their sources, by Secret.
+    by_secret: Mutex<BTreeMap<String, (Certificate, Arc<CertifiedKey>)>>,
 }
 
 impl Certificates {
-    /// Replaces all. Handshakes under way and open connections keep what they have.
-    pub fn set(&self, wanted: BTreeMap<String, Certificate>) {
-        let mut known = self.known.lock();
-        let mut before = std::mem::take(&mut *known);
-        for (name, certificate) in wanted {
-            let (old, old_key) = before.remove(&name).unzip();
-            let same = |old: &Certificate| {
+    /// Replaces all certificates. Handshakes in progress and open connections are not affected.
+    pub fn set(&self, certificates: BTreeMap<String, Certificate>) {
+        let mut by_secret = self.by_secret.lock();
+        let mut previous = std::mem::take(&mut *by_secret);
+        for (name, certificate) in certificates {
+            let (old, old_key) = previous.remove(&name).unzip();
+            let is_unchanged = |old: &Certificate| {
                 (&old.chain_pem, &old.key_pem) == (&certificate.chain_pem, &certificate.key_pem)
             };
             let key = match old_key {
-                Some(key) if old.as_ref().is_some_and(same) => Some(key),
-                old_key => match read(&certificate) {
+                Some(key) if old.as_ref().is_some_and(is_unchanged) => Some(key),
+                old_key => match parse(&certificate) {
                     Ok(key) => Some(Arc::new(key)),
                     Err(error) => {
                         let kept = old_key.is_some();
-                        tracing::warn!(secret = name, error, kept, "a certificate is invalid");
+                        tracing::warn!(secret = name, %error, kept, "failed to load a TLS certificate");
                         old_key
                     }
                 },
             };
             if let Some(key) = key {
-                known.insert(name, (certificate, key));
+                by_secret.insert(name, (certificate, key));
             }
         }
-        let mut by_age: Vec<_> = known.values().collect();
+        let mut by_age: Vec<_> = by_secret.values().collect();
         by_age.sort_by(|one, two| one.0.created.cmp(&two.0.created));
-        let mut shown = HostMap::default();
+        let mut by_host = HostMap::default();
         for (certificate, key) in by_age {
             for host in &certificate.hosts {
-                shown.entry(host, || Arc::clone(key));
+                by_host.entry(host, || Arc::clone(key));
             }
         }
-        self.shown.store(Arc::new(shown));
+        self.by_host.store(Arc::new(by_host));
     }
 }
 
@@ -65,36 +65,46 @@ impl std::fmt::Debug for Certificates {
 }
 
 impl ResolvesServerCert for Certificates {
-    /// None ends the handshake: a client that asks for a host without a certificate learns nothing.
+    /// Returning `None` aborts the handshake, so a client that asks for an unknown host sees no certificate at all.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().unwrap_or_default().to_ascii_lowercase();
-        self.shown.load().find(&name).next().cloned()
+        self.by_host.load().find(&name).next().cloned()
     }
 }
 
-fn read(certificate: &Certificate) -> Result<CertifiedKey, String> {
-    let chain = CertificateDer::pem_slice_iter(certificate.chain_pem.as_bytes());
-    let chain: Vec<_> = chain
+/// The reason why a Secret's certificate cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("failed to parse tls.crt: {0}")]
+    Chain(#[source] pem::Error),
+    #[error("tls.crt contains no certificate")]
+    EmptyChain,
+    #[error("failed to parse tls.key: {0}")]
+    Key(#[source] pem::Error),
+    #[error("tls.key is unsupported or does not match tls.crt: {0}")]
+    KeyPair(#[source] rustls::Error),
+}
+
+fn parse(certificate: &Certificate) -> Result<CertifiedKey, Error> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate.chain_pem.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("tls.crt: {error}"))?;
+        .map_err(Error::Chain)?;
     if chain.is_empty() {
-        return Err("tls.crt holds no certificate".into());
+        return Err(Error::EmptyChain);
     }
-    let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes())
-        .map_err(|error| format!("tls.key: {error}"))?;
-    // Fails also when the two do not belong together.
-    CertifiedKey::from_der(chain, key, &provider()).map_err(|error| error.to_string())
+    let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes()).map_err(Error::Key)?;
+    CertifiedKey::from_der(chain, key, &provider()).map_err(Error::KeyPair)
 }
 
 fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// TLS 1.2 and 1.3; HTTP/2 for those who know it.
+/// A server configuration for TLS 1.2 and 1.3 that offers HTTP/2 through ALPN.
 pub fn config(certificates: Arc<Certificates>) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
-        .expect("ring knows the suites of both versions");
+        .expect("ring supports TLS 1.2 and 1.3");
     let mut config = builder
         .with_no_client_auth()
         .with_cert_resolver(certificates);

@@ -1,4 +1,4 @@
-//! The CustomResourceDefinitions of the Gateway API: fields, limits and rules of its standard channel.
+//! The CustomResourceDefinitions of the Gateway API, with the fields, limits and validation rules of its standard channel.
 
 mod gateway;
 mod http_route;
@@ -6,26 +6,26 @@ mod schema;
 
 use serde_json::{Value, json};
 
-use self::schema::{atomic, list_of, object, text, with};
+use self::schema::{atomic, list_of, object, string, with};
 use crate::gateway::{CLASSES, GATEWAYS, GRANTS, HTTP_ROUTES};
 
 /// The release of the Gateway API that the schemas follow.
 const RELEASE: &str = "v1.6.1";
-/// Where Kubernetes' API reviewers approved that group's kinds.
+/// The API review that approved the group, which CRDs in `*.k8s.io` must cite.
 const APPROVAL: &str = "https://github.com/kubernetes-sigs/gateway-api/pull/4530";
 
-/// A kind, and how its definition differs from the others'.
+/// The properties in which the CRDs differ, apart from their schemas.
 struct Definition {
     kind: &'static str,
     plural: &'static str,
-    short: &'static [&'static str],
+    short_names: &'static [&'static str],
     scope: &'static str,
     has_status: bool,
-    /// Versions, the stored one first.
+    /// The storage version comes first.
     versions: [&'static str; 2],
-    /// Name, type and path.
+    /// Printer columns, as (name, type, JSONPath).
     columns: &'static [(&'static str, &'static str, &'static str)],
-    about: &'static str,
+    description: &'static str,
 }
 
 const AGE: (&str, &str, &str) = ("Age", "date", ".metadata.creationTimestamp");
@@ -33,7 +33,7 @@ const AGE: (&str, &str, &str) = ("Age", "date", ".metadata.creationTimestamp");
 const ACCEPTED: &str = ".status.conditions[?(@.type==\"Accepted\")].status";
 const PROGRAMMED: &str = ".status.conditions[?(@.type==\"Programmed\")].status";
 
-/// The names of all.
+/// The names of the CRDs.
 pub const NAMES: [&str; 4] = [CLASSES, GATEWAYS, HTTP_ROUTES, GRANTS];
 
 /// All definitions, ready to be created.
@@ -43,7 +43,7 @@ pub fn all() -> Vec<Value> {
             &Definition {
                 kind: "GatewayClass",
                 plural: "gatewayclasses",
-                short: &["gc"],
+                short_names: &["gc"],
                 scope: "Cluster",
                 has_status: true,
                 versions: ["v1", "v1beta1"],
@@ -52,7 +52,7 @@ pub fn all() -> Vec<Value> {
                     ("Accepted", "string", ACCEPTED),
                     AGE,
                 ],
-                about: "Gateways of one sort, and who serves them.",
+                description: "A class of Gateways, and the controller that implements them.",
             },
             gateway::class_fields(),
         ),
@@ -60,7 +60,7 @@ pub fn all() -> Vec<Value> {
             &Definition {
                 kind: "Gateway",
                 plural: "gateways",
-                short: &["gtw"],
+                short_names: &["gtw"],
                 scope: "Namespaced",
                 has_status: true,
                 versions: ["v1", "v1beta1"],
@@ -70,7 +70,7 @@ pub fn all() -> Vec<Value> {
                     ("Programmed", "string", PROGRAMMED),
                     AGE,
                 ],
-                about: "Ports and hosts at which requests come into the cluster.",
+                description: "The ports and hostnames on which traffic enters the cluster.",
             },
             gateway::fields(),
         ),
@@ -78,12 +78,12 @@ pub fn all() -> Vec<Value> {
             &Definition {
                 kind: "HTTPRoute",
                 plural: "httproutes",
-                short: &[],
+                short_names: &[],
                 scope: "Namespaced",
                 has_status: true,
                 versions: ["v1", "v1beta1"],
                 columns: &[("Hostnames", "string", ".spec.hostnames"), AGE],
-                about: "Which HTTP requests of a Gateway go to which Services.",
+                description: "Routes HTTP requests from a Gateway to Services.",
             },
             http_route::fields(),
         ),
@@ -91,37 +91,38 @@ pub fn all() -> Vec<Value> {
             &Definition {
                 kind: "ReferenceGrant",
                 plural: "referencegrants",
-                short: &["refgrant"],
+                short_names: &["refgrant"],
                 scope: "Namespaced",
                 has_status: false,
                 versions: ["v1beta1", "v1"],
                 columns: &[AGE],
-                about: "Lets objects of other namespaces name objects of this one.",
+                description: "Allows objects in other namespaces to refer to objects in this one.",
             },
             vec![("spec", grant())],
         ),
     ]
 }
 
-fn definition(of: &Definition, fields: Vec<(&str, Value)>) -> Value {
+fn definition(crd: &Definition, fields: Vec<(&str, Value)>) -> Value {
     let group = crate::gateway::GROUP;
     let mut all = vec![
-        ("apiVersion", text("Version of this representation.")),
-        ("kind", text("Kind of the object.")),
+        ("apiVersion", string("The API version of the object.")),
+        ("kind", string("Kind of the object.")),
         ("metadata", json!({"type": "object"})),
     ];
     all.extend(fields);
-    let schema = object(of.about, &["spec"], all);
-    let columns = of.columns.iter();
-    let columns: Vec<Value> = columns
+    let schema = object(crd.description, &["spec"], all);
+    let columns: Vec<Value> = crd
+        .columns
+        .iter()
         .map(|(name, kind, path)| json!({"name": name, "type": kind, "jsonPath": path}))
         .collect();
-    let subresources = if of.has_status {
+    let subresources = if crd.has_status {
         json!({"status": {}})
     } else {
         json!({})
     };
-    let versions = of.versions.iter().enumerate().map(|(idx, name)| {
+    let versions = crd.versions.iter().enumerate().map(|(idx, name)| {
         json!({
             "name": name,
             "served": true,
@@ -135,7 +136,7 @@ fn definition(of: &Definition, fields: Vec<(&str, Value)>) -> Value {
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
         "metadata": {
-            "name": format!("{}.{group}", of.plural),
+            "name": format!("{}.{group}", crd.plural),
             "annotations": {
                 "api-approved.kubernetes.io": APPROVAL,
                 "gateway.networking.k8s.io/bundle-version": RELEASE,
@@ -144,14 +145,14 @@ fn definition(of: &Definition, fields: Vec<(&str, Value)>) -> Value {
         },
         "spec": {
             "group": group,
-            "scope": of.scope,
+            "scope": crd.scope,
             "names": {
                 "categories": ["gateway-api"],
-                "kind": of.kind,
-                "listKind": format!("{}List", of.kind),
-                "plural": of.plural,
-                "singular": of.kind.to_lowercase(),
-                "shortNames": of.short,
+                "kind": crd.kind,
+                "listKind": format!("{}List", crd.kind),
+                "plural": crd.plural,
+                "singular": crd.kind.to_lowercase(),
+                "shortNames": crd.short_names,
             },
             "versions": versions.collect::<Vec<_>>(),
         },
@@ -160,36 +161,45 @@ fn definition(of: &Definition, fields: Vec<(&str, Value)>) -> Value {
 
 fn grant() -> Value {
     let from = object(
-        "Objects that may name others here.",
+        "Objects that may refer to objects in this namespace.",
         &["group", "kind", "namespace"],
         vec![
             (
                 "group",
-                schema::group("Their group; empty for the core one.", None),
+                schema::group("API group; empty for the core group.", None),
             ),
-            ("kind", schema::kind("Their kind.", None)),
-            ("namespace", schema::namespace("Their namespace.")),
+            ("kind", schema::kind("Kind of the referring objects.", None)),
+            (
+                "namespace",
+                schema::namespace("Namespace of the referring objects."),
+            ),
         ],
     );
     let to = object(
-        "Objects that may be named.",
+        "Objects that may be referred to.",
         &["group", "kind"],
         vec![
             (
                 "group",
-                schema::group("Their group; empty for the core one.", None),
+                schema::group("API group; empty for the core group.", None),
             ),
-            ("kind", schema::kind("Their kind.", None)),
-            ("name", schema::name("One object; all when absent.")),
+            (
+                "kind",
+                schema::kind("Kind of the referenced objects.", None),
+            ),
+            ("name", schema::name("Limits the grant to one object.")),
         ],
     );
-    let some = |doc, items| with(atomic(list_of(doc, 16, items)), json!({"minItems": 1}));
+    let non_empty = |doc, items| with(atomic(list_of(doc, 16, items)), json!({"minItems": 1}));
     object(
-        "Who may name what.",
+        "The references that are allowed.",
         &["from", "to"],
         vec![
-            ("from", some("Any of these may name them.", from)),
-            ("to", some("Any of these may be named.", to)),
+            (
+                "from",
+                non_empty("The allowed sources of references.", from),
+            ),
+            ("to", non_empty("The allowed targets of references.", to)),
         ],
     )
 }

@@ -1,8 +1,8 @@
 //! The Gateway API: parses its objects, decides which routes may attach to which listeners, and translates HTTPRoutes into
 //! rules.
 //!
-//! The controllers that write statuses and the dispatcher that sends routes to nodes ask the same functions, so a route is
-//! served exactly when its status says so. Both say how to look around by `World`.
+//! The controllers that write statuses and the dispatcher that sends routes to nodes call the same functions, so a route is
+//! served exactly when its status says so. Both look up other objects through an `ObjectResolver`.
 
 mod duration;
 mod listener;
@@ -14,6 +14,9 @@ mod types;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+pub use kontiki_base::resources::{
+    GATEWAY_CLASSES as CLASSES, GATEWAYS, HTTP_ROUTES, REFERENCE_GRANTS as GRANTS,
+};
 pub use listener::{ListenerState, listeners, routes_of_gateway};
 pub use route::{Evaluated, Parent, evaluate};
 pub use types::{
@@ -21,25 +24,16 @@ pub use types::{
     ParentRef, ReferenceGrant,
 };
 
-/// The API's group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
-/// Resource id of GatewayClasses.
-pub const CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
-/// Resource id of Gateways.
-pub const GATEWAYS: &str = "gateways.gateway.networking.k8s.io";
-/// Resource id of HTTPRoutes.
-pub const HTTP_ROUTES: &str = "httproutes.gateway.networking.k8s.io";
-/// Resource id of ReferenceGrants.
-pub const GRANTS: &str = "referencegrants.gateway.networking.k8s.io";
-/// The controller that our GatewayClass names.
+/// The `controllerName` of the built-in GatewayClass.
 pub const CONTROLLER: &str = "kontiki.io/gateway";
 
-/// Why something is not so: the reason of a condition and its message.
+/// The reason and message of a condition that is false.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated = "Why=>ConditionReason later 7709"]
 pub struct Why {
-    /// One word of the Gateway API's.
+    /// One of the reasons that the Gateway API defines, such as `RefNotPermitted`.
     pub reason: &'static str,
-    /// A sentence.
     pub message: String,
 }
 
@@ -52,28 +46,30 @@ impl Why {
     }
 }
 
-/// The objects around a Gateway or a route.
+/// Looks up the objects that Gateways and routes refer to.
+#[deprecated = "World=>ObjectResolver later 7710"]
 pub trait World {
-    /// A Gateway of a class that is ours.
+    /// A Gateway, if it exists and Kontiki implements its class.
     fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>>;
     /// The ReferenceGrants of a namespace.
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>>;
     /// Whether a selector matches the labels of a namespace.
+    #[deprecated = "selects=>namespace_matches later 7711"]
     fn selects(&self, selector: &LabelSelector, namespace: &str) -> bool;
-    /// Whether a Service is there, and has the port.
+    /// Whether a Service exists and has the port.
     fn has_port(&self, namespace: &str, service: &str, port: i32) -> bool;
-    /// Whether a Secret is there, and has a certificate and its key.
+    /// Whether a Secret exists and contains a certificate and its key.
     fn has_certificate(&self, namespace: &str, secret: &str) -> bool;
 }
 
-/// Whether an object of one namespace may name one of another, or of its own.
-fn may_name(
-    world: &dyn World,
+/// Whether a reference stays within its namespace, or is allowed by a ReferenceGrant.
+fn is_reference_allowed(
+    resolver: &dyn World,
     (from_kind, from_namespace): (&str, &str),
     (group, kind, namespace, name): (&str, &str, &str, &str),
 ) -> bool {
     from_namespace == namespace
-        || world.grants(namespace).iter().any(|grant| {
+        || resolver.grants(namespace).iter().any(|grant| {
             let spec = &grant.spec;
             let from = |it: &ObjectRef| {
                 it.group == GROUP
@@ -81,8 +77,10 @@ fn may_name(
                     && it.namespace.as_deref() == Some(from_namespace)
             };
             let to = |it: &ObjectRef| {
-                let named = it.name.as_str();
-                it.group == group && it.kind == kind && (named.is_empty() || named == name)
+                let granted_name = it.name.as_str();
+                it.group == group
+                    && it.kind == kind
+                    && (granted_name.is_empty() || granted_name == name)
             };
             spec.from.iter().any(from) && spec.to.iter().any(to)
         })

@@ -4,27 +4,27 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Which host names a rule or a certificate is for. Names are in lower case, without a port.
+/// A hostname pattern of a rule or certificate. Names are in lower case and have no port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Host {
-    /// All.
     Any,
-    /// This one.
     Exact(String),
-    /// `*.example.com` as Ingresses and certificates read it: one label more than `example.com`.
+    /// `*.example.com` in an Ingress or certificate: the wildcard matches exactly one label.
     Label(String),
-    /// `*.example.com` as the Gateway API reads it: all names below `example.com`.
+    /// `*.example.com` in the Gateway API: the wildcard matches one or more labels.
     Below(String),
 }
 
 impl Host {
-    /// A host of an Ingress or a certificate; empty for all.
+    /// Parses the host of an Ingress or certificate. An empty string matches all hosts.
+    #[deprecated = "of_ingress=>from_ingress later 7719"]
     pub fn of_ingress(text: &str) -> Self {
         Self::parse(text, Self::Label)
     }
 
-    /// A hostname of the Gateway API; empty for all.
+    /// Parses a hostname of the Gateway API. An empty string matches all hosts.
+    #[deprecated = "of_gateway=>from_gateway later 7720"]
     pub fn of_gateway(text: &str) -> Self {
         Self::parse(text, Self::Below)
     }
@@ -38,8 +38,8 @@ impl Host {
         }
     }
 
-    /// Whether some name is of both patterns.
-    pub fn meets(&self, other: &Self) -> bool {
+    /// Whether any hostname matches both patterns.
+    pub fn intersects(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Any, _) | (_, Self::Any) => true,
             (Self::Exact(one), Self::Exact(two)) => one == two,
@@ -53,7 +53,7 @@ impl Host {
     fn covers(&self, name: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Exact(own) => own == name,
+            Self::Exact(exact) => exact == name,
             Self::Label(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
             Self::Below(parent) => is_below(name, parent),
         }
@@ -65,7 +65,7 @@ fn is_below(name: &str, parent: &str) -> bool {
     label.is_some_and(|label| label.len() > 1 && label.ends_with('.'))
 }
 
-/// Values by pattern.
+/// A map whose keys are hostname patterns.
 #[derive(Debug)]
 pub struct HostMap<T> {
     exact: HashMap<String, T>,
@@ -86,7 +86,7 @@ impl<T> Default for HostMap<T> {
 }
 
 impl<T> HostMap<T> {
-    /// The value of a pattern, made when there is none.
+    /// Returns the value of a pattern, and inserts `new()` if there is none.
     pub fn entry(&mut self, host: &Host, new: impl FnOnce() -> T) -> &mut T {
         let (map, name) = match host {
             Host::Any => return self.any.get_or_insert_with(new),
@@ -103,17 +103,19 @@ impl<T> HostMap<T> {
         let parents = std::iter::successors(parent(name), move |name| parent(name));
         let label = parent(name).and_then(|parent| self.label.get(parent));
         let below = parents.filter_map(|parent| self.below.get(parent));
-        let exact = self.exact.get(name).into_iter();
-        exact.chain(label).chain(below).chain(&self.any)
+        self.exact
+            .get(name)
+            .into_iter()
+            .chain(label)
+            .chain(below)
+            .chain(&self.any)
     }
 
-    /// Whether there is no value.
     pub fn is_empty(&self) -> bool {
         let named = [&self.exact, &self.label, &self.below];
         self.any.is_none() && named.iter().all(|map| map.is_empty())
     }
 
-    /// All values.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         let named = self.exact.values_mut().chain(self.label.values_mut());
         named.chain(self.below.values_mut()).chain(&mut self.any)
@@ -144,10 +146,19 @@ mod tests {
     }
 
     #[test]
-    fn patterns_meet_when_a_name_is_of_both() {
-        let meet = |one: &str, two: &str| Host::of_gateway(one).meets(&Host::of_gateway(two));
-        assert!(meet("", "a.io") && meet("*.a.io", "x.a.io") && meet("*.a.io", "*.b.a.io"));
-        assert!(!meet("*.a.io", "a.io") && !meet("*.a.io", "*.ba.io") && !meet("a.io", "b.io"));
-        assert!(!Host::of_ingress("*.a.io").meets(&Host::of_ingress("c.b.a.io")));
+    fn patterns_intersect_when_a_hostname_matches_both() {
+        let intersect =
+            |one: &str, two: &str| Host::of_gateway(one).intersects(&Host::of_gateway(two));
+        assert!(
+            intersect("", "a.io")
+                && intersect("*.a.io", "x.a.io")
+                && intersect("*.a.io", "*.b.a.io")
+        );
+        assert!(
+            !intersect("*.a.io", "a.io")
+                && !intersect("*.a.io", "*.ba.io")
+                && !intersect("a.io", "b.io")
+        );
+        assert!(!Host::of_ingress("*.a.io").intersects(&Host::of_ingress("c.b.a.io")));
     }
 }

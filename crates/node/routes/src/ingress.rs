@@ -5,11 +5,11 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
 use crate::rule::created;
 use crate::{Backend, Host, Listener, Match, PathMatch, Port, Routes, Rule};
 
-/// The controller that our IngressClass names.
+/// The controller of the built-in IngressClass.
 pub const CONTROLLER: &str = "kontiki.io/ingress";
 /// The name of that class.
 pub const CLASS: &str = "kontiki";
-/// The annotation that named a class before the field did.
+/// The deprecated predecessor of `spec.ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 /// The class that an Ingress names.
@@ -20,13 +20,14 @@ pub fn class_of(ingress: &Ingress) -> Option<&str> {
     field.or(annotation.map(String::as_str))
 }
 
-/// Whether the Ingresses of a class are served here.
+/// Whether Kontiki implements the class.
+#[deprecated = "is_ours=>is_implemented later 7721"]
 pub fn is_ours(class: &IngressClass) -> bool {
     let spec = class.spec.as_ref();
     spec.and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
 }
 
-/// What an Ingress asks for. Hosts are served on both ports: on 443 where there is a certificate.
+/// Translates an Ingress. Its hosts are served on both ports, although port 443 only works for hosts with a certificate.
 pub fn routes(ingress: &Ingress) -> Routes {
     let meta = &ingress.metadata;
     let namespace = meta.namespace.as_deref().unwrap_or_default();
@@ -37,14 +38,14 @@ pub fn routes(ingress: &Ingress) -> Routes {
     let Some(spec) = &ingress.spec else {
         return routes;
     };
-    let mut own = Vec::new();
+    let mut default_listeners = Vec::new();
     for rule in spec.rules.iter().flatten() {
         let host = Host::of_ingress(rule.host.as_deref().unwrap_or_default());
         for path in rule.http.iter().flat_map(|http| &http.paths) {
             let text = path.path.as_deref().unwrap_or_default();
             let path_match = match path.path_type.as_str() {
                 "Exact" => PathMatch::Exact(text.to_owned()),
-                // What `ImplementationSpecific` means is the implementation's to say.
+                // `ImplementationSpecific` is treated as `Prefix`.
                 _ => PathMatch::prefix(text),
             };
             routes.rules.push(Rule {
@@ -59,12 +60,12 @@ pub fn routes(ingress: &Ingress) -> Routes {
                 ..Rule::default()
             });
         }
-        own.extend(listeners(&host));
+        default_listeners.extend(listeners(&host));
     }
     if let Some(default) = &spec.default_backend {
-        own.extend(listeners(&Host::Any));
+        default_listeners.extend(listeners(&Host::Any));
         routes.rules.push(Rule {
-            listeners: own,
+            listeners: default_listeners,
             is_default: true,
             backends: vec![backend(namespace, default)],
             ..Rule::default()
@@ -73,7 +74,7 @@ pub fn routes(ingress: &Ingress) -> Routes {
     routes
 }
 
-/// The Secrets that an Ingress names, each with the hosts that it is for.
+/// The TLS Secrets of an Ingress, each with its hosts.
 pub fn certificates(ingress: &Ingress) -> Vec<(&str, Vec<Host>)> {
     let spec = ingress.spec.as_ref();
     let tls = spec
@@ -81,8 +82,12 @@ pub fn certificates(ingress: &Ingress) -> Vec<(&str, Vec<Host>)> {
         .unwrap_or_default();
     let named = tls.iter().filter_map(|tls| {
         let secret = tls.secret_name.as_deref().filter(|name| !name.is_empty())?;
-        let hosts = tls.hosts.iter().flatten();
-        let hosts: Vec<Host> = hosts.map(|host| Host::of_ingress(host)).collect();
+        let hosts: Vec<Host> = tls
+            .hosts
+            .iter()
+            .flatten()
+            .map(|host| Host::of_ingress(host))
+            .collect();
         let any = || vec![Host::Any];
         Some((secret, if hosts.is_empty() { any() } else { hosts }))
     });

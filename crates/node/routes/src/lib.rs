@@ -1,9 +1,9 @@
 //! HTTP routing: the common rules into which Ingresses and HTTPRoutes are translated, and finding the rule for a request.
 //!
-//! The control plane reads Ingresses and the Gateway API's objects and sends each node `Routes` and `Certificate`s; the
-//! node's proxy looks requests up in a `Table` of them. Both read the same words here.
+//! The control plane translates Ingresses and Gateway API objects into `Routes` and `Certificate`s, and sends these to the
+//! nodes. Each node's proxy builds a `Table` from them to look up requests. Both sides share the types in this crate.
 //!
-//! Deliberately absent: I/O, endpoints, the store.
+//! This crate does no I/O, and knows neither endpoints nor the store.
 
 pub mod definitions;
 pub mod gateway;
@@ -17,14 +17,14 @@ pub use rule::{
     Backend, Certificate, Filter, Header, HeaderFilter, Listener, Match, PathChange, PathMatch,
     Port, RedirectFilter, RewriteFilter, Routes, Rule, created,
 };
-pub use table::{Found, Table};
+pub use table::{MatchedRule, Table};
 
 /// The resource under which agents get `Routes`, one for each Ingress and HTTPRoute.
 pub const ROUTES: &str = "routes.ingress";
 /// The resource under which agents get `Certificate`s, one for each Secret.
 pub const CERTIFICATES: &str = "certificates.ingress";
-/// The label by which an administrator keeps a node from serving Ingresses and from seeing their keys, with the value
-/// `false`. A node cannot change labels of this domain.
+/// A node with this label set to `false` serves no Ingresses and does not receive their keys. A node cannot change labels
+/// in this domain itself.
 pub const NODE_LABEL: &str = "node-restriction.kubernetes.io/ingress";
-/// The condition of a node that says whether it takes requests.
+/// The node condition that reports whether the proxy accepts requests.
 pub const NODE_CONDITION: &str = "kontiki.io/IngressServing";

@@ -1,71 +1,64 @@
 //! The configuration of a proxy: rules with their matches, filters and backends, and certificates.
 //!
-//! Filters are the Gateway API's, field for field.
+//! Filters have the same fields as in the Gateway API.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 use crate::Host;
 
-/// What one Ingress or HTTPRoute asks for.
+/// The rules of one Ingress or HTTPRoute.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Routes {
-    /// `metadata.creationTimestamp`: of two rules that match alike, the older object's wins.
+    /// `metadata.creationTimestamp`. If two rules match equally well, the one of the older object wins.
     pub created: String,
     /// In the object's order.
     pub rules: Vec<Rule>,
 }
 
-/// When an object was made, so that texts sort by it.
+/// An object's creation time as a string that sorts chronologically.
 pub fn created(metadata: &ObjectMeta) -> String {
     let created = metadata.creation_timestamp.as_ref();
     created.map_or_else(String::new, |time| time.0.to_string())
 }
 
-/// Some requests, and what becomes of them.
+/// Matches requests, and says how to filter and forward them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Rule {
-    /// Where the requests come in.
     pub listeners: Vec<Listener>,
-    /// Hosts within those; empty for all.
+    /// Further restricts the listeners' hosts, unless it is empty.
     pub hosts: Vec<Host>,
-    /// Any of these; empty for all requests.
+    /// The rule applies if any of these matches, or if there are none.
     pub matches: Vec<Match>,
-    /// A default backend: it gets what no other rule matches.
+    /// Whether this is an Ingress's default backend, which gets the requests that match no other rule.
     pub is_default: bool,
-    /// What is done to requests and answers.
     pub filters: Vec<Filter>,
-    /// Who serves; each request goes to one.
+    /// Each request goes to one of these, chosen by weight.
     pub backends: Vec<Backend>,
-    /// A Service that does not exist is answered by 500, as the Gateway API asks, not by 503.
+    /// Whether a missing Service results in status 500, as the Gateway API requires, instead of 503.
     pub is_missing_500: bool,
-    /// Longest time to the end of the answer's head; 0 for the proxy's own limit.
+    /// The timeout for the response headers, or 0 for the proxy's default.
     pub timeout_ms: u64,
 }
 
-/// A port of the proxy and hosts on it. A request belongs to the most specific listener only.
+/// A port of the proxy and a host pattern. A request is only handled by the most specific listener.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Listener {
     /// Port 443 rather than 80.
     pub secure: bool,
-    /// Hosts.
     pub host: Host,
 }
 
-/// All of it must hold.
+/// Matches a request if all of its conditions hold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Match {
-    /// The path.
     pub path: PathMatch,
-    /// The method.
     pub method: Option<String>,
-    /// Headers with these values.
     pub headers: Vec<Header>,
-    /// Parameters of the query with these values.
     pub query: Vec<Header>,
 }
 
@@ -73,25 +66,22 @@ pub struct Match {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum PathMatch {
-    /// The same path.
     Exact(String),
-    /// The same first elements; without a slash at the end, so empty for all paths.
+    /// Matches whole path segments. It has no trailing slash, so the empty prefix matches every path.
     Prefix(String),
 }
 
 impl PathMatch {
-    /// A prefix as objects write it.
+    /// Creates a prefix match, ignoring trailing slashes.
     pub fn prefix(text: &str) -> Self {
         Self::Prefix(text.trim_end_matches('/').to_owned())
     }
 }
 
-/// A name and a value.
+/// An HTTP header or a query parameter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// Name.
     pub name: String,
-    /// Value.
     pub value: String,
 }
 
@@ -99,24 +89,20 @@ pub struct Header {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Filter {
-    /// Which field says what to do.
+    /// The filter's type, which names the one other field that is set.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Changes of the request's headers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_header_modifier: Option<HeaderFilter>,
-    /// Changes of the answer's headers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_header_modifier: Option<HeaderFilter>,
-    /// An answer that names another place.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_redirect: Option<RedirectFilter>,
-    /// Another host or path for the backend.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url_rewrite: Option<RewriteFilter>,
 }
 
-/// `HTTPHeaderFilter`: removed first, then set, then added.
+/// `HTTPHeaderFilter`. The order of application is `remove`, `set`, `add`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HeaderFilter {
@@ -124,7 +110,6 @@ pub struct HeaderFilter {
     pub set: Vec<Header>,
     /// Headers that are added to existing ones.
     pub add: Vec<Header>,
-    /// Names.
     pub remove: Vec<String>,
 }
 
@@ -132,15 +117,13 @@ pub struct HeaderFilter {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RedirectFilter {
-    /// `http` or `https`; the request's when absent.
+    /// `http` or `https`. Like `hostname` and `path`, it defaults to the request's value.
     pub scheme: Option<String>,
-    /// The request's when absent.
     pub hostname: Option<String>,
-    /// The request's when absent.
     pub path: Option<PathChange>,
-    /// The scheme's usual one or the request's when absent.
+    /// Defaults to the well-known port if `scheme` is set, and otherwise to the request's port.
     pub port: Option<u16>,
-    /// 302 when absent.
+    /// Defaults to 302.
     pub status_code: Option<u16>,
 }
 
@@ -154,29 +137,24 @@ pub struct RewriteFilter {
     pub path: Option<PathChange>,
 }
 
-/// `HTTPPathModifier`: one of the two.
+/// `HTTPPathModifier`. Exactly one field is set.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PathChange {
-    /// Instead of the whole path.
     pub replace_full_path: Option<String>,
-    /// Instead of the prefix that matched.
     pub replace_prefix_match: Option<String>,
 }
 
-/// Someone who serves.
+/// A Service port that receives a share of a rule's requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
-    /// Namespace of the Service.
     pub namespace: String,
-    /// Name of the Service; empty when the object names something that is no Service, or one that it may not name.
+    /// The Service's name. Empty if the reference is not to a Service, or is not permitted.
     pub service: String,
-    /// Its port.
     pub port: Port,
-    /// Share of the requests.
     pub weight: u32,
-    /// What is done only on the way here.
+    /// Filters that apply only to requests for this backend.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<Filter>,
 }
@@ -185,9 +163,7 @@ pub struct Backend {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Port {
-    /// By number.
     Number(i32),
-    /// By name.
     Name(String),
 }
 
@@ -195,12 +171,12 @@ pub enum Port {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Certificate {
-    /// When its Secret was made: of two for one host the older is shown.
+    /// The Secret's creation time. If two certificates are for the same host, the older one is used.
     pub created: String,
-    /// Names that clients ask for.
+    /// The server names (SNI) that select this certificate.
     pub hosts: Vec<Host>,
-    /// `tls.crt`: PEM, the host's own certificate first.
+    /// `tls.crt`, with the leaf certificate first.
     pub chain_pem: String,
-    /// `tls.key`: PEM.
+    /// `tls.key`.
     pub key_pem: String,
 }

@@ -1,14 +1,15 @@
 //! The routing table of a proxy.
 //!
-//! A request belongs to the most specific listener for its host, then to the most specific host of a route there, then to
-//! the rule that comes first by the Gateway API's order, which for Ingresses is theirs: an exact path, the longest prefix,
-//! a method, more headers, more query parameters, the older object, its name, the order within it. What no rule matches is
-//! the default backends'.
+//! A request goes to the most specific listener for its host, and there to the most specific route hostname with a matching
+//! rule. Rules are ranked as the Gateway API specifies, which also satisfies Ingress: exact path, longest prefix, method,
+//! most headers, most query parameters, oldest object, object name, and position in the object. Default backends get the
+//! requests that match no rule.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use http::request::Parts;
+use percent_encoding::percent_decode_str;
 
 use crate::{Header, HostMap, Match, PathMatch, Routes, Rule};
 
@@ -24,12 +25,12 @@ type Listeners = HostMap<HostMap<Vec<Candidate>>>;
 #[derive(Debug, Clone)]
 struct Candidate {
     rule: Arc<Rule>,
-    /// Which of the rule's matches; none for a rule without.
+    /// Index into `rule.matches`. `None` if that is empty.
     match_idx: Option<usize>,
     rank: Arc<Rank>,
 }
 
-/// Where a candidate stands among those of its host.
+/// The precedence of a candidate among those of its host. The lowest wins.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_default: bool,
@@ -42,17 +43,16 @@ struct Rank {
     order: (usize, usize),
 }
 
-/// The rule of a request.
+/// The rule that matches a request.
 #[derive(Debug, Clone)]
-pub struct Found {
-    /// The rule.
+pub struct MatchedRule {
     pub rule: Arc<Rule>,
-    /// Bytes of the path that a prefix matched.
+    /// The length of the matched path prefix.
     pub prefix_bytes: usize,
 }
 
 impl Table {
-    /// A table of all routes, each with its unique name.
+    /// Builds a table from sets of routes, each with a unique name.
     pub fn new<'a>(all: impl IntoIterator<Item = (&'a str, &'a Routes)>) -> Self {
         let mut table = Self::default();
         for (name, routes) in all {
@@ -76,16 +76,16 @@ impl Table {
             n_matches => (0..n_matches).map(Some).collect(),
         };
         let candidates = indexes.into_iter().map(|match_idx| {
-            let found = match_idx.map(|idx| &rule.matches[idx]);
+            let condition = match_idx.map(|idx| &rule.matches[idx]);
             let rank = Rank {
                 is_default: rule.is_default,
-                path: Reverse(found.map_or((false, 0), |found| match &found.path {
+                path: Reverse(condition.map_or((false, 0), |it| match &it.path {
                     PathMatch::Exact(path) => (true, path.len()),
                     PathMatch::Prefix(path) => (false, path.len()),
                 })),
-                method: Reverse(found.is_some_and(|found| found.method.is_some())),
-                n_headers: Reverse(found.map_or(0, |found| found.headers.len())),
-                n_query: Reverse(found.map_or(0, |found| found.query.len())),
+                method: Reverse(condition.is_some_and(|it| it.method.is_some())),
+                n_headers: Reverse(condition.map_or(0, |it| it.headers.len())),
+                n_query: Reverse(condition.map_or(0, |it| it.query.len())),
                 created: Arc::clone(created),
                 name: Arc::clone(name),
                 order: (rule_idx, match_idx.unwrap_or(0)),
@@ -109,52 +109,53 @@ impl Table {
             } else {
                 &mut self.plain
             };
-            let own = port.entry(&listener.host, HostMap::default);
+            let by_host = port.entry(&listener.host, HostMap::default);
             for host in hosts {
-                let list = own.entry(host, Vec::new);
+                let list = by_host.entry(host, Vec::new);
                 list.extend(candidates.iter().cloned());
             }
         }
     }
 
-    /// Whether nothing is served.
     pub fn is_empty(&self) -> bool {
         self.plain.is_empty() && self.secure.is_empty()
     }
 
-    /// The rule for a request to a host (in lower case, without a port) by way of port 443 or 80.
-    pub fn find(&self, secure: bool, host: &str, request: &Parts) -> Option<Found> {
+    /// Finds the rule for a request. `host` must be in lower case and have no port. `secure` selects port 443 instead of 80.
+    pub fn find(&self, secure: bool, host: &str, request: &Parts) -> Option<MatchedRule> {
         let port = if secure { &self.secure } else { &self.plain };
-        let own = port.find(host).next().into_iter();
-        let found = own
+        let matched = port
+            .find(host)
+            .next()
+            .into_iter()
             .flat_map(|hosts| hosts.find(host).flatten())
-            .find_map(|candidate| candidate.found(request));
-        let everywhere = || {
+            .find_map(|candidate| candidate.matched(request));
+        let global_default = || {
             let hosts = port.find("").flat_map(|hosts| hosts.find(host).flatten());
             let mut defaults = hosts.filter(|candidate| candidate.rule.is_default);
-            defaults.find_map(|candidate| candidate.found(request))
+            defaults.find_map(|candidate| candidate.matched(request))
         };
-        found.or_else(everywhere)
+        matched.or_else(global_default)
     }
 }
 
 impl Candidate {
-    fn found(&self, request: &Parts) -> Option<Found> {
+    fn matched(&self, request: &Parts) -> Option<MatchedRule> {
         let prefix_bytes = match self.match_idx {
             None => 0,
             Some(idx) => prefix_bytes(&self.rule.matches[idx], request)?,
         };
-        Some(Found {
+        Some(MatchedRule {
             rule: Arc::clone(&self.rule),
             prefix_bytes,
         })
     }
 }
 
-/// Bytes of the path that a match is about; none when it does not hold.
-fn prefix_bytes(wanted: &Match, request: &Parts) -> Option<usize> {
+/// The length of the matched part of the path, or `None` if the request does not match.
+fn prefix_bytes(expected: &Match, request: &Parts) -> Option<usize> {
     let path = request.uri.path();
-    let n_bytes = match &wanted.path {
+    let n_bytes = match &expected.path {
         PathMatch::Exact(exact) => (exact == path).then_some(exact.len()),
         PathMatch::Prefix(prefix) => {
             let rest = path.strip_prefix(prefix.as_str());
@@ -162,58 +163,52 @@ fn prefix_bytes(wanted: &Match, request: &Parts) -> Option<usize> {
                 .map(|_| prefix.len())
         }
     }?;
-    let method = wanted.method.as_deref();
-    let holds = method.is_none_or(|method| method == request.method.as_str())
-        && wanted.headers.iter().all(|header| has(request, header))
-        && wanted.query.iter().all(|wanted| asks(request, wanted));
-    holds.then_some(n_bytes)
+    let method = expected.method.as_deref();
+    let is_match = method.is_none_or(|method| method == request.method.as_str())
+        && expected
+            .headers
+            .iter()
+            .all(|header| header_matches(request, header))
+        && expected
+            .query
+            .iter()
+            .all(|expected| query_matches(request, expected));
+    is_match.then_some(n_bytes)
 }
 
-fn has(request: &Parts, wanted: &Header) -> bool {
-    let mut values = request.headers.get_all(&wanted.name).iter();
-    // Several lines of one header are one list.
+fn header_matches(request: &Parts, expected: &Header) -> bool {
+    let mut values = request.headers.get_all(&expected.name).iter();
+    // Repeated headers are compared as one comma-separated list.
     match (values.next(), values.next()) {
-        (Some(value), None) => value.as_bytes() == wanted.value.as_bytes(),
+        (Some(value), None) => value.as_bytes() == expected.value.as_bytes(),
         (Some(_), Some(_)) => {
-            let all = request.headers.get_all(&wanted.name).iter();
-            let all: Vec<&[u8]> = all.map(|value| value.as_bytes()).collect();
-            all.join(&b","[..]) == wanted.value.as_bytes()
+            let all: Vec<&[u8]> = request
+                .headers
+                .get_all(&expected.name)
+                .iter()
+                .map(|value| value.as_bytes())
+                .collect();
+            all.join(&b","[..]) == expected.value.as_bytes()
         }
         _ => false,
     }
 }
 
-/// The first parameter of that name counts, as upstream recommends.
-fn asks(request: &Parts, wanted: &Header) -> bool {
+/// Only the first parameter with the name counts, as the Gateway API recommends.
+fn query_matches(request: &Parts, expected: &Header) -> bool {
     let query = request.uri.query().unwrap_or_default();
     let pairs = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let mut named = pairs.filter(|(name, _)| decoded(name) == wanted.name.as_bytes());
+    let mut named = pairs.filter(|(name, _)| url_decode(name) == expected.name.as_bytes());
     named
         .next()
-        .is_some_and(|(_, value)| decoded(value) == wanted.value.as_bytes())
+        .is_some_and(|(_, value)| url_decode(value) == expected.value.as_bytes())
 }
 
 /// Decodes percent-encoding and plus signs.
-fn decoded(text: &str) -> Vec<u8> {
-    let bytes = text.as_bytes();
-    let digit = |at: usize| bytes.get(at).and_then(|byte| (*byte as char).to_digit(16));
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let byte = match (bytes[at], digit(at + 1), digit(at + 2)) {
-            (b'%', Some(high), Some(low)) => {
-                at += 2;
-                (high * 16 + low) as u8
-            }
-            (b'+', ..) => b' ',
-            (byte, ..) => byte,
-        };
-        out.push(byte);
-        at += 1;
-    }
-    out
+fn url_decode(text: &str) -> Vec<u8> {
+    percent_decode_str(&text.replace('+', " ")).collect()
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
-//! The sample server that walkthroughs and tests deploy: answers who it is, drains on SIGTERM.
+//! The sample server that walkthroughs and tests deploy. It responds with its pod's name, and drains connections on SIGTERM.
 //!
-//! Standard library only, and one file: `kontiki-runtime`'s build script compiles it with plain rustc into a static
-//! binary and makes the `kontiki-sample` images of it. Not a web server for anything else.
+//! It must stay a single file that only uses the standard library, because the build script of `kontiki-runtime` compiles it
+//! with plain rustc into a static binary for the `kontiki-sample` images. It is not a general-purpose web server.
 //!
-//! `kontiki-sample` serves `GET /` (`{"pod":...,"version":...}`) and `GET /healthz` on `$PORT` (8080).
-//! `kontiki-sample --once [WORDS...]` prints one line and ends with 0: the body of a job.
-//! `kontiki-sample --exit CODE [SECONDS]` ends with a code after a time: for restart tests.
-//! `kontiki-sample --line MIB` prints one line of so many MiB and ends with 1: for logs that are hard to take.
-//! `kontiki-sample --echo` writes what it reads, up to its end: for streams.
-//! `kontiki-sample --get HOST:PORT[/PATH]` fetches a page and prints its body: a probe from within a pod.
+//! - Without arguments, it serves `GET /` (`{"pod":...,"version":...}`) and `GET /healthz` on `$PORT` (default 8080).
+//! - `--once [WORDS...]` prints one line and exits with 0, for Jobs.
+//! - `--exit CODE [SECONDS]` exits with a code after a delay, for restart tests.
+//! - `--line MIB` prints one line of that many MiB and exits with 1, for tests of huge log lines.
+//! - `--echo` copies stdin to stdout, for stream tests.
+//! - `--get HOST:PORT[/PATH]` fetches a page and prints its body, to test connectivity from inside a pod.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -16,14 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Connections served at once; more wait in the listener's backlog.
-const CONNECTIONS: usize = 64;
-/// Longest silence on a connection.
-const IDLE: Duration = Duration::from_secs(5);
-/// After SIGTERM connections are still taken for so long, until every proxy has heard of the end.
-const LAME_DUCK: Duration = Duration::from_millis(1500);
-/// Longest request head.
-const HEAD_BYTES: u64 = 16 * 1024;
+/// Maximum number of concurrent connections. Further ones wait in the listener's backlog.
+const MAX_CONNECTIONS: usize = 64;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long connections are still accepted after SIGTERM, so that every proxy can remove the endpoint first.
+const DRAIN_DELAY: Duration = Duration::from_millis(1500);
+const MAX_HEADER_BYTES: u64 = 16 * 1024;
 
 static STOPPING: AtomicBool = AtomicBool::new(false);
 
@@ -38,7 +36,7 @@ fn main() {
         Some("--line") => {
             let part = [b'x'; 1 << 20];
             let mut output = std::io::stdout().lock();
-            // Whoever reads no more has seen enough.
+            // Write errors only mean that the reader has closed the pipe.
             let _ = (0..number(arguments.get(1))).try_for_each(|_| output.write_all(&part));
             let _ = output.write_all(b" the end\n");
             std::process::exit(1);
@@ -72,14 +70,14 @@ fn serve() {
     )
     .into();
     println!("listening on port {port}");
-    let busy = Arc::new(AtomicUsize::new(0));
+    let n_connections = Arc::new(AtomicUsize::new(0));
     termination::on_sigterm({
-        let busy = Arc::clone(&busy);
+        let n_connections = Arc::clone(&n_connections);
         move || {
             println!("SIGTERM: draining");
             STOPPING.store(true, Ordering::SeqCst);
-            std::thread::sleep(LAME_DUCK);
-            while busy.load(Ordering::SeqCst) > 0 {
+            std::thread::sleep(DRAIN_DELAY);
+            while n_connections.load(Ordering::SeqCst) > 0 {
                 std::thread::sleep(Duration::from_millis(10));
             }
             println!("done");
@@ -88,27 +86,27 @@ fn serve() {
     });
     for stream in listener.incoming() {
         let Ok(stream) = stream else { continue };
-        while busy.load(Ordering::SeqCst) >= CONNECTIONS {
+        while n_connections.load(Ordering::SeqCst) >= MAX_CONNECTIONS {
             std::thread::sleep(Duration::from_millis(1));
         }
-        busy.fetch_add(1, Ordering::SeqCst);
-        let (page, busy) = (Arc::clone(&page), Arc::clone(&busy));
+        n_connections.fetch_add(1, Ordering::SeqCst);
+        let (page, n_connections) = (Arc::clone(&page), Arc::clone(&n_connections));
         std::thread::spawn(move || {
-            // A client that goes away is its own affair.
-            let _ = answer_all(&stream, &page);
-            busy.fetch_sub(1, Ordering::SeqCst);
+            // An error only means that the client has disconnected.
+            let _ = serve_connection(&stream, &page);
+            n_connections.fetch_sub(1, Ordering::SeqCst);
         });
     }
 }
 
-/// Serves one connection until either side wants no more.
-fn answer_all(stream: &TcpStream, page: &str) -> std::io::Result<()> {
-    stream.set_read_timeout(Some(IDLE))?;
+/// Serves the requests of one connection until either side closes it.
+fn serve_connection(stream: &TcpStream, page: &str) -> std::io::Result<()> {
+    stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_nodelay(true)?;
     let mut reader = BufReader::new(stream);
     loop {
         let mut head = String::new();
-        let mut limited = (&mut reader).take(HEAD_BYTES);
+        let mut limited = (&mut reader).take(MAX_HEADER_BYTES);
         while !head.ends_with("\r\n\r\n") {
             if limited.read_line(&mut head)? == 0 {
                 return Ok(());
@@ -120,51 +118,51 @@ fn answer_all(stream: &TcpStream, page: &str) -> std::io::Result<()> {
             "/healthz" => ("200 OK", "ok\n"),
             _ => ("404 Not Found", "not found\n"),
         };
-        let close = ends_after(&head.to_ascii_lowercase()) || STOPPING.load(Ordering::SeqCst);
+        let close = wants_close(&head.to_ascii_lowercase()) || STOPPING.load(Ordering::SeqCst);
         let connection = if close { "close" } else { "keep-alive" };
-        let answer = format!(
+        let response = format!(
             "HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\
              connection: {connection}\r\n\r\n{body}",
             body.len()
         );
-        (&mut &*stream).write_all(answer.as_bytes())?;
+        (&mut &*stream).write_all(response.as_bytes())?;
         if close {
             return Ok(());
         }
     }
 }
 
-/// Whether a client wants no second answer. Those of HTTP/1.0 wait for the end unless they say otherwise.
-fn ends_after(head: &str) -> bool {
-    let is_old = head
+/// Whether the client expects the connection to close after the response. That is the default in HTTP/1.0.
+fn wants_close(head: &str) -> bool {
+    let is_http_1_0 = head
         .lines()
         .next()
         .is_some_and(|line| line.ends_with("http/1.0"));
-    head.contains("connection: close") || (is_old && !head.contains("connection: keep-alive"))
+    head.contains("connection: close") || (is_http_1_0 && !head.contains("connection: keep-alive"))
 }
 
-/// Prints a page's body; the exit code is 0 for a 200.
+/// Prints a page's body, and returns the exit code: 0 for status 200, and otherwise 1.
 fn fetch(target: &str) -> i32 {
     let (address, path) = target.split_once('/').unwrap_or((target, ""));
     let page = || -> std::io::Result<String> {
         let parsed = address.parse().map_err(std::io::Error::other)?;
-        let mut stream = TcpStream::connect_timeout(&parsed, IDLE)?;
-        stream.set_read_timeout(Some(IDLE))?;
+        let mut stream = TcpStream::connect_timeout(&parsed, IDLE_TIMEOUT)?;
+        stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         write!(
             stream,
             "GET /{path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
         )?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
     match page() {
-        Ok(answer) => {
+        Ok(response) => {
             print!(
                 "{}",
-                answer.split_once("\r\n\r\n").map_or("", |(_, body)| body)
+                response.split_once("\r\n\r\n").map_or("", |(_, body)| body)
             );
-            i32::from(!answer.starts_with("HTTP/1.1 200"))
+            i32::from(!response.starts_with("HTTP/1.1 200"))
         }
         Err(error) => {
             eprintln!("{address}: {error}");
@@ -182,7 +180,7 @@ fn pod_name() -> String {
         })
 }
 
-/// SIGTERM without a signal crate: the one place with foreign calls.
+/// Handles SIGTERM without a signal crate. This is the only code that calls C functions.
 #[allow(unsafe_code)]
 mod termination {
     use std::os::raw::{c_int, c_void};
@@ -198,10 +196,10 @@ mod termination {
         fn sigwait(set: *const c_void, signal: *mut c_int) -> c_int;
     }
 
-    /// Blocks SIGTERM and SIGINT in this thread and those it starts; another thread waits for them and calls
-    /// `then`. To be called before any other thread is started. Process 1 of a container has no default action
-    /// for SIGTERM, hence waiting for it is needed at all.
-    pub fn on_sigterm(then: impl FnOnce() + Send + 'static) {
+    /// Blocks SIGTERM and SIGINT, and starts a thread that waits for them and then calls `handler`. Must be called before any
+    /// other thread starts, because threads inherit the signal mask. PID 1 of a container has no default action for SIGTERM,
+    /// so without this the signal would be ignored.
+    pub fn on_sigterm(handler: impl FnOnce() + Send + 'static) {
         // A sigset_t has 128 bytes on Linux with glibc and with musl.
         let mut set = [0u64; 16];
         // SAFETY: `set` is a live, aligned buffer of a sigset_t's size; the calls only read or write within it.
@@ -216,22 +214,22 @@ mod termination {
             let mut signal = 0;
             // SAFETY: as above; sigwait writes one c_int.
             unsafe { sigwait(set.as_ptr().cast::<c_void>(), &raw mut signal) };
-            then();
+            handler();
         });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::ends_after;
+    use super::wants_close;
 
     #[test]
-    fn old_clients_want_one_answer_unless_they_say_otherwise() {
-        assert!(ends_after("get / http/1.0\r\n\r\n"));
-        assert!(!ends_after(
+    fn http_1_0_closes_unless_keep_alive_is_requested() {
+        assert!(wants_close("get / http/1.0\r\n\r\n"));
+        assert!(!wants_close(
             "get / http/1.0\r\nconnection: keep-alive\r\n\r\n"
         ));
-        assert!(!ends_after("get / http/1.1\r\nhost: a\r\n\r\n"));
-        assert!(ends_after("get / http/1.1\r\nconnection: close\r\n\r\n"));
+        assert!(!wants_close("get / http/1.1\r\nhost: a\r\n\r\n"));
+        assert!(wants_close("get / http/1.1\r\nconnection: close\r\n\r\n"));
     }
 }

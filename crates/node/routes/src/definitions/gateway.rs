@@ -1,71 +1,80 @@
-//! GatewayClass and Gateway.
+//! The schemas of GatewayClass and Gateway.
 
 use serde_json::{Value, json};
 
 use super::schema::{
-    atomic, conditions, controller, group, hostname, keyed, kind, list_of, name, namespace, number,
-    object, pending, port, reference, rules, section, selector, sized, text, texts, with, word,
+    atomic, bounded_string, conditions, controller, enum_string, group, hostname, int32, keyed,
+    kind, list_of, name, namespace, object, pending_conditions, port, reference, rules, section,
+    selector, string, string_map, with,
 };
 
 type Fields = Vec<(&'static str, Value)>;
 
-/// Below GatewayClass.
+/// The top-level fields of GatewayClass.
 pub fn class_fields() -> Fields {
-    let controller = controller("Who serves Gateways of this class, such as kontiki.io/gateway.");
+    let controller =
+        controller("The controller that implements this class, such as kontiki.io/gateway.");
     let spec = object(
-        "What sort of Gateways these are.",
+        "The desired state of the class.",
         &["controllerName"],
         vec![
             (
                 "controllerName",
                 rules(
                     controller,
-                    &[("self == oldSelf", "the controller of a class never changes")],
+                    &[("self == oldSelf", "controllerName is immutable")],
                 ),
             ),
-            ("description", sized("What the class is for.", 0, 64)),
+            (
+                "description",
+                bounded_string("A description of the class.", 0, 64),
+            ),
             (
                 "parametersRef",
-                reference("More settings, which its controller knows.", true),
+                reference("An object with controller-specific settings.", true),
             ),
         ],
     );
     let feature = object(
-        "Something that not every controller does.",
+        "An optional feature of the Gateway API.",
         &["name"],
-        vec![("name", text("The feature."))],
+        vec![("name", string("The feature's name."))],
     );
-    let features = list_of("What the controller does beyond the core.", 64, feature);
-    let first = pending(&["Accepted"]);
+    let features = list_of(
+        "The optional features that the controller supports.",
+        64,
+        feature,
+    );
+    let initial = pending_conditions(&["Accepted"]);
     let status = object(
-        "How the class stands.",
+        "The observed state of the class.",
         &[],
         vec![
             (
                 "conditions",
                 with(
-                    conditions("Accepted says whether it is served."),
-                    json!({"default": first}),
+                    conditions("Accepted tells whether a controller handles the class."),
+                    json!({"default": initial}),
                 ),
             ),
             ("supportedFeatures", keyed(features, "name")),
         ],
     );
-    let status = with(status, json!({"default": {"conditions": first}}));
+    let status = with(status, json!({"default": {"conditions": initial}}));
     vec![("spec", spec), ("status", status)]
 }
 
-/// Below Gateway.
+/// The top-level fields of Gateway.
 pub fn fields() -> Fields {
     let spec = object(
-        "Where requests come in.",
+        "The desired state of the Gateway.",
         &["gatewayClassName", "listeners"],
         vec![
             ("gatewayClassName", name("The GatewayClass.")),
             ("listeners", listeners()),
             (
                 "addresses",
-                atomic(list_of("Addresses that are asked for.", 16, address(&[]))),
+                atomic(list_of("The requested addresses.", 16, address(&[]))),
             ),
             ("allowedListeners", allowed_listeners()),
             ("infrastructure", infrastructure()),
@@ -74,11 +83,11 @@ pub fn fields() -> Fields {
     );
     let kinds = list_of("Kinds of routes that may attach.", 8, route_kind());
     let listener = object(
-        "How a listener stands.",
+        "The observed state of a listener.",
         &["name", "attachedRoutes", "conditions"],
         vec![
-            ("name", section("The listener.")),
-            ("attachedRoutes", number("How many routes are attached.", 0)),
+            ("name", section("The listener's name.")),
+            ("attachedRoutes", int32("The number of attached routes.", 0)),
             ("supportedKinds", atomic(kinds)),
             (
                 "conditions",
@@ -86,56 +95,60 @@ pub fn fields() -> Fields {
             ),
         ],
     );
-    let first = pending(&["Accepted", "Programmed"]);
-    let about = "Accepted says whether it is served, Programmed whether the nodes do so.";
+    let initial = pending_conditions(&["Accepted", "Programmed"]);
+    let description =
+        "Accepted tells whether the Gateway is valid, and Programmed whether nodes serve it.";
     let status = object(
-        "How the Gateway stands.",
+        "The observed state of the Gateway.",
         &[],
         vec![
             (
                 "addresses",
                 atomic(list_of(
-                    "Where requests are taken.",
+                    "The addresses that accept requests.",
                     16,
                     address(&["value"]),
                 )),
             ),
             (
                 "attachedListenerSets",
-                number("How many ListenerSets are attached.", 0),
+                int32("The number of attached ListenerSets.", 0),
             ),
             (
                 "conditions",
-                with(conditions(about), json!({"default": first})),
+                with(conditions(description), json!({"default": initial})),
             ),
             (
                 "listeners",
-                keyed(list_of("Each listener.", 64, listener), "name"),
+                keyed(
+                    list_of("The status of each listener.", 64, listener),
+                    "name",
+                ),
             ),
         ],
     );
-    let status = with(status, json!({"default": {"conditions": first}}));
+    let status = with(status, json!({"default": {"conditions": initial}}));
     vec![("spec", spec), ("status", status)]
 }
 
 fn listeners() -> Value {
     let refs = list_of("Secrets with the certificates.", 64, secret_ref());
     let tls = object(
-        "How TLS ends here.",
+        "The listener's TLS settings.",
         &[],
         vec![
             ("certificateRefs", atomic(refs)),
             (
                 "mode",
-                word(
-                    "Who ends TLS: the Gateway or the pod.",
+                enum_string(
+                    "Whether the Gateway or the backend terminates TLS.",
                     &["Terminate", "Passthrough"],
                     Some("Terminate"),
                 ),
             ),
             (
                 "options",
-                texts("Settings that the controller knows.", 16, 4096),
+                string_map("Controller-specific TLS settings.", 16, 4096),
             ),
         ],
     );
@@ -143,24 +156,27 @@ fn listeners() -> Value {
         tls,
         &[(
             "self.mode != 'Terminate' || size(self.certificateRefs) > 0 || size(self.options) > 0",
-            "to end TLS here takes certificateRefs or options",
+            "mode Terminate requires certificateRefs or options",
         )],
     );
-    let from = word(
-        "Of which namespaces.",
+    let from = enum_string(
+        "The namespaces to allow.",
         &["All", "Selector", "Same"],
         Some("Same"),
     );
     let namespaces = object(
-        "Where routes may be.",
+        "The namespaces whose routes may attach.",
         &[],
         vec![
             ("from", from),
-            ("selector", selector("Namespaces, with from: Selector.")),
+            (
+                "selector",
+                selector("Selects namespaces if from is Selector."),
+            ),
         ],
     );
     let kinds = list_of(
-        "Of which kinds; all that go with the protocol when empty.",
+        "The kinds of routes that may attach. If empty, all kinds for the protocol.",
         8,
         route_kind(),
     );
@@ -176,22 +192,22 @@ fn listeners() -> Value {
         ],
     );
     let listener = object(
-        "A port, and hosts on it.",
+        "A port, and the hostnames that are served on it.",
         &["name", "port", "protocol"],
         vec![
             (
                 "name",
-                section("Unique in the Gateway; routes may name it."),
+                section("A name that is unique within the Gateway, for routes to refer to."),
             ),
             (
                 "hostname",
-                hostname("Hosts that are served; all when absent."),
+                hostname("The hostname to serve. If unset, all hostnames."),
             ),
             ("port", port("The port.")),
             (
                 "protocol",
                 with(
-                    sized("HTTP, HTTPS, or what else the controller knows.", 1, 255),
+                    bounded_string("HTTP, HTTPS, or a controller-specific protocol.", 1, 255),
                     json!({
                         "pattern": "^[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?$|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*\\/[A-Za-z0-9]+$",
                     }),
@@ -208,7 +224,7 @@ fn listeners() -> Value {
         ],
     );
     let list = with(
-        list_of("Ports and hosts.", 64, listener),
+        list_of("The Gateway's ports and hostnames.", 64, listener),
         json!({"minItems": 1}),
     );
     rules(
@@ -216,20 +232,20 @@ fn listeners() -> Value {
         &[
             (
                 "self.all(l, !(l.protocol in ['HTTP', 'TCP', 'UDP']) || !has(l.tls))",
-                "tls does not go with the protocols HTTP, TCP and UDP",
+                "tls must not be set for the protocols HTTP, TCP and UDP",
             ),
             (
                 "self.all(l, l.protocol != 'HTTPS' || !has(l.tls) || l.tls.mode == 'Terminate')",
-                "with HTTPS the tls mode is Terminate",
+                "tls.mode must be Terminate for the protocol HTTPS",
             ),
             (
                 "self.all(l, !(l.protocol in ['TCP', 'UDP']) || !has(l.hostname))",
-                "hostname does not go with the protocols TCP and UDP",
+                "hostname must not be set for the protocols TCP and UDP",
             ),
             (
                 "self.all(a, self.exists_one(b, a.port == b.port && a.protocol == b.protocol && \
                  (has(a.hostname) ? has(b.hostname) && a.hostname == b.hostname : !has(b.hostname))))",
-                "port, protocol and hostname together must be unique",
+                "the combination of port, protocol and hostname must be unique",
             ),
         ],
     )
@@ -237,11 +253,14 @@ fn listeners() -> Value {
 
 fn route_kind() -> Value {
     object(
-        "A kind of routes.",
+        "A kind of route.",
         &["kind"],
         vec![
-            ("group", group("Its group.", Some(crate::gateway::GROUP))),
-            ("kind", kind("The kind.", None)),
+            (
+                "group",
+                group("API group of the route.", Some(crate::gateway::GROUP)),
+            ),
+            ("kind", kind("Kind of the route.", None)),
         ],
     )
 }
@@ -251,13 +270,16 @@ fn secret_ref() -> Value {
         "A Secret.",
         &["name"],
         vec![
-            ("group", group("Its group: the core one.", Some(""))),
-            ("kind", kind("Its kind.", Some("Secret"))),
-            ("name", name("Its name.")),
+            (
+                "group",
+                group("API group; empty for the core group.", Some("")),
+            ),
+            ("kind", kind("Kind of the object.", Some("Secret"))),
+            ("name", name("Name of the object.")),
             (
                 "namespace",
                 namespace(
-                    "Its namespace; the Gateway's when absent. Another one takes a ReferenceGrant there.",
+                    "Defaults to the Gateway's namespace. Any other namespace needs a ReferenceGrant.",
                 ),
             ),
         ],
@@ -265,10 +287,10 @@ fn secret_ref() -> Value {
 }
 
 fn address(required: &[&str]) -> Value {
-    let value = sized("The address.", required.len(), 253);
+    let value = bounded_string("The address.", required.len(), 253);
     let kind = with(
-        sized(
-            "IPAddress, Hostname, or what else the controller knows.",
+        bounded_string(
+            "IPAddress, Hostname, or a controller-specific type.",
             1,
             253,
         ),
@@ -283,21 +305,24 @@ fn address(required: &[&str]) -> Value {
         "type": {"enum": ["IPAddress"]},
         "value": {"anyOf": [{"format": "ipv4"}, {"format": "ipv6"}]},
     }});
-    let is_other = json!({"properties": {"type": {"not": {"enum": ["IPAddress"]}}}});
-    with(address, json!({"oneOf": [is_ip, is_other]}))
+    let is_not_ip = json!({"properties": {"type": {"not": {"enum": ["IPAddress"]}}}});
+    with(address, json!({"oneOf": [is_ip, is_not_ip]}))
 }
 
 fn allowed_listeners() -> Value {
-    let from = word(
-        "Of which namespaces.",
+    let from = enum_string(
+        "The namespaces to allow.",
         &["All", "Selector", "Same", "None"],
         Some("None"),
     );
     let fields = vec![
         ("from", from),
-        ("selector", selector("Namespaces, with from: Selector.")),
+        (
+            "selector",
+            selector("Selects namespaces if from is Selector."),
+        ),
     ];
-    let namespaces = object("Where ListenerSets may be.", &[], fields);
+    let namespaces = object("The namespaces whose ListenerSets may attach.", &[], fields);
     let namespaces = with(namespaces, json!({"default": {"from": "None"}}));
     object(
         "ListenerSets that may attach.",
@@ -308,68 +333,78 @@ fn allowed_listeners() -> Value {
 
 fn infrastructure() -> Value {
     object(
-        "For what a controller makes to serve the Gateway.",
+        "Settings for the objects that a controller creates for the Gateway.",
         &[],
         vec![
-            ("annotations", texts("Annotations of it.", 16, 4096)),
-            ("labels", texts("Labels of it.", 8, 63)),
+            (
+                "annotations",
+                string_map("Annotations for those objects.", 16, 4096),
+            ),
+            ("labels", string_map("Labels for those objects.", 8, 63)),
             (
                 "parametersRef",
-                reference("More settings, which the controller knows.", false),
+                reference("An object with controller-specific settings.", false),
             ),
         ],
     )
 }
 
 fn tls() -> Value {
-    let authorities = list_of(
-        "Objects with the authorities.",
+    let ca_certificates = list_of(
+        "The trusted CA certificates.",
         16,
-        reference("An object with authorities.", true),
+        reference("An object with CA certificates.", true),
     );
-    let mode = word(
-        "What becomes of clients without a good certificate.",
+    let mode = enum_string(
+        "How to treat clients without a valid certificate.",
         &["AllowValidOnly", "AllowInsecureFallback"],
         Some("AllowValidOnly"),
     );
     let validation = object(
-        "Certificates that clients show.",
+        "Validation of client certificates.",
         &["caCertificateRefs"],
         vec![
             (
                 "caCertificateRefs",
-                with(atomic(authorities), json!({"minItems": 1})),
+                with(atomic(ca_certificates), json!({"minItems": 1})),
             ),
             ("mode", mode),
         ],
     );
-    let side = |about| object(about, &[], vec![("validation", validation.clone())]);
-    let of_port = object(
-        "For one port.",
+    let tls_settings =
+        |description| object(description, &[], vec![("validation", validation.clone())]);
+    let per_port = object(
+        "TLS settings for one port.",
         &["port", "tls"],
         vec![
             ("port", port("The port.")),
-            ("tls", side("Towards clients of this port.")),
+            (
+                "tls",
+                tls_settings("The settings for clients of this port."),
+            ),
         ],
     );
     let frontend = object(
-        "Towards clients.",
+        "TLS settings for connections from clients.",
         &["default"],
         vec![
-            ("default", side("For all ports.")),
+            ("default", tls_settings("The settings for all ports.")),
             (
                 "perPort",
-                keyed(list_of("For some ports instead.", 64, of_port), "port"),
+                keyed(
+                    list_of("Overrides for specific ports.", 64, per_port),
+                    "port",
+                ),
             ),
         ],
     );
     let backend = object(
-        "Towards pods.",
+        "TLS settings for connections to backends.",
         &[],
         vec![("clientCertificateRef", secret_ref())],
     );
     object(
-        "TLS of the whole Gateway.",
+        "TLS settings for the whole Gateway.",
         &[],
         vec![("backend", backend), ("frontend", frontend)],
     )

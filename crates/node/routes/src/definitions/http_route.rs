@@ -1,10 +1,11 @@
-//! HTTPRoute.
+//! The schema of HTTPRoute.
 
 use serde_json::{Value, json};
 
 use super::schema::{
-    atomic, conditions, controller, group, hostname, keyed, kind, list_of, name, namespace, number,
-    object, parent_ref, port, reference, rules, section, sized, text, with, word,
+    atomic, bounded_string, conditions, controller, enum_string, group, hostname, int32, keyed,
+    kind, list_of, name, namespace, object, parent_ref, port, reference, rules, section, string,
+    with,
 };
 
 const HEADER: &str = "^[A-Za-z0-9!#$%&'*+\\-.^_\\x60|~]+$";
@@ -12,18 +13,18 @@ const METHODS: [&str; 9] = [
     "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH",
 ];
 
-/// Below HTTPRoute.
+/// The top-level fields of HTTPRoute.
 pub fn fields() -> Vec<(&'static str, Value)> {
-    let everything = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
+    let match_all = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
     let rules_list = with(
-        atomic(list_of(
-            "Requests, and what becomes of them.",
-            16,
-            rule(&everything),
-        )),
-        json!({"minItems": 1, "default": [{"matches": everything}]}),
+        atomic(list_of("The routing rules.", 16, rule(&match_all))),
+        json!({"minItems": 1, "default": [{"matches": match_all}]}),
     );
-    let parents = atomic(list_of("What the route attaches to.", 32, parent_ref()));
+    let parents = atomic(list_of(
+        "The Gateways that the route attaches to.",
+        32,
+        parent_ref(),
+    ));
     let same = "a.group == b.group && a.kind == b.kind && a.name == b.name && \
         (has(a.__namespace__) ? a.__namespace__ : '') == (has(b.__namespace__) ? b.__namespace__ : '')";
     let section_of = |it: &str| format!("(has({it}.sectionName) ? {it}.sectionName : '')");
@@ -36,18 +37,21 @@ pub fn fields() -> Vec<(&'static str, Value)> {
         &[
             (
                 all_or_none.as_str(),
-                "of several references to one parent each names a section",
+                "sectionName must be set in all references to the same parent",
             ),
-            (unique.as_str(), "a section of a parent is named once"),
+            (
+                unique.as_str(),
+                "sectionName must be unique among references to the same parent",
+            ),
         ],
     );
     let hosts = list_of(
-        "Hosts; all that the listener has when empty.",
+        "The hostnames to match. If empty, all hostnames of the listener.",
         16,
-        hostname("A host, or *. and a parent."),
+        hostname("A hostname, optionally with the wildcard prefix *."),
     );
     let spec = object(
-        "Which requests go where.",
+        "The desired state of the route.",
         &[],
         vec![
             ("parentRefs", parents),
@@ -60,40 +64,49 @@ pub fn fields() -> Vec<(&'static str, Value)> {
         json!({"minItems": 1}),
     );
     let parent = object(
-        "How the route stands with a parent.",
+        "The route's status for one parent.",
         &["parentRef", "controllerName", "conditions"],
         vec![
             ("parentRef", parent_ref()),
-            ("controllerName", controller("Who says so.")),
+            (
+                "controllerName",
+                controller("The controller that wrote this status."),
+            ),
             ("conditions", conditions),
         ],
     );
     let status = object(
-        "How the route stands.",
+        "The observed state of the route.",
         &["parents"],
-        vec![("parents", atomic(list_of("With each parent.", 32, parent)))],
+        vec![(
+            "parents",
+            atomic(list_of("The status for each parent.", 32, parent)),
+        )],
     );
     vec![("spec", spec), ("status", status)]
 }
 
-fn rule(everything: &Value) -> Value {
+fn rule(match_all: &Value) -> Value {
     let matches = atomic(list_of(
-        "Any of these; all requests when empty.",
+        "The rule applies if any of these matches. If empty, it always applies.",
         64,
         request_match(),
     ));
-    let duration = |about| {
+    let duration = |description| {
         with(
-            text(about),
+            string(description),
             json!({"pattern": "^([0-9]{1,5}(h|m|s|ms)){1,4}$"}),
         )
     };
     let timeouts = object(
-        "Limits, such as 10s.",
+        "Timeouts, such as 10s.",
         &[],
         vec![
-            ("request", duration("Of the whole request.")),
-            ("backendRequest", duration("Of one attempt at a backend.")),
+            ("request", duration("The timeout of the whole request.")),
+            (
+                "backendRequest",
+                duration("The timeout of one attempt to reach a backend."),
+            ),
         ],
     );
     let timeouts = rules(
@@ -101,19 +114,23 @@ fn rule(everything: &Value) -> Value {
         &[(
             "!has(self.request) || !has(self.backendRequest) || duration(self.request) == duration('0s') \
              || duration(self.backendRequest) <= duration(self.request)",
-            "backendRequest is part of request and cannot be longer",
+            "backendRequest must not be longer than request",
         )],
     );
     let rule = object(
-        "Some requests, and what becomes of them.",
+        "Matches requests, and filters and forwards them.",
         &[],
         vec![
-            ("name", section("Unique in the route.")),
-            ("matches", with(matches, json!({"default": everything}))),
+            ("name", section("A name that is unique within the route.")),
+            ("matches", with(matches, json!({"default": match_all}))),
             ("filters", filters()),
             (
                 "backendRefs",
-                atomic(list_of("Who serves, by weight.", 16, backend())),
+                atomic(list_of(
+                    "The backends, which share requests by weight.",
+                    16,
+                    backend(),
+                )),
             ),
             ("timeouts", timeouts),
         ],
@@ -130,11 +147,11 @@ fn rule(everything: &Value) -> Value {
             (
                 "!has(self.backendRefs) || size(self.backendRefs) == 0 || !has(self.filters) || \
                  !self.filters.exists(f, has(f.requestRedirect))",
-                "a redirect answers by itself and has no backendRefs",
+                "a rule with a RequestRedirect filter must not have backendRefs",
             ),
             (
                 prefix.as_str(),
-                "ReplacePrefixMatch takes exactly one match, of type PathPrefix",
+                "ReplacePrefixMatch requires exactly one match, of type PathPrefix",
             ),
         ],
     )
@@ -147,8 +164,8 @@ fn request_match() -> Value {
         vec![
             (
                 "type",
-                word(
-                    "How it is compared.",
+                enum_string(
+                    "How the path is compared.",
                     &["Exact", "PathPrefix", "RegularExpression"],
                     Some("PathPrefix"),
                 ),
@@ -156,7 +173,7 @@ fn request_match() -> Value {
             (
                 "value",
                 with(
-                    sized("The path, or its beginning.", 0, 1024),
+                    bounded_string("The path, prefix or expression.", 0, 1024),
                     json!({"default": "/"}),
                 ),
             ),
@@ -170,41 +187,47 @@ fn request_match() -> Value {
     let path = rules(
         path,
         &[
-            (absolute.as_str(), "a path begins with /"),
-            (plain.as_str(), "a path has no //, /./, /../, %2f or #"),
+            (absolute.as_str(), "the path must begin with /"),
+            (
+                plain.as_str(),
+                "the path must not contain //, /./, /../, %2f or #",
+            ),
             (
                 valid.as_str(),
-                "a path has only characters that URLs have, others as % and two digits",
+                "the path must contain only valid URL characters; percent-encode any others",
             ),
         ],
     );
-    let condition = |about: &str, max: usize| {
+    let condition = |description: &str, max: usize| {
         let fields = vec![
             (
                 "type",
-                word(
-                    "How it is compared.",
+                enum_string(
+                    "How the value is compared.",
                     &["Exact", "RegularExpression"],
                     Some("Exact"),
                 ),
             ),
             (
                 "name",
-                with(sized("The name.", 1, 256), json!({"pattern": HEADER})),
+                with(
+                    bounded_string("The name.", 1, 256),
+                    json!({"pattern": HEADER}),
+                ),
             ),
-            ("value", sized("The value.", 1, max)),
+            ("value", bounded_string("The value.", 1, max)),
         ];
-        object(about, &["name", "value"], fields)
+        object(description, &["name", "value"], fields)
     };
     let headers = list_of(
-        "Headers with these values.",
+        "Headers that must have these values.",
         16,
         condition("A header.", 4096),
     );
     let query = list_of(
-        "Parameters with these values.",
+        "Query parameters that must have these values.",
         16,
-        condition("A parameter of the query.", 1024),
+        condition("A query parameter.", 1024),
     );
     object(
         "Conditions that must all hold.",
@@ -219,23 +242,20 @@ fn request_match() -> Value {
             ),
             ("headers", keyed(headers, "name")),
             ("queryParams", keyed(query, "name")),
-            ("method", word("The method.", &METHODS, None)),
+            ("method", enum_string("The method.", &METHODS, None)),
         ],
     )
 }
 
 fn backend_fields() -> Vec<(&'static str, Value)> {
     vec![
-        (
-            "group",
-            group("Its group: the core one for Services.", Some("")),
-        ),
-        ("kind", kind("Its kind.", Some("Service"))),
-        ("name", name("Its name.")),
+        ("group", group("API group; empty for a Service.", Some(""))),
+        ("kind", kind("Kind of the backend.", Some("Service"))),
+        ("name", name("Name of the backend.")),
         (
             "namespace",
             namespace(
-                "Its namespace; the route's when absent. Another one takes a ReferenceGrant there.",
+                "Defaults to the route's namespace. Any other namespace needs a ReferenceGrant.",
             ),
         ),
         ("port", port("The Service's port.")),
@@ -244,17 +264,20 @@ fn backend_fields() -> Vec<(&'static str, Value)> {
 
 const HAS_PORT: (&str, &str) = (
     "self.group != '' || self.kind != 'Service' || has(self.port)",
-    "a Service takes a port",
+    "port is required for a Service",
 );
 
 fn backend() -> Value {
     let mut fields = backend_fields();
     let weight = with(
-        number("Its share of the requests.", 0),
+        int32("The backend's relative share of requests.", 0),
         json!({"default": 1, "maximum": 1_000_000}),
     );
     fields.extend([("weight", weight), ("filters", filters())]);
-    rules(object("Who serves.", &["name"], fields), &[HAS_PORT])
+    rules(
+        object("A backend that receives requests.", &["name"], fields),
+        &[HAS_PORT],
+    )
 }
 
 fn filters() -> Value {
@@ -271,41 +294,41 @@ fn filters() -> Value {
         (
             "ExtensionRef",
             "extensionRef",
-            reference("A filter that the controller knows.", false),
+            reference("A controller-specific filter.", false),
         ),
         ("CORS", "cors", cors()),
     ];
     let names: Vec<&str> = union.iter().map(|(name, ..)| *name).collect();
-    let goes_with = union.iter().map(|(name, field, _)| {
+    let type_rules = union.iter().map(|(name, field, _)| {
         let rule = format!("(self.type == '{name}') == has(self.{field})");
         (
             rule,
-            format!("{field} goes with type {name}, and only with it"),
+            format!("{field} must be set if and only if type is {name}"),
         )
     });
-    let goes_with: Vec<(String, String)> = goes_with.collect();
-    let goes_with: Vec<(&str, &str)> = goes_with
+    let type_rules: Vec<(String, String)> = type_rules.collect();
+    let type_rules: Vec<(&str, &str)> = type_rules
         .iter()
-        .map(|(rule, why)| (&**rule, &**why))
+        .map(|(rule, message)| (&**rule, &**message))
         .collect();
-    let mut fields = vec![("type", word("What the filter does.", &names, None))];
+    let mut fields = vec![("type", enum_string("The type of the filter.", &names, None))];
     fields.extend(union.into_iter().map(|(_, field, schema)| (field, schema)));
-    let filter = object("Something done to requests or answers.", &["type"], fields);
+    let filter = object("A filter for requests or responses.", &["type"], fields);
     let list = list_of(
-        "What is done to requests and answers.",
+        "Filters that process requests and responses.",
         16,
-        rules(filter, &goes_with),
+        rules(filter, &type_rules),
     );
     rules(
         atomic(list),
         &[
             (
                 "!(self.exists(f, f.type == 'RequestRedirect') && self.exists(f, f.type == 'URLRewrite'))",
-                "RequestRedirect and URLRewrite exclude each other",
+                "RequestRedirect and URLRewrite are mutually exclusive",
             ),
             (
                 "self.all(f, f.type in ['RequestMirror', 'ExtensionRef'] || self.exists_one(g, g.type == f.type))",
-                "each filter comes once, RequestMirror and ExtensionRef aside",
+                "filter types other than RequestMirror and ExtensionRef must not be repeated",
             ),
         ],
     )
@@ -316,28 +339,31 @@ fn headers() -> Value {
         let fields = vec![
             (
                 "name",
-                with(sized("The name.", 1, 256), json!({"pattern": HEADER})),
+                with(
+                    bounded_string("The name.", 1, 256),
+                    json!({"pattern": HEADER}),
+                ),
             ),
-            ("value", sized("The value.", 1, 4096)),
+            ("value", bounded_string("The value.", 1, 4096)),
         ];
         object("A header.", &["name", "value"], fields)
     };
-    let remove = list_of("Headers that go.", 16, json!({"type": "string"}));
+    let remove = list_of("Headers to remove.", 16, json!({"type": "string"}));
     object(
-        "Changes of headers.",
+        "Header modifications.",
         &[],
         vec![
             (
                 "set",
                 keyed(
-                    list_of("Headers that replace what is there.", 16, header()),
+                    list_of("Headers that replace existing values.", 16, header()),
                     "name",
                 ),
             ),
             (
                 "add",
                 keyed(
-                    list_of("Headers beside what is there.", 16, header()),
+                    list_of("Headers that are added to existing values.", 16, header()),
                     "name",
                 ),
             ),
@@ -351,24 +377,24 @@ fn headers() -> Value {
 
 fn path_change() -> Value {
     let change = object(
-        "Another path.",
+        "A modification of the path.",
         &["type"],
         vec![
             (
                 "type",
-                word(
-                    "What is replaced.",
+                enum_string(
+                    "The part of the path to replace.",
                     &["ReplaceFullPath", "ReplacePrefixMatch"],
                     None,
                 ),
             ),
             (
                 "replaceFullPath",
-                sized("Instead of the whole path.", 0, 1024),
+                bounded_string("The replacement for the whole path.", 0, 1024),
             ),
             (
                 "replacePrefixMatch",
-                sized("Instead of the prefix that matched.", 0, 1024),
+                bounded_string("The replacement for the matched prefix.", 0, 1024),
             ),
         ],
     );
@@ -377,11 +403,11 @@ fn path_change() -> Value {
         &[
             (
                 "(self.type == 'ReplaceFullPath') == has(self.replaceFullPath)",
-                "replaceFullPath goes with type ReplaceFullPath, and only with it",
+                "replaceFullPath must be set if and only if type is ReplaceFullPath",
             ),
             (
                 "(self.type == 'ReplacePrefixMatch') == has(self.replacePrefixMatch)",
-                "replacePrefixMatch goes with type ReplacePrefixMatch, and only with it",
+                "replacePrefixMatch must be set if and only if type is ReplacePrefixMatch",
             ),
         ],
     )
@@ -389,24 +415,26 @@ fn path_change() -> Value {
 
 fn redirect() -> Value {
     let code = json!({"type": "integer", "enum": [301, 302, 303, 307, 308], "default": 302,
-        "description": "The status."});
+        "description": "The HTTP status code."});
     object(
-        "An answer that names another place.",
+        "Responds with a redirect.",
         &[],
         vec![
             (
                 "scheme",
-                word(
-                    "Its scheme; the request's when absent.",
+                enum_string(
+                    "Defaults to the request's scheme.",
                     &["http", "https"],
                     None,
                 ),
             ),
-            ("hostname", section("Its host; the request's when absent.")),
+            ("hostname", section("Defaults to the request's hostname.")),
             ("path", path_change()),
             (
                 "port",
-                port("Its port; that of the scheme, or the request's, when absent."),
+                port(
+                    "Defaults to the well-known port if scheme is set, else to the request's port.",
+                ),
             ),
             ("statusCode", code),
         ],
@@ -416,20 +444,27 @@ fn redirect() -> Value {
 fn rewrite() -> Value {
     let host = section("The host that the backend sees.");
     object(
-        "Another URL for the backend.",
+        "Rewrites the URL before forwarding.",
         &[],
         vec![("hostname", host), ("path", path_change())],
     )
 }
 
 fn mirror() -> Value {
-    let backend = object("Who gets the copies.", &["name"], backend_fields());
-    let denominator = with(number("Of how many.", 1), json!({"default": 100}));
+    let backend = object(
+        "The backend that receives the copies.",
+        &["name"],
+        backend_fields(),
+    );
+    let denominator = with(
+        int32("The fraction's denominator.", 1),
+        json!({"default": 100}),
+    );
     let fraction = object(
-        "A share.",
+        "The fraction of requests to mirror.",
         &["numerator"],
         vec![
-            ("numerator", number("How many.", 0)),
+            ("numerator", int32("The fraction's numerator.", 0)),
             ("denominator", denominator),
         ],
     );
@@ -437,18 +472,18 @@ fn mirror() -> Value {
         fraction,
         &[(
             "self.numerator <= self.denominator",
-            "a share is at most the whole",
+            "numerator must not exceed denominator",
         )],
     );
     let mirror = object(
-        "Copies of requests, whose answers are dropped.",
+        "Sends copies of requests to a backend, and ignores its responses.",
         &["backendRef"],
         vec![
             ("backendRef", rules(backend, &[HAS_PORT])),
             (
                 "percent",
                 with(
-                    number("How many of a hundred requests.", 0),
+                    int32("The percentage of requests to mirror.", 0),
                     json!({"maximum": 100}),
                 ),
             ),
@@ -459,54 +494,68 @@ fn mirror() -> Value {
         mirror,
         &[(
             "!(has(self.percent) && has(self.fraction))",
-            "percent and fraction exclude each other",
+            "percent and fraction are mutually exclusive",
         )],
     )
 }
 
 fn cors() -> Value {
-    let set = |about: &str, max: usize, items: Value| {
+    let set = |description: &str, max: usize, items: Value| {
         with(
-            list_of(about, max, items),
+            list_of(description, max, items),
             json!({"x-kubernetes-list-type": "set"}),
         )
     };
-    let alone = |list: Value| {
+    let exclusive_wildcard = |list: Value| {
         rules(
             list,
-            &[("!('*' in self) || size(self) == 1", "* stands alone")],
+            &[(
+                "!('*' in self) || size(self) == 1",
+                "* cannot be combined with other values",
+            )],
         )
     };
-    let header = || with(sized("A header.", 1, 256), json!({"pattern": HEADER}));
+    let header = || {
+        with(
+            bounded_string("A header.", 1, 256),
+            json!({"pattern": HEADER}),
+        )
+    };
     let origin = with(
-        sized("An origin, such as https://example.com.", 1, 253),
+        bounded_string("An origin, such as https://example.com.", 1, 253),
         json!({"pattern": "(^\\*$)|(^(http(s)?):\\/\\/(((\\*\\.)?([a-zA-Z0-9\\-]+\\.)*[a-zA-Z0-9-]+|\\*)(:([0-9]{1,5}))?)$)"}),
     );
     let methods: Vec<&str> = METHODS.into_iter().chain(["*"]).collect();
     let age = with(
-        number("Seconds that a browser remembers it.", 1),
+        int32(
+            "Seconds for which browsers may cache a preflight response.",
+            1,
+        ),
         json!({"default": 5}),
     );
     object(
-        "Which pages of other origins may ask.",
+        "Cross-origin resource sharing (CORS).",
         &[],
         vec![
-            ("allowOrigins", alone(set("Origins.", 64, origin))),
+            (
+                "allowOrigins",
+                exclusive_wildcard(set("The allowed origins.", 64, origin)),
+            ),
             (
                 "allowMethods",
-                alone(set("Methods.", 9, word("A method.", &methods, None))),
+                exclusive_wildcard(set("Methods.", 9, enum_string("A method.", &methods, None))),
             ),
             (
                 "allowHeaders",
-                alone(set("Headers of requests.", 64, header())),
+                exclusive_wildcard(set("The allowed request headers.", 64, header())),
             ),
             (
                 "exposeHeaders",
-                set("Headers of answers that pages may read.", 64, header()),
+                set("The response headers that scripts may read.", 64, header()),
             ),
             (
                 "allowCredentials",
-                json!({"type": "boolean", "description": "Whether cookies go with such requests."}),
+                json!({"type": "boolean", "description": "Whether requests may include credentials."}),
             ),
             ("maxAge", age),
         ],

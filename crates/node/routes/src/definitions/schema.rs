@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 
-/// Adds keywords.
+/// Merges `keywords` into a schema.
 pub fn with(mut schema: Value, keywords: Value) -> Value {
     if let (Value::Object(schema), Value::Object(keywords)) = (&mut schema, keywords) {
         schema.extend(keywords);
@@ -23,19 +23,21 @@ pub fn rules(schema: Value, rules: &[(&str, &str)]) -> Value {
     )
 }
 
-/// A text.
-pub fn text(about: &str) -> Value {
-    json!({"type": "string", "description": about})
+pub fn string(description: &str) -> Value {
+    json!({"type": "string", "description": description})
 }
 
 /// A string with a minimum and a maximum length.
-pub fn sized(about: &str, min: usize, max: usize) -> Value {
-    with(text(about), json!({"minLength": min, "maxLength": max}))
+pub fn bounded_string(description: &str, min: usize, max: usize) -> Value {
+    with(
+        string(description),
+        json!({"minLength": min, "maxLength": max}),
+    )
 }
 
-/// One of these words.
-pub fn word(about: &str, words: &[&str], default: Option<&str>) -> Value {
-    or_default(with(text(about), json!({"enum": words})), default)
+/// A string that must be one of `values`.
+pub fn enum_string(description: &str, values: &[&str], default: Option<&str>) -> Value {
+    or_default(with(string(description), json!({"enum": values})), default)
 }
 
 fn or_default(schema: Value, default: Option<&str>) -> Value {
@@ -45,24 +47,21 @@ fn or_default(schema: Value, default: Option<&str>) -> Value {
     }
 }
 
-/// A whole number of 32 bits.
-pub fn number(about: &str, min: i32) -> Value {
-    json!({"type": "integer", "format": "int32", "minimum": min, "description": about})
+pub fn int32(description: &str, min: i32) -> Value {
+    json!({"type": "integer", "format": "int32", "minimum": min, "description": description})
 }
 
-/// A port.
-pub fn port(about: &str) -> Value {
-    with(number(about, 1), json!({"maximum": 65535}))
+pub fn port(description: &str) -> Value {
+    with(int32(description, 1), json!({"maximum": 65535}))
 }
 
-/// An object.
-pub fn object(about: &str, required: &[&str], fields: Vec<(&str, Value)>) -> Value {
+pub fn object(description: &str, required: &[&str], fields: Vec<(&str, Value)>) -> Value {
     let fields = fields
         .into_iter()
         .map(|(name, schema)| (name.to_owned(), schema));
     let mut object = json!({
         "type": "object",
-        "description": about,
+        "description": description,
         "properties": fields.collect::<serde_json::Map<_, _>>(),
     });
     if !required.is_empty() {
@@ -72,8 +71,8 @@ pub fn object(about: &str, required: &[&str], fields: Vec<(&str, Value)>) -> Val
 }
 
 /// A list with at most `max` items.
-pub fn list_of(about: &str, max: usize, items: Value) -> Value {
-    json!({"type": "array", "description": about, "maxItems": max, "items": items})
+pub fn list_of(description: &str, max: usize, items: Value) -> Value {
+    json!({"type": "array", "description": description, "maxItems": max, "items": items})
 }
 
 /// A list that is replaced as a whole.
@@ -89,137 +88,159 @@ pub fn keyed(list: Value, key: &str) -> Value {
     )
 }
 
-/// The group of an object.
-pub fn group(about: &str, default: Option<&str>) -> Value {
+/// An API group.
+pub fn group(description: &str, default: Option<&str>) -> Value {
     let pattern = format!("^$|^{LABEL}(\\.{LABEL})*$");
-    let schema = with(text(about), json!({"maxLength": 253, "pattern": pattern}));
+    let schema = with(
+        string(description),
+        json!({"maxLength": 253, "pattern": pattern}),
+    );
     or_default(schema, default)
 }
 
-/// The kind of an object.
-pub fn kind(about: &str, default: Option<&str>) -> Value {
+pub fn kind(description: &str, default: Option<&str>) -> Value {
     let pattern = json!({"pattern": "^[a-zA-Z]([-a-zA-Z0-9]*[a-zA-Z0-9])?$"});
-    or_default(with(sized(about, 1, 63), pattern), default)
+    or_default(with(bounded_string(description, 1, 63), pattern), default)
 }
 
-/// The name of an object.
-pub fn name(about: &str) -> Value {
-    sized(about, 1, 253)
+pub fn name(description: &str) -> Value {
+    bounded_string(description, 1, 253)
 }
 
-/// The namespace of an object.
-pub fn namespace(about: &str) -> Value {
+pub fn namespace(description: &str) -> Value {
     with(
-        sized(about, 1, 63),
+        bounded_string(description, 1, 63),
         json!({"pattern": format!("^{LABEL}$")}),
     )
 }
 
-/// The name of a part of an object, as a subdomain.
-pub fn section(about: &str) -> Value {
+/// The name of a section of an object, such as a listener. It must be a DNS subdomain.
+pub fn section(description: &str) -> Value {
     let pattern = format!("^{LABEL}(\\.{LABEL})*$");
-    with(sized(about, 1, 253), json!({"pattern": pattern}))
+    with(
+        bounded_string(description, 1, 253),
+        json!({"pattern": pattern}),
+    )
 }
 
-/// A host, or with `*.` all hosts below one.
-pub fn hostname(about: &str) -> Value {
+/// A hostname, optionally with the wildcard prefix `*.`.
+pub fn hostname(description: &str) -> Value {
     let pattern = format!("^(\\*\\.)?{LABEL}(\\.{LABEL})*$");
-    with(sized(about, 1, 253), json!({"pattern": pattern}))
+    with(
+        bounded_string(description, 1, 253),
+        json!({"pattern": pattern}),
+    )
 }
 
-/// Who serves.
-pub fn controller(about: &str) -> Value {
+/// A controller name: a domain followed by a path.
+pub fn controller(description: &str) -> Value {
     let path = "[A-Za-z0-9\\/\\-._~%!$&'()*+,;=:]+";
     let pattern = format!("^{LABEL}(\\.{LABEL})*\\/{path}$");
-    with(sized(about, 1, 253), json!({"pattern": pattern}))
+    with(
+        bounded_string(description, 1, 253),
+        json!({"pattern": pattern}),
+    )
 }
 
-/// Texts by name, such as labels.
-pub fn texts(about: &str, max: usize, max_length: usize) -> Value {
+/// A map of strings, such as labels.
+pub fn string_map(description: &str, max: usize, max_length: usize) -> Value {
     json!({
         "type": "object",
-        "description": about,
+        "description": description,
         "maxProperties": max,
         "additionalProperties": {"type": "string", "maxLength": max_length},
     })
 }
 
 /// A reference to an object whose kind is required.
-pub fn reference(about: &str, is_namespaced: bool) -> Value {
+pub fn reference(description: &str, is_namespaced: bool) -> Value {
     let mut fields = vec![
-        ("group", group("Its group; empty for the core one.", None)),
-        ("kind", kind("Its kind.", None)),
-        ("name", name("Its name.")),
+        ("group", group("API group; empty for the core group.", None)),
+        ("kind", kind("Kind of the object.", None)),
+        ("name", name("Name of the object.")),
     ];
     if is_namespaced {
         fields.push((
             "namespace",
-            namespace("Its namespace; this one when absent."),
+            namespace("Defaults to the referring object's namespace."),
         ));
     }
-    object(about, &["group", "kind", "name"], fields)
+    object(description, &["group", "kind", "name"], fields)
 }
 
-/// A selector of labels.
-pub fn selector(about: &str) -> Value {
+/// A label selector.
+pub fn selector(description: &str) -> Value {
     let values = atomic(json!({"type": "array", "items": {"type": "string"},
-        "description": "Values; none with Exists and DoesNotExist."}));
+        "description": "Must be empty for Exists and DoesNotExist."}));
     let expression = object(
         "A condition on one label.",
         &["key", "operator"],
         vec![
-            ("key", text("The label.")),
-            ("operator", text("In, NotIn, Exists or DoesNotExist.")),
+            ("key", string("The label key.")),
+            ("operator", string("In, NotIn, Exists or DoesNotExist.")),
             ("values", values),
         ],
     );
     let expressions = atomic(json!({"type": "array", "items": expression,
         "description": "All of these must hold."}));
     let labels = json!({"type": "object", "additionalProperties": {"type": "string"},
-        "description": "Labels with these values."});
+        "description": "Labels that must have these values."});
     let fields = vec![("matchExpressions", expressions), ("matchLabels", labels)];
     with(
-        object(about, &[], fields),
+        object(description, &[], fields),
         json!({"x-kubernetes-map-type": "atomic"}),
     )
 }
 
-/// Conditions of a status.
-pub fn conditions(about: &str) -> Value {
+/// A list of `metav1.Condition`.
+pub fn conditions(description: &str) -> Value {
     let reason = json!({"pattern": "^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$"});
     let kind = json!({"maxLength": 316, "pattern": format!(
         "^({LABEL}(\\.{LABEL})*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$"
     )});
     let condition = object(
-        "One side of how the object stands.",
+        "One aspect of the object's state.",
         &["type", "status", "lastTransitionTime", "reason", "message"],
         vec![
-            ("type", with(text("What it is about."), kind)),
+            ("type", with(string("The type of the condition."), kind)),
             (
                 "status",
-                word("Whether it holds.", &["True", "False", "Unknown"], None),
+                enum_string(
+                    "Whether the condition holds.",
+                    &["True", "False", "Unknown"],
+                    None,
+                ),
             ),
-            ("reason", with(sized("Why, in one word.", 1, 1024), reason)),
-            ("message", sized("Why, in a sentence.", 0, 32768)),
+            (
+                "reason",
+                with(
+                    bounded_string("A machine-readable reason.", 1, 1024),
+                    reason,
+                ),
+            ),
+            (
+                "message",
+                bounded_string("A human-readable explanation.", 0, 32768),
+            ),
             (
                 "lastTransitionTime",
                 with(
-                    text("When its status changed."),
+                    string("The time at which the status last changed."),
                     json!({"format": "date-time"}),
                 ),
             ),
             (
                 "observedGeneration",
                 json!({"type": "integer", "format": "int64", "minimum": 0,
-                    "description": "The metadata.generation that it is of."}),
+                    "description": "The metadata.generation that the condition is based on."}),
             ),
         ],
     );
-    keyed(list_of(about, 8, condition), "type")
+    keyed(list_of(description, 8, condition), "type")
 }
 
-/// Conditions that a new object has until a controller looks at it.
-pub fn pending(kinds: &[&str]) -> Value {
+/// The default conditions of a new object, until a controller updates them.
+pub fn pending_conditions(kinds: &[&str]) -> Value {
     let condition = |kind: &&str| {
         json!({"type": kind, "status": "Unknown", "reason": "Pending",
             "message": "Waiting for controller", "lastTransitionTime": "1970-01-01T00:00:00Z"})
@@ -227,25 +248,22 @@ pub fn pending(kinds: &[&str]) -> Value {
     kinds.iter().map(condition).collect()
 }
 
-/// A Gateway, or another parent, as a route names it.
+/// A route's reference to a Gateway or another parent.
 pub fn parent_ref() -> Value {
     let own_group = Some(crate::gateway::GROUP);
     object(
-        "Something that a route attaches to.",
+        "The parent that a route attaches to.",
         &["name"],
         vec![
-            ("group", group("Its group.", own_group)),
-            ("kind", kind("Its kind.", Some("Gateway"))),
-            (
-                "namespace",
-                namespace("Its namespace; the route's when absent."),
-            ),
-            ("name", name("Its name.")),
+            ("group", group("API group of the parent.", own_group)),
+            ("kind", kind("Kind of the parent.", Some("Gateway"))),
+            ("namespace", namespace("Defaults to the route's namespace.")),
+            ("name", name("Name of the parent.")),
             (
                 "sectionName",
-                section("One of its listeners; all when absent."),
+                section("Attaches only to the listener with this name."),
             ),
-            ("port", port("Its listeners of one port; all when absent.")),
+            ("port", port("Attaches only to listeners on this port.")),
         ],
     )
 }

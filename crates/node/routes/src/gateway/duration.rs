@@ -1,7 +1,7 @@
 //! Durations in the format of the Gateway API: `1h30m`, `10s`, `500ms`.
 
-/// Milliseconds; none for another text.
-pub fn milliseconds(mut text: &str) -> Option<u64> {
+/// Parses a duration into milliseconds. `None` if it is invalid.
+pub fn parse_duration_ms(mut text: &str) -> Option<u64> {
     let mut total = 0u64;
     while !text.is_empty() {
         let n_digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -23,14 +23,14 @@ pub fn milliseconds(mut text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::milliseconds;
+    use super::parse_duration_ms;
 
     #[test]
     fn units_add_up() {
-        assert_eq!(milliseconds("1h1m1s1ms"), Some(3_661_001));
-        assert_eq!(milliseconds("0s"), Some(0));
+        assert_eq!(parse_duration_ms("1h1m1s1ms"), Some(3_661_001));
+        assert_eq!(parse_duration_ms("0s"), Some(0));
         for text in ["1", "s", "1d", "-1s", "1.5s", "99999999999999999999s"] {
-            assert_eq!(milliseconds(text), None, "{text}");
+            assert_eq!(parse_duration_ms(text), None, "{text}");
         }
     }
 }

@@ -1,33 +1,35 @@
 //! Listeners: which ones are served, with which certificates, and which routes may attach to them.
 
 use super::types::{Gateway, GatewayListener, ObjectRef};
-use super::{GROUP, Why, World, may_name};
+use super::{GROUP, Why, World, is_reference_allowed};
 use crate::{Host, Listener, Routes};
 
-/// The state of a listener.
+/// The result of evaluating one listener of a Gateway.
 #[derive(Debug, Clone)]
 pub struct ListenerState<'a> {
-    /// The specification in the Gateway.
     pub spec: &'a GatewayListener,
-    /// Why the listener is not served at all, if so.
+    /// Set if the listener's protocol or port is not supported.
+    #[deprecated = "refused=>rejection later 7712"]
     pub refused: Option<Why>,
-    /// Why it is not served by what it names.
+    /// Set if the listener has an invalid certificate reference or route kind.
+    #[deprecated = "unresolved=>unresolved_refs later 7713"]
     pub unresolved: Option<Why>,
-    /// Whether HTTPRoutes may attach.
+    #[deprecated = "takes_http_routes=>allows_http_routes later 7714"]
     pub takes_http_routes: bool,
-    /// Namespace and name of the Secrets that it may name.
+    /// The namespace and name of each Secret that the listener refers to and may use.
     pub secrets: Vec<(String, String)>,
-    /// One of them has a certificate.
+    /// Whether any of `secrets` contains a certificate.
     pub has_certificate: bool,
 }
 
 impl ListenerState<'_> {
-    /// Whether requests are taken. HTTPS without a certificate takes none.
+    /// Whether the listener accepts requests. An HTTPS listener needs a certificate.
     pub fn is_served(&self) -> bool {
         self.refused.is_none() && (self.spec.protocol != "HTTPS" || self.has_certificate)
     }
 
-    /// Where it is in the proxies.
+    /// The listener as the proxies' routing table represents it.
+    #[deprecated = "place=>proxy_listener later 7715"]
     pub fn place(&self) -> Listener {
         Listener {
             secure: self.spec.protocol == "HTTPS",
@@ -35,40 +37,44 @@ impl ListenerState<'_> {
         }
     }
 
-    /// Its hosts.
     pub fn host(&self) -> Host {
         Host::of_gateway(self.spec.hostname.as_deref().unwrap_or_default())
     }
 }
 
-/// The listeners of a Gateway.
-pub fn listeners<'a>(gateway: &'a Gateway, world: &dyn World) -> Vec<ListenerState<'a>> {
+/// Evaluates the listeners of a Gateway.
+pub fn listeners<'a>(gateway: &'a Gateway, resolver: &dyn World) -> Vec<ListenerState<'a>> {
     let namespace = gateway.metadata.namespace.as_deref().unwrap_or_default();
-    let each = gateway.spec.listeners.iter();
-    each.map(|spec| listener(spec, namespace, world)).collect()
+    gateway
+        .spec
+        .listeners
+        .iter()
+        .map(|spec| listener(spec, namespace, resolver))
+        .collect()
 }
 
 fn listener<'a>(
     spec: &'a GatewayListener,
     namespace: &str,
-    world: &dyn World,
+    resolver: &dyn World,
 ) -> ListenerState<'a> {
     let mut unresolved = None;
     let mut secrets = Vec::new();
     let mut has_certificate = false;
-    for named in spec.tls.iter().flat_map(|tls| &tls.certificate_refs) {
-        match secret(named, namespace, world) {
+    for reference in spec.tls.iter().flat_map(|tls| &tls.certificate_refs) {
+        match secret(reference, namespace, resolver) {
             Ok((namespace, name)) => {
-                if world.has_certificate(&namespace, &name) {
+                if resolver.has_certificate(&namespace, &name) {
                     has_certificate = true;
                 } else {
-                    let message =
-                        format!("Secret {namespace}/{name} has no certificate with its key");
+                    let message = format!(
+                        "Secret {namespace}/{name} does not contain a certificate and its key"
+                    );
                     unresolved = Some(Why::new("InvalidCertificateRef", message));
                 }
                 secrets.push((namespace, name));
             }
-            Err(why) => unresolved = Some(why),
+            Err(reason) => unresolved = Some(reason),
         }
     }
     let kinds = spec
@@ -80,12 +86,12 @@ fn listener<'a>(
         kind.kind == "HTTPRoute" && (kind.group.is_empty() || kind.group == GROUP)
     };
     if let Some(other) = kinds.iter().find(|kind| !is_http(kind)) {
-        let message = format!("routes of kind {} are not served", other.kind);
+        let message = format!("routes of kind {} are not supported", other.kind);
         unresolved = Some(Why::new("InvalidRouteKinds", message));
     }
     ListenerState {
         spec,
-        refused: refusal(spec),
+        refused: check_supported(spec),
         unresolved,
         takes_http_routes: kinds.is_empty() || kinds.iter().any(is_http),
         secrets,
@@ -93,36 +99,36 @@ fn listener<'a>(
     }
 }
 
-/// The nodes' proxies have two ports, whatever numbers these have outside.
-fn refusal(spec: &GatewayListener) -> Option<Why> {
+/// The proxies have only two ports, which listeners address as 80 and 443 even if a node binds other numbers.
+fn check_supported(spec: &GatewayListener) -> Option<Why> {
     match (spec.protocol.as_str(), spec.port) {
         ("HTTP", 80) | ("HTTPS", 443) => None,
         ("HTTP" | "HTTPS", _) => {
-            let message = "the ports are 80 for HTTP and 443 for HTTPS";
+            let message = "unsupported port: expected 80 for HTTP or 443 for HTTPS";
             Some(Why::new("PortUnavailable", message))
         }
         (other, _) => {
-            let message = format!("{other} is not served, but HTTP and HTTPS are");
+            let message = format!("unsupported protocol {other}: expected HTTP or HTTPS");
             Some(Why::new("UnsupportedProtocol", message))
         }
     }
 }
 
-/// The Secret of a reference, there or not.
+/// Resolves a certificate reference to a Secret's namespace and name, without checking that the Secret exists.
 fn secret(
-    named: &ObjectRef,
+    reference: &ObjectRef,
     own_namespace: &str,
-    world: &dyn World,
+    resolver: &dyn World,
 ) -> Result<(String, String), Why> {
-    let namespace = named.namespace.as_deref().unwrap_or(own_namespace);
-    let name = named.name.as_str();
-    let is_secret = named.group.is_empty() && matches!(named.kind.as_str(), "" | "Secret");
+    let namespace = reference.namespace.as_deref().unwrap_or(own_namespace);
+    let name = reference.name.as_str();
+    let is_secret = reference.group.is_empty() && matches!(reference.kind.as_str(), "" | "Secret");
     if !is_secret {
-        let message = format!("{} {name} is no Secret", named.kind);
+        let message = format!("{} {name} is not a Secret", reference.kind);
         return Err(Why::new("InvalidCertificateRef", message));
     }
-    if !may_name(
-        world,
+    if !is_reference_allowed(
+        resolver,
         ("Gateway", own_namespace),
         ("", "Secret", namespace, name),
     ) {
@@ -132,7 +138,7 @@ fn secret(
     Ok((namespace.to_owned(), name.to_owned()))
 }
 
-/// What a Gateway without routes asks for: open ports.
+/// An empty set of routes, which makes nodes open their ports for a Gateway that has no HTTPRoutes.
 pub fn routes_of_gateway(gateway: &Gateway) -> Routes {
     Routes {
         created: crate::rule::created(&gateway.metadata),

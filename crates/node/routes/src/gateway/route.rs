@@ -2,62 +2,69 @@
 
 use std::sync::Arc;
 
-use super::duration::milliseconds;
+use super::duration::parse_duration_ms;
 use super::listener::{ListenerState, listeners};
 use super::types::{
     BackendRef, Condition, Gateway, HttpRoute, HttpRouteMatch, HttpRouteRule, ParentRef,
 };
-use super::{Why, World, may_name};
+use super::{Why, World, is_reference_allowed};
 use crate::{Backend, Filter, Host, Listener, Match, PathMatch, Port, Routes, Rule};
 
-/// What a route comes to.
+/// The result of evaluating an HTTPRoute.
 #[derive(Debug)]
+#[deprecated = "Evaluated=>EvaluatedRoute later 7716"]
 pub struct Evaluated {
-    /// One for each Gateway of ours that it names.
+    /// One entry per parent reference to a Gateway that Kontiki implements.
     pub parents: Vec<Parent>,
     /// The rules for the proxies.
     pub routes: Routes,
 }
 
-/// How a route stands with a Gateway.
+/// The status of a route for one Gateway.
 #[derive(Debug)]
+#[deprecated = "Parent=>ParentStatus later 7717"]
 pub struct Parent {
-    /// As the route names it.
     pub parent_ref: ParentRef,
-    /// Names of the listeners that it attaches to, or why it does to none.
+    /// The names of the listeners that the route attaches to, or the reason why there are none.
     pub accepted: Result<Vec<String>, Why>,
-    /// Why a backend is not served.
+    /// Set if a backend reference is invalid.
+    #[deprecated = "unresolved=>unresolved_refs later 7718"]
     pub unresolved: Option<Why>,
 }
 
-/// Works out a route.
-pub fn evaluate(route: &HttpRoute, world: &dyn World) -> Evaluated {
+/// Computes an HTTPRoute's statuses and its rules for the proxies.
+pub fn evaluate(route: &HttpRoute, resolver: &dyn World) -> Evaluated {
     let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
     let unsupported = route.spec.rules.iter().find_map(unsupported);
     let refs = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs);
-    let unresolved = refs.into_iter().find_map(|named| {
-        let (namespace, port) = match target(named, namespace, world) {
-            Ok(found) => found,
-            Err(why) => return Some(why),
+    let unresolved = refs.into_iter().find_map(|reference| {
+        let (namespace, port) = match target(reference, namespace, resolver) {
+            Ok(target) => target,
+            Err(reason) => return Some(reason),
         };
-        let name = &named.name;
-        let message = format!("there is no Service {namespace}/{name} with port {port}");
-        let is_there = world.has_port(&namespace, name, port);
-        (!is_there).then(|| Why::new("BackendNotFound", message))
+        let name = &reference.name;
+        let message = format!("Service {namespace}/{name} does not exist or has no port {port}");
+        let exists = resolver.has_port(&namespace, name, port);
+        (!exists).then(|| Why::new("BackendNotFound", message))
     });
-    let mut places = Vec::new();
+    let mut proxy_listeners = Vec::new();
     let mut parents = Vec::new();
     for parent_ref in &route.spec.parent_refs {
         let gateway_namespace = parent_ref.namespace.as_deref().unwrap_or(namespace);
-        let gateway = world.gateway(gateway_namespace, &parent_ref.name);
+        let gateway = resolver.gateway(gateway_namespace, &parent_ref.name);
         let Some(gateway) = gateway.filter(|_| parent_ref.is_gateway()) else {
             continue;
         };
         let accepted = match &unsupported {
-            Some(why) => Err(why.clone()),
-            None => attach(route, parent_ref, &gateway, world),
+            Some(reason) => Err(reason.clone()),
+            None => attach(route, parent_ref, &gateway, resolver),
         };
-        places.extend(accepted.iter().flatten().map(|(_, place)| place.clone()));
+        proxy_listeners.extend(
+            accepted
+                .iter()
+                .flatten()
+                .map(|(_, listener)| listener.clone()),
+        );
         parents.push(Parent {
             parent_ref: parent_ref.clone(),
             accepted: accepted.map(|all| all.into_iter().map(|(name, _)| name).collect()),
@@ -70,11 +77,11 @@ pub fn evaluate(route: &HttpRoute, world: &dyn World) -> Evaluated {
         .iter()
         .map(|it| Host::of_gateway(it))
         .collect();
-    let backend = |named| backend(named, target(named, namespace, world));
+    let backend = |reference| backend(reference, target(reference, namespace, resolver));
     let rules = route.spec.rules.iter().map(|rule| Rule {
-        listeners: places.clone(),
+        listeners: proxy_listeners.clone(),
         hosts: hosts.clone(),
-        matches: rule.matches.iter().map(of_match).collect(),
+        matches: rule.matches.iter().map(to_match).collect(),
         is_default: false,
         filters: rule.filters.clone(),
         backends: rule.backend_refs.iter().map(backend).collect(),
@@ -93,36 +100,39 @@ fn attach(
     route: &HttpRoute,
     parent: &ParentRef,
     gateway: &Arc<Gateway>,
-    world: &dyn World,
+    resolver: &dyn World,
 ) -> Result<Vec<(String, Listener)>, Why> {
-    let all = listeners(gateway, world);
-    let named = |listener: &&ListenerState<'_>| {
+    let all = listeners(gateway, resolver);
+    let is_selected = |listener: &&ListenerState<'_>| {
         let section = parent.section_name.as_ref();
         section.is_none_or(|name| *name == listener.spec.name)
             && parent.port.is_none_or(|port| port == listener.spec.port)
     };
-    let named: Vec<_> = all.iter().filter(named).collect();
-    if named.is_empty() {
-        let message = "the Gateway has no listener of that name and port";
+    let selected: Vec<_> = all.iter().filter(is_selected).collect();
+    if selected.is_empty() {
+        let message = "the Gateway has no listener with this name and port";
         return Err(Why::new("NoMatchingParent", message));
     }
-    let allowed = |listener: &&ListenerState<'_>| allows(listener, gateway, route, world);
-    let allowed: Vec<_> = named.into_iter().filter(allowed).collect();
+    let allowed = |listener: &&ListenerState<'_>| allows(listener, gateway, route, resolver);
+    let allowed: Vec<_> = selected.into_iter().filter(allowed).collect();
     if allowed.is_empty() {
         let message = "no listener allows routes of this kind and namespace";
         return Err(Why::new("NotAllowedByListeners", message));
     }
-    let meets = |listener: &&ListenerState<'_>| {
+    let hosts_overlap = |listener: &&ListenerState<'_>| {
         let hosts = &route.spec.hostnames;
-        let own = listener.host();
-        hosts.is_empty() || hosts.iter().any(|host| Host::of_gateway(host).meets(&own))
+        let listener_host = listener.host();
+        hosts.is_empty()
+            || hosts
+                .iter()
+                .any(|host| Host::of_gateway(host).intersects(&listener_host))
     };
-    let meeting: Vec<_> = allowed.into_iter().filter(meets).collect();
-    if meeting.is_empty() {
-        let message = "no listener has a host of this route";
+    let intersecting: Vec<_> = allowed.into_iter().filter(hosts_overlap).collect();
+    if intersecting.is_empty() {
+        let message = "no listener matches a hostname of this route";
         return Err(Why::new("NoMatchingListenerHostname", message));
     }
-    let served = meeting
+    let served = intersecting
         .into_iter()
         .filter(|listener| listener.refused.is_none());
     Ok(served
@@ -134,7 +144,7 @@ fn allows(
     listener: &ListenerState<'_>,
     gateway: &Gateway,
     route: &HttpRoute,
-    world: &dyn World,
+    resolver: &dyn World,
 ) -> bool {
     let allowed = listener.spec.allowed_routes.as_ref();
     let namespaces = allowed.and_then(|allowed| allowed.namespaces.as_ref());
@@ -146,27 +156,27 @@ fn allows(
     listener.takes_http_routes
         && match from {
             "All" => true,
-            "Selector" => selector.is_some_and(|selector| world.selects(selector, namespace)),
+            "Selector" => selector.is_some_and(|selector| resolver.selects(selector, namespace)),
             _ => gateway.metadata.namespace.as_deref() == Some(namespace),
         }
 }
 
-/// What a rule asks for that is in the schema but not served here.
+/// Finds a feature in a rule that the schema allows but the proxy does not implement.
 fn unsupported(rule: &HttpRouteRule) -> Option<Why> {
-    let conditions = rule.matches.iter().flat_map(|found| {
-        let named = found.headers.iter().chain(&found.query_params);
-        found.path.iter().chain(named)
+    let conditions = rule.matches.iter().flat_map(|route_match| {
+        let by_name = route_match.headers.iter().chain(&route_match.query_params);
+        route_match.path.iter().chain(by_name)
     });
     let is_regex = |it: &Condition| it.r#type.as_deref() == Some("RegularExpression");
     if conditions.into_iter().any(is_regex) {
-        let message = "matches by regular expression are not served";
+        let message = "regular expression matches are not supported";
         return Some(Why::new("UnsupportedValue", message));
     }
-    let of_backends = rule
+    let backend_filters = rule
         .backend_refs
         .iter()
         .flat_map(|backend| &backend.filters);
-    let other = rule.filters.iter().chain(of_backends).find(|filter| {
+    let other = rule.filters.iter().chain(backend_filters).find(|filter| {
         let Filter {
             request_header_modifier,
             response_header_modifier,
@@ -178,13 +188,13 @@ fn unsupported(rule: &HttpRouteRule) -> Option<Why> {
         !headers && request_redirect.is_none() && url_rewrite.is_none()
     });
     other.map(|filter| {
-        let message = format!("the filter {} is not served", filter.kind);
+        let message = format!("the filter {} is not supported", filter.kind);
         Why::new("UnsupportedValue", message)
     })
 }
 
-fn of_match(found: &HttpRouteMatch) -> Match {
-    let path = found.path.as_ref();
+fn to_match(route_match: &HttpRouteMatch) -> Match {
+    let path = route_match.path.as_ref();
     let value = path.map_or("/", |path| path.value.as_str());
     let is_exact = path.is_some_and(|path| path.r#type.as_deref() == Some("Exact"));
     Match {
@@ -193,28 +203,32 @@ fn of_match(found: &HttpRouteMatch) -> Match {
         } else {
             PathMatch::prefix(value)
         },
-        method: found.method.clone(),
-        headers: found.headers.iter().map(Condition::header).collect(),
-        query: found.query_params.iter().map(Condition::header).collect(),
+        method: route_match.method.clone(),
+        headers: route_match.headers.iter().map(Condition::header).collect(),
+        query: route_match
+            .query_params
+            .iter()
+            .map(Condition::header)
+            .collect(),
     }
 }
 
-/// Namespace and port of a backend, there or not; or why the route may not send requests there.
+/// Resolves a backend reference to a namespace and port, without checking that the Service exists.
 fn target(
-    named: &BackendRef,
+    reference: &BackendRef,
     own_namespace: &str,
-    world: &dyn World,
+    resolver: &dyn World,
 ) -> Result<(String, i32), Why> {
-    let name = named.name.as_str();
-    let namespace = named.namespace.as_deref().unwrap_or(own_namespace);
-    let group = named.group.as_deref().unwrap_or_default();
-    let kind = named.kind.as_deref().unwrap_or("Service");
-    let Some(port) = named.port.filter(|_| (group, kind) == ("", "Service")) else {
-        let message = format!("{kind} {name} is no Service with a port");
+    let name = reference.name.as_str();
+    let namespace = reference.namespace.as_deref().unwrap_or(own_namespace);
+    let group = reference.group.as_deref().unwrap_or_default();
+    let kind = reference.kind.as_deref().unwrap_or("Service");
+    let Some(port) = reference.port.filter(|_| (group, kind) == ("", "Service")) else {
+        let message = format!("{kind} {name} is not a Service with a port");
         return Err(Why::new("InvalidKind", message));
     };
-    if !may_name(
-        world,
+    if !is_reference_allowed(
+        resolver,
         ("HTTPRoute", own_namespace),
         ("", "Service", namespace, name),
     ) {
@@ -224,27 +238,27 @@ fn target(
     Ok((namespace.to_owned(), port))
 }
 
-/// One that may not be used keeps its share: those requests fail.
-fn backend(named: &BackendRef, target: Result<(String, i32), Why>) -> Backend {
+/// An invalid backend keeps its weight, so that its share of the requests fails.
+fn backend(reference: &BackendRef, target: Result<(String, i32), Why>) -> Backend {
     let service = target
         .as_ref()
-        .map_or_else(|_| String::new(), |_| named.name.clone());
+        .map_or_else(|_| String::new(), |_| reference.name.clone());
     let (namespace, port) = target.unwrap_or_default();
     Backend {
         namespace,
         service,
         port: Port::Number(port),
-        weight: named.weight.unwrap_or(1),
-        filters: named.filters.clone(),
+        weight: reference.weight.unwrap_or(1),
+        filters: reference.filters.clone(),
     }
 }
 
-/// The shorter of the two limits; 0 for none, as a limit of zero says too.
+/// The shorter of the two timeouts, or 0 for none. A timeout of zero counts as none.
 fn timeout_ms(rule: &HttpRouteRule) -> u64 {
     let both = [&rule.timeouts.request, &rule.timeouts.backend_request];
-    let given = both
+    let timeouts = both
         .into_iter()
         .flatten()
-        .filter_map(|text| milliseconds(text));
-    given.filter(|limit_ms| *limit_ms > 0).min().unwrap_or(0)
+        .filter_map(|text| parse_duration_ms(text));
+    timeouts.filter(|limit_ms| *limit_ms > 0).min().unwrap_or(0)
 }

@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{Filter, PathMatch, Table};
 
-/// Two Gateways in `infra`. All Services and Secrets exist, except those whose names begin with `no`.
+/// A Gateway `gate` in the namespace `infra`. All Services and Secrets exist, except those whose names begin with `no`.
 #[derive(Default)]
-struct Fake {
+struct FakeResolver {
     grant: Option<Value>,
 }
 
-fn read<T: serde::de::DeserializeOwned>(value: Value) -> T {
+fn decode<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-impl World for Fake {
+impl World for FakeResolver {
     fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>> {
         let gateway = json!({"metadata": {"name": name, "namespace": "infra"}, "spec": {"listeners": [
             {"name": "any", "port": 80, "protocol": "HTTP"},
@@ -31,14 +31,14 @@ impl World for Fake {
                 "tls": {"certificateRefs": [{"name": "no-cert"}]},
                 "allowedRoutes": {"kinds": [{"kind": "GRPCRoute"}]}},
         ]}});
-        (namespace == "infra" && name == "gate").then(|| Arc::new(read(gateway)))
+        (namespace == "infra" && name == "gate").then(|| Arc::new(decode(gateway)))
     }
 
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>> {
         let grant = self.grant.clone().filter(|_| namespace == "infra");
         grant
             .into_iter()
-            .map(|grant| Arc::new(read(json!({"spec": grant}))))
+            .map(|grant| Arc::new(decode(json!({"spec": grant}))))
             .collect()
     }
 
@@ -56,21 +56,21 @@ impl World for Fake {
 }
 
 fn route(namespace: &str, spec: Value) -> HttpRoute {
-    read(json!({"metadata": {"name": "r", "namespace": namespace}, "spec": spec}))
+    decode(json!({"metadata": {"name": "r", "namespace": namespace}, "spec": spec}))
 }
 
 /// The listeners that a route attaches to, or the reason why not.
 fn attached(namespace: &str, spec: Value) -> String {
-    let evaluated = evaluate(&route(namespace, spec), &Fake::default());
+    let evaluated = evaluate(&route(namespace, spec), &FakeResolver::default());
     let parent = &evaluated.parents[0];
     match &parent.accepted {
         Ok(listeners) => listeners.join(" "),
-        Err(why) => why.reason.to_owned(),
+        Err(reason) => reason.reason.to_owned(),
     }
 }
 
 #[test]
-fn routes_attach_where_they_are_allowed_and_share_a_host() {
+fn routes_attach_to_allowed_listeners_with_matching_hostnames() {
     let to =
         |section: &str| json!([{"name": "gate", "namespace": "infra", "sectionName": section}]);
     let all = json!([{"name": "gate", "namespace": "infra"}]);
@@ -117,17 +117,17 @@ fn routes_attach_where_they_are_allowed_and_share_a_host() {
     }
     let foreign = json!({"parentRefs": [{"name": "other"}, {"kind": "Service", "name": "gate"}]});
     assert!(
-        evaluate(&route("infra", foreign), &Fake::default())
+        evaluate(&route("infra", foreign), &FakeResolver::default())
             .parents
             .is_empty()
     );
 }
 
 #[test]
-fn listeners_say_what_is_wrong_with_them() {
-    let world = Fake::default();
-    let gateway = world.gateway("infra", "gate").unwrap();
-    let states = listeners(&gateway, &world);
+fn invalid_listeners_report_reasons() {
+    let resolver = FakeResolver::default();
+    let gateway = resolver.gateway("infra", "gate").unwrap();
+    let states = listeners(&gateway, &resolver);
     let served: Vec<bool> = states.iter().map(ListenerState::is_served).collect();
     assert_eq!(served, [true, true, true, false]);
     assert_eq!(states[2].secrets, [("infra".to_owned(), "cert".to_owned())]);
@@ -143,19 +143,19 @@ fn listeners_say_what_is_wrong_with_them() {
 }
 
 #[test]
-fn another_namespace_is_named_by_its_leave() {
+fn cross_namespace_backend_requires_a_reference_grant() {
     let spec = json!({"parentRefs": [{"name": "gate", "namespace": "infra"}], "rules": [{
         "backendRefs": [{"name": "web", "namespace": "infra", "port": 80, "weight": 3}],
     }]});
     let route = route("other", spec);
-    let refused = evaluate(&route, &Fake::default());
-    let why = refused.parents[0].unresolved.clone().unwrap();
-    assert_eq!(why.reason, "RefNotPermitted");
+    let refused = evaluate(&route, &FakeResolver::default());
+    let reason = refused.parents[0].unresolved.clone().unwrap();
+    assert_eq!(reason.reason, "RefNotPermitted");
     assert_eq!(
         refused.routes.rules[0].backends[0].service, "",
-        "its share fails"
+        "requests for a forbidden backend must fail"
     );
-    let grant = |name: &str| Fake {
+    let grant = |name: &str| FakeResolver {
         grant: Some(json!({
             "from": [{"group": GROUP, "kind": "HTTPRoute", "namespace": "other"}],
             "to": [{"group": "", "kind": "Service", "name": name}],
@@ -172,7 +172,7 @@ fn another_namespace_is_named_by_its_leave() {
 }
 
 #[test]
-fn a_rule_comes_down_to_what_the_table_knows() {
+fn http_route_rule_is_translated_for_the_routing_table() {
     let filter = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "in.io"}});
     let spec = json!({
         "parentRefs": [{"name": "gate", "namespace": "infra"}],
@@ -181,21 +181,24 @@ fn a_rule_comes_down_to_what_the_table_knows() {
             "matches": [{"path": {"type": "PathPrefix", "value": "/x/"}, "method": "GET"}],
             "filters": [filter],
             "timeouts": {"request": "1m", "backendRequest": "1500ms"},
-            "backendRefs": [{"name": "nobody", "port": 80}],
+            "backendRefs": [{"name": "nonexistent", "port": 80}],
         }],
     });
-    let evaluated = evaluate(&route("other", spec), &Fake::default());
+    let evaluated = evaluate(&route("other", spec), &FakeResolver::default());
     let reason = evaluated.parents[0].unresolved.as_ref().unwrap().reason;
     assert_eq!(reason, "BackendNotFound");
     let rule = &evaluated.routes.rules[0];
     assert_eq!(rule.matches[0].path, PathMatch::Prefix("/x".into()));
     assert_eq!((rule.timeout_ms, rule.is_missing_500), (1500, true));
-    assert_eq!(rule.filters, [read::<Filter>(filter)]);
-    assert_eq!(rule.backends[0].service, "nobody", "it may come yet");
+    assert_eq!(rule.filters, [decode::<Filter>(filter)]);
+    assert_eq!(
+        rule.backends[0].service, "nonexistent",
+        "a missing Service stays in the table, because it may be created later"
+    );
 
-    // As it goes over the wire.
+    // Round-trip through JSON, as on the way to an agent.
     let routes = serde_json::to_value(&evaluated.routes).unwrap();
-    let table = Table::new([("other/HTTPRoute/r", &read(routes))]);
+    let table = Table::new([("other/HTTPRoute/r", &decode(routes))]);
     let find = |host: &str, path: &str| {
         let request = http::Request::get(path).body(()).unwrap();
         table.find(false, host, &request.into_parts().0).is_some()

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::GROUP;
 use crate::{Filter, Header};
 
-macro_rules! read {
+macro_rules! api_structs {
     ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {
         $(
             $(#[$doc])*
@@ -17,161 +17,109 @@ macro_rules! read {
     };
 }
 
-read! {
-    /// GatewayClass.
+api_structs! {
     GatewayClass {
-        /// Metadata.
         metadata: ObjectMeta,
-        /// Specification.
         spec: GatewayClassSpec,
     }
-    /// Its specification.
     GatewayClassSpec {
-        /// Who serves Gateways of this class.
         controller_name: String,
     }
-    /// Gateway.
     Gateway {
-        /// Metadata.
         metadata: ObjectMeta,
-        /// Specification.
         spec: GatewaySpec,
     }
-    /// Its specification.
     GatewaySpec {
-        /// Class.
         gateway_class_name: String,
-        /// Ports and hosts.
         listeners: Vec<GatewayListener>,
     }
-    /// A port and hosts on it.
     GatewayListener {
-        /// Unique in the Gateway.
         name: String,
-        /// Hosts; all when absent.
+        /// `None` matches all hostnames.
         hostname: Option<String>,
-        /// Port.
         port: i32,
-        /// Protocol.
         protocol: String,
-        /// Certificates.
         tls: Option<ListenerTls>,
-        /// Which routes may attach.
         allowed_routes: Option<AllowedRoutes>,
     }
-    /// TLS of a listener.
     ListenerTls {
-        /// Secrets.
         certificate_refs: Vec<ObjectRef>,
     }
-    /// Which routes may attach.
+    /// Restricts the routes that may attach to a listener.
     AllowedRoutes {
-        /// Of these namespaces.
         namespaces: Option<RouteNamespaces>,
-        /// Of these kinds; all that the protocol has when empty.
+        /// If empty, all kinds for the protocol are allowed.
         kinds: Vec<ObjectRef>,
     }
-    /// Namespaces of routes.
     RouteNamespaces {
         /// `All`, `Same` or `Selector`.
         from: Option<String>,
-        /// Labels of namespaces.
         selector: Option<LabelSelector>,
     }
-    /// HTTPRoute.
     HttpRoute {
-        /// Metadata.
         metadata: ObjectMeta,
-        /// Specification.
         spec: HttpRouteSpec,
     }
-    /// Its specification.
     HttpRouteSpec {
-        /// Gateways.
         parent_refs: Vec<ParentRef>,
-        /// Hosts.
         hostnames: Vec<String>,
-        /// Rules.
         rules: Vec<HttpRouteRule>,
     }
-    /// A rule.
     HttpRouteRule {
-        /// Any of these.
+        /// The rule applies if any of these matches.
         matches: Vec<HttpRouteMatch>,
-        /// In order.
         filters: Vec<Filter>,
-        /// By weight.
         backend_refs: Vec<BackendRef>,
-        /// Limits.
         timeouts: Timeouts,
     }
-    /// Limits of a rule.
     Timeouts {
-        /// Of the whole request.
+        /// The timeout of the whole request.
         request: Option<String>,
-        /// Of one attempt.
+        /// The timeout of one attempt.
         backend_request: Option<String>,
     }
-    /// All of it must hold.
+    /// Matches a request if all of its conditions hold.
     HttpRouteMatch {
-        /// Path.
         path: Option<Condition>,
-        /// Headers.
         headers: Vec<Condition>,
-        /// Query.
         query_params: Vec<Condition>,
-        /// Method.
         method: Option<String>,
     }
-    /// A name, how it is compared, and a value.
+    /// A condition on the path, a header or a query parameter.
     Condition {
-        /// Name of a header or parameter.
+        /// Empty for a path.
         name: String,
         /// `Exact`, `PathPrefix` or `RegularExpression`.
         r#type: Option<String>,
-        /// Value.
         value: String,
     }
-    /// A Service, and its share.
     BackendRef {
-        /// Group.
         group: Option<String>,
-        /// Kind.
         kind: Option<String>,
-        /// Namespace; the route's when absent.
+        /// Defaults to the route's namespace.
         namespace: Option<String>,
-        /// Name.
         name: String,
-        /// Port.
         port: Option<i32>,
-        /// 1 when absent.
+        /// Defaults to 1.
         weight: Option<u32>,
-        /// Only on the way there.
+        /// Filters that apply only to requests for this backend.
         filters: Vec<Filter>,
     }
-    /// ReferenceGrant.
     ReferenceGrant {
-        /// Metadata.
         metadata: ObjectMeta,
-        /// Specification.
         spec: ReferenceGrantSpec,
     }
-    /// Its specification.
     ReferenceGrantSpec {
         /// The kinds and namespaces that may refer to the objects.
         from: Vec<ObjectRef>,
-        /// What may be named.
+        /// The objects that may be referred to.
         to: Vec<ObjectRef>,
     }
-    /// A reference to an object, or to some.
+    /// A reference to one object or, without a name, to all objects of a kind.
     ObjectRef {
-        /// Group.
         group: String,
-        /// Kind.
         kind: String,
-        /// Namespace.
         namespace: Option<String>,
-        /// Name.
         name: String,
     }
 }
@@ -180,27 +128,24 @@ read! {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, serde::Serialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ParentRef {
-    /// Group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Kind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// Namespace; the route's when absent.
+    /// Defaults to the route's namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Name.
     pub name: String,
-    /// One listener.
+    /// Selects the listener with this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
-    /// Listeners of one port.
+    /// Selects the listeners on this port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<i32>,
 }
 
 impl ParentRef {
-    /// Whether it names a Gateway, not a Service of a mesh.
+    /// Whether the parent is a Gateway, as opposed to, say, a Service in a mesh.
     pub fn is_gateway(&self) -> bool {
         self.group.as_deref().unwrap_or(GROUP) == GROUP
             && self.kind.as_deref().unwrap_or("Gateway") == "Gateway"

@@ -1,4 +1,4 @@
-//! Requests and the backends that they find.
+//! Tests of which backend the routing table finds for a request.
 
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ fn service(table: &Table, text: &str) -> String {
 }
 
 #[test]
-fn paths_match_by_element_and_the_longest_wins() {
+fn paths_match_by_segment_and_the_longest_wins() {
     let routes = ingress(
         "",
         &[
@@ -73,7 +73,7 @@ fn paths_match_by_element_and_the_longest_wins() {
 }
 
 #[test]
-fn the_host_decides_first_and_default_backends_last() {
+fn hosts_take_precedence_and_default_backends_come_last() {
     let one = ingress(
         "fallback",
         &[
@@ -97,12 +97,12 @@ fn the_host_decides_first_and_default_backends_last() {
     assert_eq!(
         service(&table, "GET b.io/x"),
         "fallback",
-        "it is everybody's"
+        "a default backend applies to all hosts"
     );
 }
 
 #[test]
-fn of_equal_rules_the_older_objects_wins() {
+fn older_object_wins_between_equal_rules() {
     let routes = |created: &str, name: &str| Routes {
         created: created.into(),
         ..ingress("", &[&format!("a.io Prefix / {name}")])
@@ -126,13 +126,13 @@ fn methods_headers_and_queries_narrow_a_path() {
         headers: Vec::new(),
         query: Vec::new(),
     };
-    let rule = |host: &str, service: &str, wanted: Match| Rule {
+    let rule = |host: &str, service: &str, request_match: Match| Rule {
         listeners: vec![Listener {
             secure: false,
             host: Host::Any,
         }],
         hosts: vec![Host::of_gateway(host)],
-        matches: vec![wanted],
+        matches: vec![request_match],
         filters: vec![Filter::default()],
         backends: vec![crate::Backend {
             namespace: String::new(),
@@ -201,7 +201,7 @@ fn methods_headers_and_queries_narrow_a_path() {
     assert_eq!(
         with("GET a.io/", None),
         "plain",
-        "another host of the route may match"
+        "a less specific hostname matches if the exact one has no matching rule"
     );
     assert_eq!(with("PUT a.io/long", None), "host");
     assert_eq!(with("GET b.a.io/?q=a+b", None), "query");

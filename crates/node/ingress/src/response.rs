@@ -5,7 +5,7 @@ use http::{Response, StatusCode, header};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 
-/// A pod's answer or our own.
+/// A response body from a pod or from the proxy itself.
 pub type Body = Either<Incoming, Full<Bytes>>;
 
 /// A response with one line of text, which tells operators what to look for.
