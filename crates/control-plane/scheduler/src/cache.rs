@@ -61,9 +61,9 @@ pub struct CounterLookups {
     /// Terms of placed pods that match the pending pod, as (term id, column).
     pub existing_terms: Vec<(u32, usize)>,
     /// Required affinity. All terms share one counter, which counts the pods that match every term.
-    pub required_affinity: Vec<TopologyCounter>,
+    pub affinity: Vec<TopologyCounter>,
     /// Required anti-affinity.
-    pub required_anti_affinity: Vec<TopologyCounter>,
+    pub anti_affinity: Vec<TopologyCounter>,
     /// Preferred affinity and anti-affinity.
     pub preferred: Vec<TopologyCounter>,
     /// `DoNotSchedule` spread constraints.
@@ -176,13 +176,13 @@ impl Cache {
                 .affinity
                 .iter()
                 .map(|term| self.topology_counter(counter, &term.topology_key));
-            lookups.required_affinity = terms.collect();
+            lookups.affinity = terms.collect();
         }
         let mut lookup = |term: &AffinityTerm| {
             let counter = self.counters.counter(CounterKey::for_term(term));
             self.topology_counter(counter, &term.topology_key)
         };
-        lookups.required_anti_affinity = pod.anti_affinity.iter().map(&mut lookup).collect();
+        lookups.anti_affinity = pod.anti_affinity.iter().map(&mut lookup).collect();
         lookups.preferred = pod.preferred.iter().map(|(_, term)| lookup(term)).collect();
         let mut lookup = |spread: &SpreadConstraint| {
             let counter = self.counters.counter(CounterKey::for_spread(&spread.pods));
@@ -233,6 +233,13 @@ impl Cache {
         let peers = self.workloads.peers(pod);
         peers.map(SpreadConstraint::defaults).unwrap_or_default()
     }
+}
+
+pub fn set_or_remove<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
 }
 
 /// Adds `sign` (1 or -1) to a count, and removes counts that reach zero.

@@ -1,40 +1,15 @@
 //! Device allocation for a pod's ResourceClaims, and its effect on the choice of node.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
-use std::sync::Arc;
+#[path = "support/json_object.rs"]
+mod json_object;
 
-use kontiki_scheduler::{Decision, Grant, Object, Scheduler};
-use serde::de::DeserializeOwned;
+use json_object::JsonObject;
+use kontiki_scheduler::{Decision, Grant, Scheduler};
 use serde_json::{Value, json};
 
 const DRIVER: &str = "gpu.acme.com";
-
-struct JsonObject<'a>(&'a str, &'a Value);
-
-impl JsonObject<'_> {
-    fn text(&self, field: &str) -> &str {
-        self.1["metadata"][field].as_str().unwrap_or_default()
-    }
-}
-
-impl Object for JsonObject<'_> {
-    fn resource(&self) -> &str {
-        self.0
-    }
-    fn namespace(&self) -> &str {
-        self.text("namespace")
-    }
-    fn name(&self) -> &str {
-        self.text("name")
-    }
-    fn uid(&self) -> &str {
-        self.text("uid")
-    }
-    fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        Some(Arc::new(T::deserialize(self.1).unwrap()))
-    }
-}
 
 fn observe(scheduler: &mut Scheduler, resource: &str, object: &Value) {
     scheduler.observe(&JsonObject(resource, object), true, 0);

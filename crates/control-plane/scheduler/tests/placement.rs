@@ -1,6 +1,6 @@
 //! Placement decisions and failure messages for each filter, and the consistency of the equivalence cache.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 

@@ -1,38 +1,13 @@
 //! Updates of placed pods: a resized pod uses its new requests, and one that fails to decode keeps its previous ones.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
-use std::sync::Arc;
+#[path = "support/json_object.rs"]
+mod json_object;
 
-use kontiki_scheduler::{Decision, Object, Scheduler};
-use serde::de::DeserializeOwned;
+use json_object::JsonObject;
+use kontiki_scheduler::{Decision, Scheduler};
 use serde_json::{Value, json};
-
-struct JsonObject<'a>(&'a str, &'a Value);
-
-impl JsonObject<'_> {
-    fn text(&self, field: &str) -> &str {
-        self.1["metadata"][field].as_str().unwrap_or_default()
-    }
-}
-
-impl Object for JsonObject<'_> {
-    fn resource(&self) -> &str {
-        self.0
-    }
-    fn namespace(&self) -> &str {
-        self.text("namespace")
-    }
-    fn name(&self) -> &str {
-        self.text("name")
-    }
-    fn uid(&self) -> &str {
-        self.text("uid")
-    }
-    fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        T::deserialize(self.1).ok().map(Arc::new)
-    }
-}
 
 fn pod(name: &str, cpu: &str) -> Value {
     json!({

@@ -1,6 +1,6 @@
 //! Preemption, nominated nodes, default spreading and scheduler profiles.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The effect of a pod's volumes on the choice of node.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 

@@ -1,5 +1,17 @@
 //! The CustomResourceDefinitions of the Gateway API, with the fields, limits and validation rules of its standard channel.
 
+/// Lists the properties of an object's schema, as `"name": schema`.
+macro_rules! fields {
+    ($($name:literal: $schema:expr,)*) => { vec![$(($name, $schema)),*] };
+}
+
+/// The schema of an object: its description, its required fields if any, and then its properties as in `fields!`.
+macro_rules! object {
+    ($description:literal $(, required = [$($required:literal),*])?; $($fields:tt)*) => {
+        object($description, &[$($($required),*)?], fields! { $($fields)* })
+    };
+}
+
 mod gateway;
 mod http_route;
 mod schema;
@@ -105,11 +117,11 @@ pub fn all() -> Vec<Value> {
 
 fn definition(crd: &Definition, fields: Vec<(&str, Value)>) -> Value {
     let group = crate::gateway::GROUP;
-    let mut all = vec![
-        ("apiVersion", string("The API version of the object.")),
-        ("kind", string("Kind of the object.")),
-        ("metadata", json!({"type": "object"})),
-    ];
+    let mut all = fields! {
+        "apiVersion": string("The API version of the object."),
+        "kind": string("Kind of the object."),
+        "metadata": json!({"type": "object"}),
+    };
     all.extend(fields);
     let schema = object(crd.description, &["spec"], all);
     let columns: Vec<Value> = crd
@@ -160,46 +172,22 @@ fn definition(crd: &Definition, fields: Vec<(&str, Value)>) -> Value {
 }
 
 fn grant() -> Value {
-    let from = object(
-        "Objects that may refer to objects in this namespace.",
-        &["group", "kind", "namespace"],
-        vec![
-            (
-                "group",
-                schema::group("API group; empty for the core group.", None),
-            ),
-            ("kind", schema::kind("Kind of the referring objects.", None)),
-            (
-                "namespace",
-                schema::namespace("Namespace of the referring objects."),
-            ),
-        ],
-    );
-    let to = object(
-        "Objects that may be referred to.",
-        &["group", "kind"],
-        vec![
-            (
-                "group",
-                schema::group("API group; empty for the core group.", None),
-            ),
-            (
-                "kind",
-                schema::kind("Kind of the referenced objects.", None),
-            ),
-            ("name", schema::name("Limits the grant to one object.")),
-        ],
-    );
+    let from = object! {
+        "Objects that may refer to objects in this namespace.", required = ["group", "kind", "namespace"];
+        "group": schema::group("API group; empty for the core group.", None),
+        "kind": schema::kind("Kind of the referring objects.", None),
+        "namespace": schema::namespace("Namespace of the referring objects."),
+    };
+    let to = object! {
+        "Objects that may be referred to.", required = ["group", "kind"];
+        "group": schema::group("API group; empty for the core group.", None),
+        "kind": schema::kind("Kind of the referenced objects.", None),
+        "name": schema::name("Limits the grant to one object."),
+    };
     let non_empty = |doc, items| with(atomic(list_of(doc, 16, items)), json!({"minItems": 1}));
-    object(
-        "The references that are allowed.",
-        &["from", "to"],
-        vec![
-            (
-                "from",
-                non_empty("The allowed sources of references.", from),
-            ),
-            ("to", non_empty("The allowed targets of references.", to)),
-        ],
-    )
+    object! {
+        "The references that are allowed.", required = ["from", "to"];
+        "from": non_empty("The allowed sources of references.", from),
+        "to": non_empty("The allowed targets of references.", to),
+    }
 }

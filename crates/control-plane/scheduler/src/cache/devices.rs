@@ -17,6 +17,7 @@ use kontiki_apimachinery::volumes::NodeRef;
 use kontiki_kinds::resource::devices::{Behind, CONSUMERS, behind, entries, is_reserved_for};
 use selector::Selector;
 
+use crate::cache::set_or_remove;
 use crate::pod_info::PodInfo;
 
 /// Driver, pool and name of a device.
@@ -167,10 +168,7 @@ impl Devices {
     /// Adds, replaces or (with `None`) removes a ResourceSlice.
     pub fn set_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
         self.slices_by_node = OnceLock::new();
-        match slice {
-            Some(slice) => drop(self.slices.insert(name.to_owned(), slice)),
-            None => drop(self.slices.remove(name)),
-        }
+        set_or_remove(&mut self.slices, name.to_owned(), slice);
     }
 
     fn slices_by_node(&self) -> &SlicesByNode {
@@ -203,14 +201,11 @@ impl Devices {
 
     /// Adds, replaces or (with `None`) removes a DeviceClass.
     pub fn set_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
-        match class {
-            Some(object) => {
-                let selectors = Selector::compile_all(object.spec.selectors.as_deref());
-                let class = ParsedClass { object, selectors };
-                self.classes.insert(name.to_owned(), class);
-            }
-            None => drop(self.classes.remove(name)),
-        }
+        let class = class.map(|object| ParsedClass {
+            selectors: Selector::compile_all(object.spec.selectors.as_deref()),
+            object,
+        });
+        set_or_remove(&mut self.classes, name.to_owned(), class);
     }
 
     /// Adds, replaces or (with `None`) removes a ResourceClaim. An assumed allocation is kept until the stored one is observed,
@@ -224,10 +219,7 @@ impl Devices {
         {
             self.assumed.remove(&key);
         }
-        match claim {
-            Some(claim) => drop(self.claims.insert(key, claim)),
-            None => drop(self.claims.remove(&key)),
-        }
+        set_or_remove(&mut self.claims, key, claim);
     }
 
     /// Forgets the assumed allocations of a pod that was deleted or failed to bind. Returns whether any devices were freed.

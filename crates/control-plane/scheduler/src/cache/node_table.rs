@@ -9,6 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ContainerImage, Node, Taint};
 use kontiki_apimachinery::pod::host_ports::HostPort;
 use kontiki_apimachinery::pod::requests::{Resources, units};
+use kontiki_apimachinery::volumes::NodeRef;
 
 use crate::cache::slot_map::SlotMap;
 use crate::cache::topology_column::TopologyColumn;
@@ -126,6 +127,15 @@ impl NodeTable {
 
     pub fn labels(&self, slot: usize) -> Option<&Labels> {
         self.nodes[slot].as_ref()?.metadata.labels.as_ref()
+    }
+
+    /// The node's name and labels, for matching node selectors.
+    pub fn node_ref(&self, slot: usize) -> NodeRef<'_> {
+        static NO_LABELS: Labels = Labels::new();
+        NodeRef {
+            name: self.name(slot),
+            labels: self.labels(slot).unwrap_or(&NO_LABELS),
+        }
     }
 
     pub fn taints(&self, slot: usize) -> &[Taint] {

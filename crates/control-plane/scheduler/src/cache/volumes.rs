@@ -13,6 +13,7 @@ use kontiki_apimachinery::volumes::{
 };
 
 use crate::cache::label_index::{Label, LabelIndex};
+use crate::cache::set_or_remove;
 use crate::pod_info::PodInfo;
 use crate::pod_info::selector::{Labels, Selector};
 
@@ -86,11 +87,8 @@ impl UnboundClaim {
 impl Volumes {
     /// Adds, replaces or (with `None`) removes a claim. The other setters work likewise.
     pub fn set_claim(&mut self, key: (&str, &str), claim: Option<Arc<PersistentVolumeClaim>>) {
-        set(
-            &mut self.claims,
-            (key.0.to_owned(), key.1.to_owned()),
-            claim,
-        );
+        let key = (key.0.to_owned(), key.1.to_owned());
+        set_or_remove(&mut self.claims, key, claim);
     }
 
     pub fn set_volume(&mut self, name: &str, volume: Option<Arc<PersistentVolume>>) {
@@ -99,11 +97,11 @@ impl Volumes {
             .filter(|volume| is_free(volume))
             .map(|volume| (index_label(volume), volume.clone()));
         self.free.set(name, free);
-        set(&mut self.volumes, name.to_owned(), volume);
+        set_or_remove(&mut self.volumes, name.to_owned(), volume);
     }
 
     pub fn set_class(&mut self, name: &str, class: Option<Arc<StorageClass>>) {
-        set(&mut self.classes, name.to_owned(), class);
+        set_or_remove(&mut self.classes, name.to_owned(), class);
     }
 
     pub fn set_csi_node(&mut self, name: &str, node: Option<&CSINode>) {
@@ -114,7 +112,7 @@ impl Volumes {
         };
         let limits: BTreeMap<_, _> = drivers.filter_map(limit).collect();
         let limits = (!limits.is_empty()).then_some(limits);
-        set(&mut self.limits, name.to_owned(), limits);
+        set_or_remove(&mut self.limits, name.to_owned(), limits);
     }
 
     pub fn set_driver(&mut self, name: &str, driver: Option<&CSIDriver>) {
@@ -231,13 +229,6 @@ impl Volumes {
                 size: requested(claim),
             })
         })
-    }
-}
-
-fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
-    match value {
-        Some(value) => drop(map.insert(key, value)),
-        None => drop(map.remove(&key)),
     }
 }
 

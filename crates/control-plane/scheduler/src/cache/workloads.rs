@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cache::set_or_remove;
 use crate::pod_info::selector::{Labels, Selector};
 use crate::pod_info::{PodInfo, PodSet};
 
@@ -77,10 +78,7 @@ impl Workloads {
         selector: Option<Selector>,
     ) {
         let key = (owner, namespace.to_owned(), name.to_owned());
-        match selector {
-            Some(selector) => drop(self.owners.insert(key, selector)),
-            None => drop(self.owners.remove(&key)),
-        }
+        set_or_remove(&mut self.owners, key, selector);
     }
 
     /// The pods that the default spread constraints count for `pod`. `None` if no Service or controller selects it.

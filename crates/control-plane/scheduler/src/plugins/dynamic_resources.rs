@@ -3,11 +3,9 @@
 use std::borrow::Cow;
 
 use kontiki_apimachinery::scheduling::node_terms_match;
-use kontiki_apimachinery::volumes::NodeRef;
 
 use crate::cache::devices::allocate;
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
-use crate::pod_info::selector::Labels;
 
 const CLAIM_UNAVAILABLE: &[Cow<'static, str>] =
     &[Cow::Borrowed("resourceclaim not available on the node")];
@@ -31,11 +29,7 @@ impl Plugin for DynamicResources {
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let (table, pod_claims) = (&cycle.cache.table, &cycle.devices);
-        let empty = Labels::new();
-        let node = NodeRef {
-            name: table.name(slot),
-            labels: table.labels(slot).unwrap_or(&empty),
-        };
+        let node = table.node_ref(slot);
         let mut nodes = pod_claims
             .allocated
             .iter()

@@ -126,8 +126,8 @@ fn add_weight<'a>(
 #[derive(Default)]
 pub struct State<'a> {
     existing_anti_affinity: ByTopology<'a>,
-    required_anti_affinity: ByTopology<'a>,
-    required_affinity: ByTopology<'a>,
+    anti_affinity: ByTopology<'a>,
+    affinity: ByTopology<'a>,
     /// No placed pod matches the required affinity, but the pod matches it itself, so it may be the first of its group.
     is_first_of_group: bool,
     weights: Vec<Weights<'a>>,
@@ -153,40 +153,34 @@ impl Plugin for InterPodAffinity {
                     .add(cache.existing_term_counts(*term));
             }
         }
-        for counter in &lookups.required_anti_affinity {
-            state
-                .required_anti_affinity
-                .add(cache.domain_counts(*counter));
+        for counter in &lookups.anti_affinity {
+            state.anti_affinity.add(cache.domain_counts(*counter));
         }
-        for counter in &lookups.required_affinity {
-            state.required_affinity.add(cache.domain_counts(*counter));
+        for counter in &lookups.affinity {
+            state.affinity.add(cache.domain_counts(*counter));
         }
         if !pod.affinity.is_empty() {
             let mut terms = pod.affinity.iter();
-            state.is_first_of_group = state
-                .required_affinity
-                .0
-                .iter()
-                .all(|it| it.pods.is_empty())
+            state.is_first_of_group = state.affinity.0.iter().all(|it| it.pods.is_empty())
                 && terms.all(|term| cache.counters.is_in(&term.pods, pod));
         }
         let applies = !(state.existing_anti_affinity.0.is_empty()
-            && state.required_anti_affinity.0.is_empty()
-            && state.required_affinity.0.is_empty());
+            && state.anti_affinity.0.is_empty()
+            && state.affinity.0.is_empty());
         cycle.affinity = state;
         Ok(applies)
     }
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let state = &cycle.affinity;
-        let is_satisfied = state.required_affinity.0.iter().all(|domains| {
+        let is_satisfied = state.affinity.0.iter().all(|domains| {
             let count = domains.count(slot);
             count.is_some_and(|count| count > 0 || state.is_first_of_group)
         });
         if !is_satisfied {
             return Err(Rejection::unresolvable(AFFINITY_MISMATCH));
         }
-        if state.required_anti_affinity.any(slot) {
+        if state.anti_affinity.any(slot) {
             return Err(Rejection::resolvable(ANTI_AFFINITY_MISMATCH));
         }
         if state.existing_anti_affinity.any(slot) {
@@ -197,11 +191,11 @@ impl Plugin for InterPodAffinity {
 
     fn filter_many(&self, cycle: &CycleState<'_>, slots: &mut Vec<u32>) {
         let state = &cycle.affinity;
-        for domains in &state.required_affinity.0 {
+        for domains in &state.affinity.0 {
             domains.retain(slots, |has_pods| has_pods || state.is_first_of_group, false);
         }
         for domains in state
-            .required_anti_affinity
+            .anti_affinity
             .0
             .iter()
             .chain(&state.existing_anti_affinity.0)
@@ -224,11 +218,11 @@ impl Plugin for InterPodAffinity {
         };
         match self.filter(cycle, slot) {
             Err(rejection) if rejection.unresolvable => {
-                let keys = keys(&state.required_affinity, true);
+                let keys = keys(&state.affinity, true);
                 format!("a pod that matches its affinity in the same {keys}")
             }
-            Err(_) if state.required_anti_affinity.any(slot) => {
-                let keys = keys(&state.required_anti_affinity, false);
+            Err(_) if state.anti_affinity.any(slot) => {
+                let keys = keys(&state.anti_affinity, false);
                 format!("no pod that matches its anti-affinity in the same {keys}")
             }
             Err(_) => {
@@ -260,19 +254,13 @@ impl Plugin for InterPodAffinity {
         }
         cycle.affinity.weights = weights;
         let n_nodes = cache.table.n_present();
-        cycle
-            .affinity
-            .weights
-            .iter()
-            .any(|it| !it.is_uniform(n_nodes))
+        let weights = &cycle.affinity.weights;
+        weights.iter().any(|it| !it.is_uniform(n_nodes))
     }
 
     fn split_groups(&self, cycle: &CycleState<'_>, groups: &mut ScoreGroups) -> bool {
-        cycle
-            .affinity
-            .weights
-            .iter()
-            .all(|it| groups.split_by_domain(it.column))
+        let weights = &cycle.affinity.weights;
+        weights.iter().all(|it| groups.split_by_domain(it.column))
     }
 
     fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {

@@ -8,7 +8,6 @@ use kontiki_apimachinery::scheduling::{node_affinity_admits, node_term_matches};
 use crate::cache::node_table::NodeTable;
 use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
 use crate::pod_info::PodInfo;
-use crate::pod_info::selector::Labels;
 
 const MISMATCH: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) didn't match Pod's node affinity/selector",
@@ -37,8 +36,7 @@ fn preferred(pod: &PodInfo) -> &[PreferredSchedulingTerm] {
 
 /// Whether a node matches the pod's node selector and required node affinity.
 pub fn admits(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
-    let empty = Labels::new();
-    let labels = table.labels(slot).unwrap_or(&empty);
+    let labels = table.node_ref(slot).labels;
     node_affinity_admits(&pod.pod, labels, table.name(slot))
 }
 
@@ -100,9 +98,8 @@ impl Plugin for NodeAffinity {
     }
 
     fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
-        let empty = Labels::new();
         let table = &cycle.cache.table;
-        let labels = table.labels(slot).unwrap_or(&empty);
+        let labels = table.node_ref(slot).labels;
         preferred(cycle.pod)
             .iter()
             .filter(|term| node_term_matches(&term.preference, labels, table.name(slot)))

@@ -7,7 +7,6 @@ use kontiki_apimachinery::volumes::{NodeRef, best, is_reachable};
 
 use crate::cache::volumes::{UnboundClaim, VolumeClaim};
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
-use crate::pod_info::selector::Labels;
 
 const VOLUME_NOT_FOUND: &[Cow<'static, str>] = &[Cow::Borrowed(
     "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
@@ -71,12 +70,7 @@ impl Plugin for VolumeBinding {
     }
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
-        let table = &cycle.cache.table;
-        let empty = Labels::new();
-        let node = NodeRef {
-            name: table.name(slot),
-            labels: table.labels(slot).unwrap_or(&empty),
-        };
+        let node = cycle.cache.table.node_ref(slot);
         let mut taken = Vec::new();
         for claim in &cycle.claims {
             let reason = match claim {

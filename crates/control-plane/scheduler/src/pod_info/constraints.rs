@@ -38,8 +38,8 @@ pub struct PodConstraints {
 
 /// The constraints of a pod that refer to other pods, as the API defines them.
 struct InterPodSpec<'a> {
-    required_affinity: &'a [PodAffinityTerm],
-    required_anti_affinity: &'a [PodAffinityTerm],
+    affinity: &'a [PodAffinityTerm],
+    anti_affinity: &'a [PodAffinityTerm],
     preferred_affinity: &'a [WeightedPodAffinityTerm],
     preferred_anti_affinity: &'a [WeightedPodAffinityTerm],
     spread: &'a [TopologySpreadConstraint],
@@ -47,35 +47,23 @@ struct InterPodSpec<'a> {
 
 impl<'a> InterPodSpec<'a> {
     fn new(spec: &'a PodSpec) -> Self {
-        let affinity = spec.affinity.as_ref();
-        let required_affinity = affinity.and_then(|it| it.pod_affinity.as_ref());
-        let required_anti_affinity = affinity.and_then(|it| it.pod_anti_affinity.as_ref());
+        let all = spec.affinity.as_ref();
+        let affinity = all.and_then(|it| it.pod_affinity.as_ref());
+        let anti_affinity = all.and_then(|it| it.pod_anti_affinity.as_ref());
         let spread = spec.topology_spread_constraints.as_deref();
         Self {
-            required_affinity: required_affinity
-                .and_then(|it| {
-                    it.required_during_scheduling_ignored_during_execution
-                        .as_deref()
-                })
-                .unwrap_or_default(),
-            required_anti_affinity: required_anti_affinity
-                .and_then(|it| {
-                    it.required_during_scheduling_ignored_during_execution
-                        .as_deref()
-                })
-                .unwrap_or_default(),
-            preferred_affinity: required_affinity
-                .and_then(|it| {
-                    it.preferred_during_scheduling_ignored_during_execution
-                        .as_deref()
-                })
-                .unwrap_or_default(),
-            preferred_anti_affinity: required_anti_affinity
-                .and_then(|it| {
-                    it.preferred_during_scheduling_ignored_during_execution
-                        .as_deref()
-                })
-                .unwrap_or_default(),
+            affinity: or_empty(
+                affinity.map(|it| &it.required_during_scheduling_ignored_during_execution),
+            ),
+            anti_affinity: or_empty(
+                anti_affinity.map(|it| &it.required_during_scheduling_ignored_during_execution),
+            ),
+            preferred_affinity: or_empty(
+                affinity.map(|it| &it.preferred_during_scheduling_ignored_during_execution),
+            ),
+            preferred_anti_affinity: or_empty(
+                anti_affinity.map(|it| &it.preferred_during_scheduling_ignored_during_execution),
+            ),
             spread: spread.unwrap_or_default(),
         }
     }
@@ -87,13 +75,17 @@ impl<'a> InterPodSpec<'a> {
             .iter()
             .chain(self.preferred_anti_affinity);
         let mut terms = self
-            .required_affinity
+            .affinity
             .iter()
-            .chain(self.required_anti_affinity)
+            .chain(self.anti_affinity)
             .chain(weighted.map(|it| &it.pod_affinity_term));
         terms.any(|it| it.match_label_keys.is_some() || it.mismatch_label_keys.is_some())
             || self.spread.iter().any(|it| it.match_label_keys.is_some())
     }
+}
+
+fn or_empty<T>(list: Option<&Option<Vec<T>>>) -> &[T] {
+    list.and_then(Option::as_deref).unwrap_or_default()
 }
 
 /// Whether two pods have equal constraints. This must compare everything that `PodConstraints::new` reads. Labels are only
@@ -173,8 +165,8 @@ impl PodConstraints {
         let ports = host_ports(spec);
         Self {
             priority: spec.priority.unwrap_or(0),
-            affinity: inter_pod.required_affinity.iter().map(term).collect(),
-            anti_affinity: inter_pod.required_anti_affinity.iter().map(term).collect(),
+            affinity: inter_pod.affinity.iter().map(term).collect(),
+            anti_affinity: inter_pod.anti_affinity.iter().map(term).collect(),
             preferred: preferred_affinity.chain(preferred_anti_affinity).collect(),
             hard_spread: hard.into_iter().map(spread).collect(),
             soft_spread: soft.into_iter().map(spread).collect(),
@@ -188,11 +180,11 @@ impl PodConstraints {
 
     /// All inter-pod terms. Once the pod is placed, they also affect pods that are scheduled later.
     pub fn affinity_terms(&self) -> impl Iterator<Item = (TermKind, &AffinityTerm)> {
-        let required_anti_affinity = self
+        let anti_affinity = self
             .anti_affinity
             .iter()
             .map(|term| (TermKind::RequiredAntiAffinity, term));
-        let required_affinity = self
+        let affinity = self
             .affinity
             .iter()
             .map(|term| (TermKind::RequiredAffinity, term));
@@ -200,9 +192,7 @@ impl PodConstraints {
             .preferred
             .iter()
             .map(|(weight, term)| (TermKind::Preferred(*weight), term));
-        required_anti_affinity
-            .chain(required_affinity)
-            .chain(preferred)
+        anti_affinity.chain(affinity).chain(preferred)
     }
 }
 

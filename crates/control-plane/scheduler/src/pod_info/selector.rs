@@ -13,6 +13,16 @@ struct Requirement {
     values: Vec<String>,
 }
 
+impl Requirement {
+    fn equals((key, value): (&String, &String)) -> Self {
+        Self {
+            key: key.clone(),
+            operator: Operator::In,
+            values: vec![value.clone()],
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Operator {
     In,
@@ -31,14 +41,8 @@ impl Selector {
         let Some(selector) = selector else {
             return Self(None);
         };
-        let mut requirements = Vec::new();
-        for (key, value) in selector.match_labels.iter().flatten() {
-            requirements.push(Requirement {
-                key: key.clone(),
-                operator: Operator::In,
-                values: vec![value.clone()],
-            });
-        }
+        let labels = selector.match_labels.iter().flatten();
+        let mut requirements: Vec<_> = labels.map(Requirement::equals).collect();
         for expression in selector.match_expressions.iter().flatten() {
             let operator = match expression.operator.as_str() {
                 "In" => Operator::In,
@@ -61,12 +65,7 @@ impl Selector {
 
     /// A selector that requires all of these labels.
     pub fn from_labels(labels: &Labels) -> Self {
-        let requirement = |(key, value): (&String, &String)| Requirement {
-            key: key.clone(),
-            operator: Operator::In,
-            values: vec![value.clone()],
-        };
-        Self(Some(labels.iter().map(requirement).collect()))
+        Self(Some(labels.iter().map(Requirement::equals).collect()))
     }
 
     /// Adds the requirements of `other`. Has no effect if either selector matches nothing.

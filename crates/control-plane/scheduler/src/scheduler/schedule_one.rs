@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kontiki_apimachinery::volumes::NodeRef;
 use kontiki_kinds::resource::devices::entries;
 
 use crate::framework::evaluate::{NominatedRejections, evaluate};
@@ -11,7 +10,6 @@ use crate::framework::profile::Profile;
 use crate::framework::runtime::DEPENDS_ON_PEERS;
 use crate::framework::{ClusterEvent, CycleState};
 use crate::pod_info::PodInfo;
-use crate::pod_info::selector::Labels;
 use crate::preemption::{Preemption, Preemptor, is_preempted};
 use crate::scheduler::Scheduler;
 
@@ -122,11 +120,7 @@ impl Scheduler {
         if entries(&pod.pod).is_empty() {
             return;
         }
-        let (table, empty) = (&self.cache.table, Labels::new());
-        let node = NodeRef {
-            name: table.name(slot),
-            labels: table.labels(slot).unwrap_or(&empty),
-        };
+        let node = self.cache.table.node_ref(slot);
         let claim_updates = self.cache.devices.claim_updates(pod, node);
         self.cache.devices.assume(pod, &claim_updates);
         self.claim_updates.insert(pod.uid.clone(), claim_updates);

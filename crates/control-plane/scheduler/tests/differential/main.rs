@@ -3,7 +3,7 @@
 //!
 //! `KONTIKI_DIFFERENTIAL=10000` sets the number of clusters.
 
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod generate;
 mod reference;

@@ -14,144 +14,76 @@ type Fields = Vec<(&'static str, Value)>;
 pub fn class_fields() -> Fields {
     let controller =
         controller("The controller that implements this class, such as kontiki.io/gateway.");
-    let spec = object(
-        "The desired state of the class.",
-        &["controllerName"],
-        vec![
-            (
-                "controllerName",
-                rules(
-                    controller,
-                    &[("self == oldSelf", "controllerName is immutable")],
-                ),
-            ),
-            (
-                "description",
-                bounded_string("A description of the class.", 0, 64),
-            ),
-            (
-                "parametersRef",
-                reference("An object with controller-specific settings.", true),
-            ),
-        ],
-    );
-    let feature = object(
-        "An optional feature of the Gateway API.",
-        &["name"],
-        vec![("name", string("The feature's name."))],
-    );
+    let spec = object! {
+        "The desired state of the class.", required = ["controllerName"];
+        "controllerName": rules(controller, &[("self == oldSelf", "controllerName is immutable")]),
+        "description": bounded_string("A description of the class.", 0, 64),
+        "parametersRef": reference("An object with controller-specific settings.", true),
+    };
+    let feature = object! {
+        "An optional feature of the Gateway API.", required = ["name"];
+        "name": string("The feature's name."),
+    };
     let features = list_of(
         "The optional features that the controller supports.",
         64,
         feature,
     );
     let initial = pending_conditions(&["Accepted"]);
-    let status = object(
-        "The observed state of the class.",
-        &[],
-        vec![
-            (
-                "conditions",
-                with(
-                    conditions("Accepted tells whether a controller handles the class."),
-                    json!({"default": initial}),
-                ),
-            ),
-            ("supportedFeatures", keyed(features, "name")),
-        ],
-    );
+    let status = object! {
+        "The observed state of the class.";
+        "conditions": with(conditions("Accepted tells whether a controller handles the class."), json!({"default": initial})),
+        "supportedFeatures": keyed(features, "name"),
+    };
     let status = with(status, json!({"default": {"conditions": initial}}));
     vec![("spec", spec), ("status", status)]
 }
 
 /// The top-level fields of Gateway.
 pub fn fields() -> Fields {
-    let spec = object(
-        "The desired state of the Gateway.",
-        &["gatewayClassName", "listeners"],
-        vec![
-            ("gatewayClassName", name("The GatewayClass.")),
-            ("listeners", listeners()),
-            (
-                "addresses",
-                atomic(list_of("The requested addresses.", 16, address(&[]))),
-            ),
-            ("allowedListeners", allowed_listeners()),
-            ("infrastructure", infrastructure()),
-            ("tls", tls()),
-        ],
-    );
+    let spec = object! {
+        "The desired state of the Gateway.", required = ["gatewayClassName", "listeners"];
+        "gatewayClassName": name("The GatewayClass."),
+        "listeners": listeners(),
+        "addresses": atomic(list_of("The requested addresses.", 16, address(&[]))),
+        "allowedListeners": allowed_listeners(),
+        "infrastructure": infrastructure(),
+        "tls": tls(),
+    };
     let kinds = list_of("Kinds of routes that may attach.", 8, route_kind());
-    let listener = object(
-        "The observed state of a listener.",
-        &["name", "attachedRoutes", "conditions"],
-        vec![
-            ("name", section("The listener's name.")),
-            ("attachedRoutes", int32("The number of attached routes.", 0)),
-            ("supportedKinds", atomic(kinds)),
-            (
-                "conditions",
-                conditions("Accepted, Programmed, ResolvedRefs, Conflicted."),
-            ),
-        ],
-    );
+    let listener = object! {
+        "The observed state of a listener.", required = ["name", "attachedRoutes", "conditions"];
+        "name": section("The listener's name."),
+        "attachedRoutes": int32("The number of attached routes.", 0),
+        "supportedKinds": atomic(kinds),
+        "conditions": conditions("Accepted, Programmed, ResolvedRefs, Conflicted."),
+    };
     let initial = pending_conditions(&["Accepted", "Programmed"]);
     let description =
         "Accepted tells whether the Gateway is valid, and Programmed whether nodes serve it.";
-    let status = object(
-        "The observed state of the Gateway.",
-        &[],
-        vec![
-            (
-                "addresses",
-                atomic(list_of(
-                    "The addresses that accept requests.",
-                    16,
-                    address(&["value"]),
-                )),
-            ),
-            (
-                "attachedListenerSets",
-                int32("The number of attached ListenerSets.", 0),
-            ),
-            (
-                "conditions",
-                with(conditions(description), json!({"default": initial})),
-            ),
-            (
-                "listeners",
-                keyed(
-                    list_of("The status of each listener.", 64, listener),
-                    "name",
-                ),
-            ),
-        ],
-    );
+    let status = object! {
+        "The observed state of the Gateway.";
+        "addresses": atomic(list_of("The addresses that accept requests.", 16, address(&["value"]))),
+        "attachedListenerSets": int32("The number of attached ListenerSets.", 0),
+        "conditions": with(conditions(description), json!({"default": initial})),
+        "listeners": keyed(list_of("The status of each listener.", 64, listener), "name"),
+    };
     let status = with(status, json!({"default": {"conditions": initial}}));
     vec![("spec", spec), ("status", status)]
 }
 
 fn listeners() -> Value {
     let refs = list_of("Secrets with the certificates.", 64, secret_ref());
-    let tls = object(
-        "The listener's TLS settings.",
-        &[],
-        vec![
-            ("certificateRefs", atomic(refs)),
-            (
-                "mode",
-                enum_string(
-                    "Whether the Gateway or the backend terminates TLS.",
-                    &["Terminate", "Passthrough"],
-                    Some("Terminate"),
-                ),
-            ),
-            (
-                "options",
-                string_map("Controller-specific TLS settings.", 16, 4096),
-            ),
-        ],
-    );
+    let tls = object! {
+        "The listener's TLS settings.";
+        "certificateRefs": atomic(refs),
+        "mode": enum_string(
+            "Whether the Gateway or the backend terminates TLS.",
+            &["Terminate", "Passthrough"],
+            Some("Terminate"),
+        ),
+        "options": string_map("Controller-specific TLS settings.", 16, 4096),
+    };
     let tls = rules(
         tls,
         &[(
@@ -164,65 +96,35 @@ fn listeners() -> Value {
         &["All", "Selector", "Same"],
         Some("Same"),
     );
-    let namespaces = object(
-        "The namespaces whose routes may attach.",
-        &[],
-        vec![
-            ("from", from),
-            (
-                "selector",
-                selector("Selects namespaces if from is Selector."),
-            ),
-        ],
-    );
+    let namespaces = object! {
+        "The namespaces whose routes may attach.";
+        "from": from,
+        "selector": selector("Selects namespaces if from is Selector."),
+    };
     let kinds = list_of(
         "The kinds of routes that may attach. If empty, all kinds for the protocol.",
         8,
         route_kind(),
     );
-    let allowed = object(
-        "Routes that may attach.",
-        &[],
-        vec![
-            (
-                "namespaces",
-                with(namespaces, json!({"default": {"from": "Same"}})),
-            ),
-            ("kinds", atomic(kinds)),
-        ],
-    );
-    let listener = object(
-        "A port, and the hostnames that are served on it.",
-        &["name", "port", "protocol"],
-        vec![
-            (
-                "name",
-                section("A name that is unique within the Gateway, for routes to refer to."),
-            ),
-            (
-                "hostname",
-                hostname("The hostname to serve. If unset, all hostnames."),
-            ),
-            ("port", port("The port.")),
-            (
-                "protocol",
-                with(
-                    bounded_string("HTTP, HTTPS, or a controller-specific protocol.", 1, 255),
-                    json!({
-                        "pattern": "^[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?$|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*\\/[A-Za-z0-9]+$",
-                    }),
-                ),
-            ),
-            ("tls", tls),
-            (
-                "allowedRoutes",
-                with(
-                    allowed,
-                    json!({"default": {"namespaces": {"from": "Same"}}}),
-                ),
-            ),
-        ],
-    );
+    let allowed = object! {
+        "Routes that may attach.";
+        "namespaces": with(namespaces, json!({"default": {"from": "Same"}})),
+        "kinds": atomic(kinds),
+    };
+    let listener = object! {
+        "A port, and the hostnames that are served on it.", required = ["name", "port", "protocol"];
+        "name": section("A name that is unique within the Gateway, for routes to refer to."),
+        "hostname": hostname("The hostname to serve. If unset, all hostnames."),
+        "port": port("The port."),
+        "protocol": with(
+            bounded_string("HTTP, HTTPS, or a controller-specific protocol.", 1, 255),
+            json!({
+                "pattern": "^[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?$|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*\\/[A-Za-z0-9]+$",
+            }),
+        ),
+        "tls": tls,
+        "allowedRoutes": with(allowed, json!({"default": {"namespaces": {"from": "Same"}}})),
+    };
     let list = with(
         list_of("The Gateway's ports and hostnames.", 64, listener),
         json!({"minItems": 1}),
@@ -252,38 +154,21 @@ fn listeners() -> Value {
 }
 
 fn route_kind() -> Value {
-    object(
-        "A kind of route.",
-        &["kind"],
-        vec![
-            (
-                "group",
-                group("API group of the route.", Some(crate::gateway::GROUP)),
-            ),
-            ("kind", kind("Kind of the route.", None)),
-        ],
-    )
+    object! {
+        "A kind of route.", required = ["kind"];
+        "group": group("API group of the route.", Some(crate::gateway::GROUP)),
+        "kind": kind("Kind of the route.", None),
+    }
 }
 
 fn secret_ref() -> Value {
-    object(
-        "A Secret.",
-        &["name"],
-        vec![
-            (
-                "group",
-                group("API group; empty for the core group.", Some("")),
-            ),
-            ("kind", kind("Kind of the object.", Some("Secret"))),
-            ("name", name("Name of the object.")),
-            (
-                "namespace",
-                namespace(
-                    "Defaults to the Gateway's namespace. Any other namespace needs a ReferenceGrant.",
-                ),
-            ),
-        ],
-    )
+    object! {
+        "A Secret.", required = ["name"];
+        "group": group("API group; empty for the core group.", Some("")),
+        "kind": kind("Kind of the object.", Some("Secret")),
+        "name": name("Name of the object."),
+        "namespace": namespace("Defaults to the Gateway's namespace. Any other namespace needs a ReferenceGrant."),
+    }
 }
 
 fn address(required: &[&str]) -> Value {
@@ -315,38 +200,25 @@ fn allowed_listeners() -> Value {
         &["All", "Selector", "Same", "None"],
         Some("None"),
     );
-    let fields = vec![
-        ("from", from),
-        (
-            "selector",
-            selector("Selects namespaces if from is Selector."),
-        ),
-    ];
+    let fields = fields! {
+        "from": from,
+        "selector": selector("Selects namespaces if from is Selector."),
+    };
     let namespaces = object("The namespaces whose ListenerSets may attach.", &[], fields);
     let namespaces = with(namespaces, json!({"default": {"from": "None"}}));
-    object(
-        "ListenerSets that may attach.",
-        &[],
-        vec![("namespaces", namespaces)],
-    )
+    object! {
+        "ListenerSets that may attach.";
+        "namespaces": namespaces,
+    }
 }
 
 fn infrastructure() -> Value {
-    object(
-        "Settings for the objects that a controller creates for the Gateway.",
-        &[],
-        vec![
-            (
-                "annotations",
-                string_map("Annotations for those objects.", 16, 4096),
-            ),
-            ("labels", string_map("Labels for those objects.", 8, 63)),
-            (
-                "parametersRef",
-                reference("An object with controller-specific settings.", false),
-            ),
-        ],
-    )
+    object! {
+        "Settings for the objects that a controller creates for the Gateway.";
+        "annotations": string_map("Annotations for those objects.", 16, 4096),
+        "labels": string_map("Labels for those objects.", 8, 63),
+        "parametersRef": reference("An object with controller-specific settings.", false),
+    }
 }
 
 fn tls() -> Value {
@@ -360,49 +232,27 @@ fn tls() -> Value {
         &["AllowValidOnly", "AllowInsecureFallback"],
         Some("AllowValidOnly"),
     );
-    let validation = object(
-        "Validation of client certificates.",
-        &["caCertificateRefs"],
-        vec![
-            (
-                "caCertificateRefs",
-                with(atomic(ca_certificates), json!({"minItems": 1})),
-            ),
-            ("mode", mode),
-        ],
-    );
+    let validation = object! {
+        "Validation of client certificates.", required = ["caCertificateRefs"];
+        "caCertificateRefs": with(atomic(ca_certificates), json!({"minItems": 1})),
+        "mode": mode,
+    };
     let tls_settings =
         |description| object(description, &[], vec![("validation", validation.clone())]);
-    let per_port = object(
-        "TLS settings for one port.",
-        &["port", "tls"],
-        vec![
-            ("port", port("The port.")),
-            (
-                "tls",
-                tls_settings("The settings for clients of this port."),
-            ),
-        ],
-    );
-    let frontend = object(
-        "TLS settings for connections from clients.",
-        &["default"],
-        vec![
-            ("default", tls_settings("The settings for all ports.")),
-            (
-                "perPort",
-                keyed(
-                    list_of("Overrides for specific ports.", 64, per_port),
-                    "port",
-                ),
-            ),
-        ],
-    );
-    let backend = object(
-        "TLS settings for connections to backends.",
-        &[],
-        vec![("clientCertificateRef", secret_ref())],
-    );
+    let per_port = object! {
+        "TLS settings for one port.", required = ["port", "tls"];
+        "port": port("The port."),
+        "tls": tls_settings("The settings for clients of this port."),
+    };
+    let frontend = object! {
+        "TLS settings for connections from clients.", required = ["default"];
+        "default": tls_settings("The settings for all ports."),
+        "perPort": keyed(list_of("Overrides for specific ports.", 64, per_port), "port"),
+    };
+    let backend = object! {
+        "TLS settings for connections to backends.";
+        "clientCertificateRef": secret_ref(),
+    };
     object(
         "TLS settings for the whole Gateway.",
         &[],

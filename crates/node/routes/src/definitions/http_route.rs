@@ -50,39 +50,26 @@ pub fn fields() -> Vec<(&'static str, Value)> {
         16,
         hostname("A hostname, optionally with the wildcard prefix *."),
     );
-    let spec = object(
-        "The desired state of the route.",
-        &[],
-        vec![
-            ("parentRefs", parents),
-            ("hostnames", atomic(hosts)),
-            ("rules", rules_list),
-        ],
-    );
+    let spec = object! {
+        "The desired state of the route.";
+        "parentRefs": parents,
+        "hostnames": atomic(hosts),
+        "rules": rules_list,
+    };
     let conditions = with(
         conditions("Accepted, ResolvedRefs."),
         json!({"minItems": 1}),
     );
-    let parent = object(
-        "The route's status for one parent.",
-        &["parentRef", "controllerName", "conditions"],
-        vec![
-            ("parentRef", parent_ref()),
-            (
-                "controllerName",
-                controller("The controller that wrote this status."),
-            ),
-            ("conditions", conditions),
-        ],
-    );
-    let status = object(
-        "The observed state of the route.",
-        &["parents"],
-        vec![(
-            "parents",
-            atomic(list_of("The status for each parent.", 32, parent)),
-        )],
-    );
+    let parent = object! {
+        "The route's status for one parent.", required = ["parentRef", "controllerName", "conditions"];
+        "parentRef": parent_ref(),
+        "controllerName": controller("The controller that wrote this status."),
+        "conditions": conditions,
+    };
+    let status = object! {
+        "The observed state of the route.", required = ["parents"];
+        "parents": atomic(list_of("The status for each parent.", 32, parent)),
+    };
     vec![("spec", spec), ("status", status)]
 }
 
@@ -98,17 +85,11 @@ fn rule(match_all: &Value) -> Value {
             json!({"pattern": "^([0-9]{1,5}(h|m|s|ms)){1,4}$"}),
         )
     };
-    let timeouts = object(
-        "Timeouts, such as 10s.",
-        &[],
-        vec![
-            ("request", duration("The timeout of the whole request.")),
-            (
-                "backendRequest",
-                duration("The timeout of one attempt to reach a backend."),
-            ),
-        ],
-    );
+    let timeouts = object! {
+        "Timeouts, such as 10s.";
+        "request": duration("The timeout of the whole request."),
+        "backendRequest": duration("The timeout of one attempt to reach a backend."),
+    };
     let timeouts = rules(
         timeouts,
         &[(
@@ -117,24 +98,14 @@ fn rule(match_all: &Value) -> Value {
             "backendRequest must not be longer than request",
         )],
     );
-    let rule = object(
-        "Matches requests, and filters and forwards them.",
-        &[],
-        vec![
-            ("name", section("A name that is unique within the route.")),
-            ("matches", with(matches, json!({"default": match_all}))),
-            ("filters", filters()),
-            (
-                "backendRefs",
-                atomic(list_of(
-                    "The backends, which share requests by weight.",
-                    16,
-                    backend(),
-                )),
-            ),
-            ("timeouts", timeouts),
-        ],
-    );
+    let rule = object! {
+        "Matches requests, and filters and forwards them.";
+        "name": section("A name that is unique within the route."),
+        "matches": with(matches, json!({"default": match_all})),
+        "filters": filters(),
+        "backendRefs": atomic(list_of("The backends, which share requests by weight.", 16, backend())),
+        "timeouts": timeouts,
+    };
     let one_prefix = "size(self.matches) == 1 && has(self.matches[0].path) && self.matches[0].path.type == 'PathPrefix'";
     let prefix = format!(
         "!has(self.filters) || !self.filters.exists(f, \
@@ -158,27 +129,11 @@ fn rule(match_all: &Value) -> Value {
 }
 
 fn request_match() -> Value {
-    let path = object(
-        "A condition on the path.",
-        &[],
-        vec![
-            (
-                "type",
-                enum_string(
-                    "How the path is compared.",
-                    &["Exact", "PathPrefix", "RegularExpression"],
-                    Some("PathPrefix"),
-                ),
-            ),
-            (
-                "value",
-                with(
-                    bounded_string("The path, prefix or expression.", 0, 1024),
-                    json!({"default": "/"}),
-                ),
-            ),
-        ],
-    );
+    let path = object! {
+        "A condition on the path.";
+        "type": enum_string("How the path is compared.", &["Exact", "PathPrefix", "RegularExpression"], Some("PathPrefix")),
+        "value": with(bounded_string("The path, prefix or expression.", 0, 1024), json!({"default": "/"})),
+    };
     let is_path = |condition: &str| format!("self.type == 'RegularExpression' || {condition}");
     let absolute = is_path("self.value.startsWith('/')");
     let plain = is_path("!self.value.matches('//|/[.]{1,2}(/|$)|%2[fF]|#')");
@@ -199,24 +154,11 @@ fn request_match() -> Value {
         ],
     );
     let condition = |description: &str, max: usize| {
-        let fields = vec![
-            (
-                "type",
-                enum_string(
-                    "How the value is compared.",
-                    &["Exact", "RegularExpression"],
-                    Some("Exact"),
-                ),
-            ),
-            (
-                "name",
-                with(
-                    bounded_string("The name.", 1, 256),
-                    json!({"pattern": HEADER}),
-                ),
-            ),
-            ("value", bounded_string("The value.", 1, max)),
-        ];
+        let fields = fields! {
+            "type": enum_string("How the value is compared.", &["Exact", "RegularExpression"], Some("Exact")),
+            "name": with(bounded_string("The name.", 1, 256), json!({"pattern": HEADER})),
+            "value": bounded_string("The value.", 1, max),
+        };
         object(description, &["name", "value"], fields)
     };
     let headers = list_of(
@@ -229,37 +171,23 @@ fn request_match() -> Value {
         16,
         condition("A query parameter.", 1024),
     );
-    object(
-        "Conditions that must all hold.",
-        &[],
-        vec![
-            (
-                "path",
-                with(
-                    path,
-                    json!({"default": {"type": "PathPrefix", "value": "/"}}),
-                ),
-            ),
-            ("headers", keyed(headers, "name")),
-            ("queryParams", keyed(query, "name")),
-            ("method", enum_string("The method.", &METHODS, None)),
-        ],
-    )
+    object! {
+        "Conditions that must all hold.";
+        "path": with(path, json!({"default": {"type": "PathPrefix", "value": "/"}})),
+        "headers": keyed(headers, "name"),
+        "queryParams": keyed(query, "name"),
+        "method": enum_string("The method.", &METHODS, None),
+    }
 }
 
 fn backend_fields() -> Vec<(&'static str, Value)> {
-    vec![
-        ("group", group("API group; empty for a Service.", Some(""))),
-        ("kind", kind("Kind of the backend.", Some("Service"))),
-        ("name", name("Name of the backend.")),
-        (
-            "namespace",
-            namespace(
-                "Defaults to the route's namespace. Any other namespace needs a ReferenceGrant.",
-            ),
-        ),
-        ("port", port("The Service's port.")),
-    ]
+    fields! {
+        "group": group("API group; empty for a Service.", Some("")),
+        "kind": kind("Kind of the backend.", Some("Service")),
+        "name": name("Name of the backend."),
+        "namespace": namespace("Defaults to the route's namespace. Any other namespace needs a ReferenceGrant."),
+        "port": port("The Service's port."),
+    }
 }
 
 const HAS_PORT: (&str, &str) = (
@@ -336,68 +264,28 @@ fn filters() -> Value {
 
 fn headers() -> Value {
     let header = || {
-        let fields = vec![
-            (
-                "name",
-                with(
-                    bounded_string("The name.", 1, 256),
-                    json!({"pattern": HEADER}),
-                ),
-            ),
-            ("value", bounded_string("The value.", 1, 4096)),
-        ];
+        let fields = fields! {
+            "name": with(bounded_string("The name.", 1, 256), json!({"pattern": HEADER})),
+            "value": bounded_string("The value.", 1, 4096),
+        };
         object("A header.", &["name", "value"], fields)
     };
     let remove = list_of("Headers to remove.", 16, json!({"type": "string"}));
-    object(
-        "Header modifications.",
-        &[],
-        vec![
-            (
-                "set",
-                keyed(
-                    list_of("Headers that replace existing values.", 16, header()),
-                    "name",
-                ),
-            ),
-            (
-                "add",
-                keyed(
-                    list_of("Headers that are added to existing values.", 16, header()),
-                    "name",
-                ),
-            ),
-            (
-                "remove",
-                with(remove, json!({"x-kubernetes-list-type": "set"})),
-            ),
-        ],
-    )
+    object! {
+        "Header modifications.";
+        "set": keyed(list_of("Headers that replace existing values.", 16, header()), "name"),
+        "add": keyed(list_of("Headers that are added to existing values.", 16, header()), "name"),
+        "remove": with(remove, json!({"x-kubernetes-list-type": "set"})),
+    }
 }
 
 fn path_change() -> Value {
-    let change = object(
-        "A modification of the path.",
-        &["type"],
-        vec![
-            (
-                "type",
-                enum_string(
-                    "The part of the path to replace.",
-                    &["ReplaceFullPath", "ReplacePrefixMatch"],
-                    None,
-                ),
-            ),
-            (
-                "replaceFullPath",
-                bounded_string("The replacement for the whole path.", 0, 1024),
-            ),
-            (
-                "replacePrefixMatch",
-                bounded_string("The replacement for the matched prefix.", 0, 1024),
-            ),
-        ],
-    );
+    let change = object! {
+        "A modification of the path.", required = ["type"];
+        "type": enum_string("The part of the path to replace.", &["ReplaceFullPath", "ReplacePrefixMatch"], None),
+        "replaceFullPath": bounded_string("The replacement for the whole path.", 0, 1024),
+        "replacePrefixMatch": bounded_string("The replacement for the matched prefix.", 0, 1024),
+    };
     rules(
         change,
         &[
@@ -416,29 +304,14 @@ fn path_change() -> Value {
 fn redirect() -> Value {
     let code = json!({"type": "integer", "enum": [301, 302, 303, 307, 308], "default": 302,
         "description": "The HTTP status code."});
-    object(
-        "Responds with a redirect.",
-        &[],
-        vec![
-            (
-                "scheme",
-                enum_string(
-                    "Defaults to the request's scheme.",
-                    &["http", "https"],
-                    None,
-                ),
-            ),
-            ("hostname", section("Defaults to the request's hostname.")),
-            ("path", path_change()),
-            (
-                "port",
-                port(
-                    "Defaults to the well-known port if scheme is set, else to the request's port.",
-                ),
-            ),
-            ("statusCode", code),
-        ],
-    )
+    object! {
+        "Responds with a redirect.";
+        "scheme": enum_string("Defaults to the request's scheme.", &["http", "https"], None),
+        "hostname": section("Defaults to the request's hostname."),
+        "path": path_change(),
+        "port": port("Defaults to the well-known port if scheme is set, else to the request's port."),
+        "statusCode": code,
+    }
 }
 
 fn rewrite() -> Value {
@@ -460,14 +333,11 @@ fn mirror() -> Value {
         int32("The fraction's denominator.", 1),
         json!({"default": 100}),
     );
-    let fraction = object(
-        "The fraction of requests to mirror.",
-        &["numerator"],
-        vec![
-            ("numerator", int32("The fraction's numerator.", 0)),
-            ("denominator", denominator),
-        ],
-    );
+    let fraction = object! {
+        "The fraction of requests to mirror.", required = ["numerator"];
+        "numerator": int32("The fraction's numerator.", 0),
+        "denominator": denominator,
+    };
     let fraction = rules(
         fraction,
         &[(
@@ -475,21 +345,12 @@ fn mirror() -> Value {
             "numerator must not exceed denominator",
         )],
     );
-    let mirror = object(
-        "Sends copies of requests to a backend, and ignores its responses.",
-        &["backendRef"],
-        vec![
-            ("backendRef", rules(backend, &[HAS_PORT])),
-            (
-                "percent",
-                with(
-                    int32("The percentage of requests to mirror.", 0),
-                    json!({"maximum": 100}),
-                ),
-            ),
-            ("fraction", fraction),
-        ],
-    );
+    let mirror = object! {
+        "Sends copies of requests to a backend, and ignores its responses.", required = ["backendRef"];
+        "backendRef": rules(backend, &[HAS_PORT]),
+        "percent": with(int32("The percentage of requests to mirror.", 0), json!({"maximum": 100})),
+        "fraction": fraction,
+    };
     rules(
         mirror,
         &[(
@@ -533,31 +394,13 @@ fn cors() -> Value {
         ),
         json!({"default": 5}),
     );
-    object(
-        "Cross-origin resource sharing (CORS).",
-        &[],
-        vec![
-            (
-                "allowOrigins",
-                exclusive_wildcard(set("The allowed origins.", 64, origin)),
-            ),
-            (
-                "allowMethods",
-                exclusive_wildcard(set("Methods.", 9, enum_string("A method.", &methods, None))),
-            ),
-            (
-                "allowHeaders",
-                exclusive_wildcard(set("The allowed request headers.", 64, header())),
-            ),
-            (
-                "exposeHeaders",
-                set("The response headers that scripts may read.", 64, header()),
-            ),
-            (
-                "allowCredentials",
-                json!({"type": "boolean", "description": "Whether requests may include credentials."}),
-            ),
-            ("maxAge", age),
-        ],
-    )
+    object! {
+        "Cross-origin resource sharing (CORS).";
+        "allowOrigins": exclusive_wildcard(set("The allowed origins.", 64, origin)),
+        "allowMethods": exclusive_wildcard(set("Methods.", 9, enum_string("A method.", &methods, None))),
+        "allowHeaders": exclusive_wildcard(set("The allowed request headers.", 64, header())),
+        "exposeHeaders": set("The response headers that scripts may read.", 64, header()),
+        "allowCredentials": json!({"type": "boolean", "description": "Whether requests may include credentials."}),
+        "maxAge": age,
+    }
 }

@@ -154,11 +154,11 @@ pub fn string_map(description: &str, max: usize, max_length: usize) -> Value {
 
 /// A reference to an object whose kind is required.
 pub fn reference(description: &str, is_namespaced: bool) -> Value {
-    let mut fields = vec![
-        ("group", group("API group; empty for the core group.", None)),
-        ("kind", kind("Kind of the object.", None)),
-        ("name", name("Name of the object.")),
-    ];
+    let mut fields = fields! {
+        "group": group("API group; empty for the core group.", None),
+        "kind": kind("Kind of the object.", None),
+        "name": name("Name of the object."),
+    };
     if is_namespaced {
         fields.push((
             "namespace",
@@ -172,15 +172,12 @@ pub fn reference(description: &str, is_namespaced: bool) -> Value {
 pub fn selector(description: &str) -> Value {
     let values = atomic(json!({"type": "array", "items": {"type": "string"},
         "description": "Must be empty for Exists and DoesNotExist."}));
-    let expression = object(
-        "A condition on one label.",
-        &["key", "operator"],
-        vec![
-            ("key", string("The label key.")),
-            ("operator", string("In, NotIn, Exists or DoesNotExist.")),
-            ("values", values),
-        ],
-    );
+    let expression = object! {
+        "A condition on one label.", required = ["key", "operator"];
+        "key": string("The label key."),
+        "operator": string("In, NotIn, Exists or DoesNotExist."),
+        "values": values,
+    };
     let expressions = atomic(json!({"type": "array", "items": expression,
         "description": "All of these must hold."}));
     let labels = json!({"type": "object", "additionalProperties": {"type": "string"},
@@ -198,44 +195,16 @@ pub fn conditions(description: &str) -> Value {
     let kind = json!({"maxLength": 316, "pattern": format!(
         "^({LABEL}(\\.{LABEL})*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$"
     )});
-    let condition = object(
-        "One aspect of the object's state.",
-        &["type", "status", "lastTransitionTime", "reason", "message"],
-        vec![
-            ("type", with(string("The type of the condition."), kind)),
-            (
-                "status",
-                enum_string(
-                    "Whether the condition holds.",
-                    &["True", "False", "Unknown"],
-                    None,
-                ),
-            ),
-            (
-                "reason",
-                with(
-                    bounded_string("A machine-readable reason.", 1, 1024),
-                    reason,
-                ),
-            ),
-            (
-                "message",
-                bounded_string("A human-readable explanation.", 0, 32768),
-            ),
-            (
-                "lastTransitionTime",
-                with(
-                    string("The time at which the status last changed."),
-                    json!({"format": "date-time"}),
-                ),
-            ),
-            (
-                "observedGeneration",
-                json!({"type": "integer", "format": "int64", "minimum": 0,
-                    "description": "The metadata.generation that the condition is based on."}),
-            ),
-        ],
-    );
+    let condition = object! {
+        "One aspect of the object's state.", required = ["type", "status", "lastTransitionTime", "reason", "message"];
+        "type": with(string("The type of the condition."), kind),
+        "status": enum_string("Whether the condition holds.", &["True", "False", "Unknown"], None),
+        "reason": with(bounded_string("A machine-readable reason.", 1, 1024), reason),
+        "message": bounded_string("A human-readable explanation.", 0, 32768),
+        "lastTransitionTime": with(string("The time at which the status last changed."), json!({"format": "date-time"})),
+        "observedGeneration": json!({"type": "integer", "format": "int64", "minimum": 0,
+            "description": "The metadata.generation that the condition is based on."}),
+    };
     keyed(list_of(description, 8, condition), "type")
 }
 
@@ -251,19 +220,13 @@ pub fn pending_conditions(kinds: &[&str]) -> Value {
 /// A route's reference to a Gateway or another parent.
 pub fn parent_ref() -> Value {
     let own_group = Some(crate::gateway::GROUP);
-    object(
-        "The parent that a route attaches to.",
-        &["name"],
-        vec![
-            ("group", group("API group of the parent.", own_group)),
-            ("kind", kind("Kind of the parent.", Some("Gateway"))),
-            ("namespace", namespace("Defaults to the route's namespace.")),
-            ("name", name("Name of the parent.")),
-            (
-                "sectionName",
-                section("Attaches only to the listener with this name."),
-            ),
-            ("port", port("Attaches only to listeners on this port.")),
-        ],
-    )
+    object! {
+        "The parent that a route attaches to.", required = ["name"];
+        "group": group("API group of the parent.", own_group),
+        "kind": kind("Kind of the parent.", Some("Gateway")),
+        "namespace": namespace("Defaults to the route's namespace."),
+        "name": name("Name of the parent."),
+        "sectionName": section("Attaches only to the listener with this name."),
+        "port": port("Attaches only to listeners on this port."),
+    }
 }

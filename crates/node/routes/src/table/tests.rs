@@ -126,6 +126,11 @@ fn methods_headers_and_queries_narrow_a_path() {
         headers: Vec::new(),
         query: Vec::new(),
     };
+    let edited = |edit: &dyn Fn(&mut Match)| {
+        let mut edited = base.clone();
+        edit(&mut edited);
+        edited
+    };
     let rule = |host: &str, service: &str, request_match: Match| Rule {
         listeners: vec![Listener {
             secure: false,
@@ -150,43 +155,24 @@ fn methods_headers_and_queries_narrow_a_path() {
             rule(
                 "*.io",
                 "query",
-                Match {
-                    query: vec![named("q", "a b")],
-                    ..base.clone()
-                },
+                edited(&|it| it.query = vec![named("q", "a b")]),
             ),
             rule(
                 "*.io",
                 "headers",
-                Match {
-                    headers: vec![named("x-v", "2")],
-                    ..base.clone()
-                },
+                edited(&|it| it.headers = vec![named("x-v", "2")]),
             ),
             rule(
                 "*.io",
                 "post",
-                Match {
-                    method: Some("POST".into()),
-                    ..base.clone()
-                },
+                edited(&|it| it.method = Some("POST".into())),
             ),
             rule(
                 "*.io",
                 "path",
-                Match {
-                    path: PathMatch::prefix("/long"),
-                    ..base.clone()
-                },
+                edited(&|it| it.path = PathMatch::prefix("/long")),
             ),
-            rule(
-                "a.io",
-                "host",
-                Match {
-                    method: Some("PUT".into()),
-                    ..base
-                },
-            ),
+            rule("a.io", "host", edited(&|it| it.method = Some("PUT".into()))),
         ],
     };
     let table = Table::new([("x", &routes)]);
