@@ -1,0 +1,62 @@
+//! The message of a FailedScheduling event, as upstream's `FitError.Error()` formats it.
+
+use std::collections::BTreeMap;
+
+use crate::framework::evaluate::NodeRejections;
+use crate::framework::{PreFilterRejection, Rejection};
+
+/// The reason why a pod fits on no node.
+#[derive(Debug, Clone)]
+pub enum FitError {
+    /// A PreFilter plugin rejected the pod, regardless of the node.
+    PreFilter(PreFilterRejection),
+    /// Every node failed a filter.
+    Filter(NodeRejections),
+}
+
+impl FitError {
+    /// A bit mask of the plugins that rejected the pod. If there were no nodes, all bits are set, because any event may help.
+    pub fn plugins(&self) -> u32 {
+        match self {
+            Self::PreFilter(rejected) => 1 << rejected.plugin,
+            Self::Filter(rejections) => match rejections.plugins() {
+                0 => u32::MAX,
+                rejected => rejected,
+            },
+        }
+    }
+
+    /// `0/2 nodes are available: 1 Insufficient cpu, 1 node(s) were unschedulable. preemption: ...`
+    pub fn explain(&self, n_nodes: usize, preemption: &str) -> String {
+        if n_nodes == 0 {
+            return "no nodes available to schedule pods".into();
+        }
+        let mut text = match self {
+            Self::PreFilter(rejected) => {
+                format!("0/{n_nodes} nodes are available: {}.", rejected.reason)
+            }
+            Self::Filter(rejections) => message(n_nodes, &rejections.counts()),
+        };
+        if !preemption.is_empty() {
+            text.push_str(" preemption: ");
+            text.push_str(preemption);
+        }
+        text
+    }
+}
+
+/// Formats rejections and their node counts: `0/2 nodes are available: 2 Insufficient cpu.`
+pub fn message(n_nodes: usize, rejections: &[(&Rejection, usize)]) -> String {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for (rejection, n) in rejections {
+        for reason in &*rejection.reasons {
+            *counts.entry(reason).or_default() += n;
+        }
+    }
+    let mut parts: Vec<_> = counts
+        .iter()
+        .map(|(reason, count)| format!("{count} {reason}"))
+        .collect();
+    parts.sort();
+    format!("0/{n_nodes} nodes are available: {}.", parts.join(", "))
+}

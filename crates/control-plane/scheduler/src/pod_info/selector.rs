@@ -1,0 +1,144 @@
+//! Label selectors in a canonical, ordered form, so that pods with equal selectors share a counter.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+pub type Labels = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Requirement {
+    key: String,
+    operator: Operator,
+    values: Vec<String>,
+}
+
+impl Requirement {
+    fn equals((key, value): (&String, &String)) -> Self {
+        Self {
+            key: key.clone(),
+            operator: Operator::In,
+            values: vec![value.clone()],
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Operator {
+    In,
+    NotIn,
+    Exists,
+    DoesNotExist,
+}
+
+/// A label selector, whose requirements must all hold. `None` matches nothing, like an absent selector.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Selector(Option<Vec<Requirement>>);
+
+impl Selector {
+    /// An absent selector matches nothing, and an empty one matches everything.
+    pub fn new(selector: Option<&LabelSelector>) -> Self {
+        let Some(selector) = selector else {
+            return Self(None);
+        };
+        let labels = selector.match_labels.iter().flatten();
+        let mut requirements: Vec<_> = labels.map(Requirement::equals).collect();
+        for expression in selector.match_expressions.iter().flatten() {
+            let operator = match expression.operator.as_str() {
+                "In" => Operator::In,
+                "NotIn" => Operator::NotIn,
+                "Exists" => Operator::Exists,
+                "DoesNotExist" => Operator::DoesNotExist,
+                _ => return Self(None),
+            };
+            let mut values = expression.values.clone().unwrap_or_default();
+            values.sort();
+            requirements.push(Requirement {
+                key: expression.key.clone(),
+                operator,
+                values,
+            });
+        }
+        requirements.sort();
+        Self(Some(requirements))
+    }
+
+    /// A selector that requires all of these labels.
+    pub fn from_labels(labels: &Labels) -> Self {
+        Self(Some(labels.iter().map(Requirement::equals).collect()))
+    }
+
+    /// Adds the requirements of `other`. Has no effect if either selector matches nothing.
+    pub fn and(mut self, other: &Self) -> Self {
+        if let (Some(requirements), Some(more)) = (&mut self.0, &other.0) {
+            requirements.extend(more.iter().cloned());
+            requirements.sort();
+            requirements.dedup();
+        }
+        self
+    }
+
+    /// Whether the selector has no requirements, and so matches everything.
+    pub fn is_empty(&self) -> bool {
+        self.0.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// Requires `keys` to have the same values as in `labels` (`matchLabelKeys`), or other values (`mismatchLabelKeys`).
+    pub fn with_label_keys(mut self, keys: Option<&[String]>, labels: &Labels, same: bool) -> Self {
+        let operator = if same { Operator::In } else { Operator::NotIn };
+        if let Some(requirements) = &mut self.0 {
+            for key in keys.unwrap_or_default() {
+                let Some(value) = labels.get(key) else {
+                    continue;
+                };
+                let (key, values) = (key.clone(), vec![value.clone()]);
+                requirements.push(Requirement {
+                    key,
+                    operator,
+                    values,
+                });
+            }
+            requirements.sort();
+            requirements.dedup();
+        }
+        self
+    }
+
+    pub fn matches(&self, labels: &Labels) -> bool {
+        self.0.as_ref().is_some_and(|requirements| {
+            requirements.iter().all(|requirement| {
+                let value = labels.get(&requirement.key);
+                let listed = value.is_some_and(|value| requirement.values.contains(value));
+                match requirement.operator {
+                    Operator::In => listed,
+                    Operator::NotIn => !listed,
+                    Operator::Exists => value.is_some(),
+                    Operator::DoesNotExist => value.is_none(),
+                }
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absent_selector_matches_nothing_and_empty_selector_matches_everything() {
+        let labels = Labels::from([("app".into(), "web".into())]);
+        assert!(!Selector::new(None).matches(&labels));
+        let all = Selector::new(Some(&LabelSelector::default()));
+        assert!(all.matches(&labels));
+        let keys = vec!["app".to_owned()];
+        assert!(
+            all.clone()
+                .with_label_keys(Some(&keys), &labels, true)
+                .matches(&labels)
+        );
+        assert!(
+            !all.with_label_keys(Some(&keys), &labels, false)
+                .matches(&labels)
+        );
+    }
+}
