@@ -1,7 +1,7 @@
-//! The list of kinds, one file each, and lookups in it.
+//! The list of built-in kinds, and lookups in it.
 //!
-//! To add a kind: a file in `kinds/` and a line in `KINDS`. Routes, discovery, key prefixes, tables and OpenAPI
-//! follow from it.
+//! To add a kind, add a file to the folder of its API group and a line to [`KINDS`]. Routes, discovery, key prefixes, tables and
+//! OpenAPI are derived from the list.
 
 use kontiki_scheme::kind::Kind;
 
@@ -35,8 +35,7 @@ use crate::storage::{
     volume_attributes_class,
 };
 
-/// All kinds in all served versions, in the order of discovery: groups as upstream lists them, the preferred version of
-/// a group first.
+/// All kinds in all served versions, in discovery order: groups as upstream lists them, each with its preferred version first.
 pub static KINDS: &[&Kind] = &[
     &binding::KIND,
     &component_status::KIND,
@@ -108,7 +107,7 @@ pub static KINDS: &[&Kind] = &[
     &pod_metrics::KIND,
 ];
 
-/// The kinds in the versions that are stored: each resource of the store once.
+/// The storage version of each stored kind.
 pub fn stored() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().copied().filter(|kind| kind.is_stored())
 }
@@ -119,7 +118,7 @@ pub fn by_resource(id: &str) -> Option<&'static Kind> {
     stored().find(|kind| kind.plural() == plural && kind.group() == group)
 }
 
-/// The kind that a URL names.
+/// The kind for the group, version and resource of a request path.
 pub fn by_path(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
     KINDS
         .iter()
@@ -127,11 +126,12 @@ pub fn by_path(group: &str, version: &str, plural: &str) -> Option<&'static Kind
         .find(|kind| kind.plural() == plural && kind.group() == group && kind.version() == version)
 }
 
-/// The kind of `apiVersion` and `kind`.
+/// The kind for an object's `apiVersion` and `kind`.
 pub fn by_gvk(api_version: &str, kind: &str) -> Option<&'static Kind> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    let mut kinds = KINDS.iter().copied();
-    kinds.find(|known| known.kind() == kind && known.group() == group && known.version() == version)
+    KINDS.iter().copied().find(|candidate| {
+        candidate.kind() == kind && candidate.group() == group && candidate.version() == version
+    })
 }
 
 #[cfg(test)]
@@ -162,7 +162,26 @@ mod tests {
     }
 
     #[test]
-    fn a_new_object_has_the_status_that_go_gives_it() {
+    fn resource_constants_name_built_in_kinds() {
+        // Gateway API kinds are CustomResourceDefinitions, and `.internal` resources are not served.
+        let is_built_in = |name: &&str| {
+            !name.ends_with(".gateway.networking.k8s.io") && !name.ends_with(".internal")
+        };
+        let source = include_str!("../../../base/src/resources.rs");
+        let names: Vec<&str> = source
+            .split('"')
+            .skip(1)
+            .step_by(2)
+            .filter(is_built_in)
+            .collect();
+        assert!(names.contains(&kontiki_base::resources::PODS));
+        for name in names {
+            assert_eq!(by_resource(name).map(|kind| &**kind.resource()), Some(name));
+        }
+    }
+
+    #[test]
+    fn new_object_gets_upstreams_zero_status() {
         for (resource, status) in [
             ("deployments.apps", json!({})),
             ("replicasets.apps", json!({"replicas": 0})),
@@ -171,19 +190,19 @@ mod tests {
                 json!({"attached": false}),
             ),
         ] {
-            let mut made = json!({"metadata": {"name": "x"}, "status": {"replicas": 9}});
-            by_resource(resource).unwrap().prepare_create(&mut made);
-            assert_eq!(made["status"], status, "{resource}");
+            let mut object = json!({"metadata": {"name": "x"}, "status": {"replicas": 9}});
+            by_resource(resource).unwrap().prepare_create(&mut object);
+            assert_eq!(object["status"], status, "{resource}");
         }
     }
 
     #[test]
-    fn amounts_that_were_stored_more_exactly_hinder_no_update() {
+    fn non_canonical_stored_quantities_do_not_block_updates() {
         let resources = json!({"limits": {"cpu": "1u"}});
         let container = json!({"name": "a", "image": "b", "resources": resources});
         let spec = json!({"restartPolicy": "Never", "containers": [container]});
         let job = json!({"metadata": {"uid": "u"}, "spec": {"template": {"spec": spec}}});
-        for (resource, object, at) in [
+        for (resource, object, spec_pointer) in [
             ("pods", json!({"spec": spec}), "/spec"),
             ("jobs.batch", job, "/spec/template/spec"),
         ] {
@@ -191,7 +210,7 @@ mod tests {
             let old = crate::testing::created(kind, &object);
             let mut new = old.clone();
             kontiki_apimachinery::schema::check(kind.schema(), &mut new).unwrap();
-            let cpu = format!("{at}/containers/0/resources/limits/cpu");
+            let cpu = format!("{spec_pointer}/containers/0/resources/limits/cpu");
             assert_eq!(new.pointer(&cpu), Some(&json!("1m")));
             assert_eq!(kind.validate(&new, Some(&old)), [], "{resource}");
             *new.pointer_mut(&cpu).unwrap() = json!("2m");
@@ -200,13 +219,15 @@ mod tests {
     }
 
     #[test]
-    fn static_data_is_coherent() {
+    fn names_columns_and_selectable_fields_are_consistent() {
         for kind in KINDS {
             assert_eq!(kind.singular(), kind.kind().to_lowercase(), "{kind:?}");
             let empty = json!({"metadata": {"name": "x"}});
             assert_eq!(kind.row(&empty, 0).len(), kind.n_columns(), "{kind:?}");
             let fields: Vec<&str> = kind.fields(&empty).iter().map(|(name, _)| *name).collect();
-            let selectable: Vec<&str> = (kind.selectable().into_iter())
+            let selectable: Vec<&str> = kind
+                .selectable()
+                .into_iter()
                 .map(|field| kind.stored_field(field))
                 .collect();
             if kind.is_stored() {

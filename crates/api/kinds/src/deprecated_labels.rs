@@ -1,6 +1,6 @@
-//! Deprecated labels of nodes, and the warnings for their use.
+//! Deprecated node labels, and the warnings for their use.
 
-/// What to say of a label of nodes that is no longer to be used.
+/// The deprecation message for a node label, if it is deprecated.
 pub fn message(key: &str) -> Option<String> {
     let (version, instead) = match key {
         "beta.kubernetes.io/arch" => ("v1.14", "kubernetes.io/arch"),
@@ -15,7 +15,7 @@ pub fn message(key: &str) -> Option<String> {
     ))
 }
 
-/// The warning about a key at a path, if there is one.
+/// The warning for a deprecated node label used at `path`.
 pub fn warning(path: &str, key: &str) -> Option<String> {
     message(key).map(|message| format!("{path}: {message}"))
 }

@@ -21,7 +21,7 @@ pub const VERBS: &[&str] = &[
     "watch",
 ];
 
-/// What may be done with a kind's objects. Reviews are created only; a namespace's deletion is a process of its own: never in bulk, as upstream.
+/// The verbs that a kind supports. Reviews can only be created, and as upstream, namespaces cannot be deleted as a collection.
 pub fn verbs(kind: &Kind) -> Vec<&'static str> {
     if kind.review().is_some() {
         return vec!["create"];
@@ -29,26 +29,26 @@ pub fn verbs(kind: &Kind) -> Vec<&'static str> {
     if kind.is_observed() {
         return vec!["get", "list"];
     }
-    let in_bulk = !(kind.group().is_empty() && kind.plural() == "namespaces");
+    let has_delete_collection = !(kind.group().is_empty() && kind.plural() == "namespaces");
     VERBS
         .iter()
         .copied()
-        .filter(|verb| in_bulk || *verb != "deletecollection")
+        .filter(|verb| has_delete_collection || *verb != "deletecollection")
         .collect()
 }
 
 /// Group versions in the order of the kinds.
 pub fn group_versions(kinds: &Kinds) -> Vec<(&str, &str)> {
-    let mut known = Vec::new();
+    let mut group_name = Vec::new();
     for kind in kinds.iter() {
-        if !known.contains(&(kind.group(), kind.version())) {
-            known.push((kind.group(), kind.version()));
+        if !group_name.contains(&(kind.group(), kind.version())) {
+            group_name.push((kind.group(), kind.version()));
         }
     }
-    known
+    group_name
 }
 
-/// `v1`, `apps/v1`.
+/// Formats an `apiVersion`, such as `v1` or `apps/v1`.
 pub fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()
@@ -68,7 +68,7 @@ pub fn kinds_of<'a>(
         .filter(move |kind| kind.group() == group && kind.version() == version)
 }
 
-/// `/api`.
+/// The document at `/api`.
 pub fn api_versions(server_address: &str) -> Value {
     json!({
         "kind": "APIVersions",
@@ -79,14 +79,16 @@ pub fn api_versions(server_address: &str) -> Value {
     })
 }
 
-/// `/apis`.
+/// The document at `/apis`.
 pub fn api_group_list(kinds: &Kinds) -> Value {
-    let groups = named_groups(kinds).into_iter();
-    let groups: Vec<Value> = groups.map(|group| api_group(kinds, group)).collect();
+    let groups: Vec<Value> = named_groups(kinds)
+        .into_iter()
+        .map(|group| api_group(kinds, group))
+        .collect();
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
-/// `/apis/{group}`; `None` for a group that is not served.
+/// The document at `/apis/{group}`, or `None` if the group is not served.
 pub fn group(kinds: &Kinds, group: &str) -> Option<Value> {
     let is_served = !group.is_empty() && kinds.has_group(group);
     let mut document = is_served.then(|| api_group(kinds, group))?;
@@ -106,10 +108,9 @@ fn named_groups(kinds: &Kinds) -> Vec<&str> {
 }
 
 fn api_group(kinds: &Kinds, group: &str) -> Value {
-    let versions = group_versions(kinds)
+    let versions: Vec<Value> = group_versions(kinds)
         .into_iter()
-        .filter(|(known, _)| *known == group);
-    let versions: Vec<Value> = versions
+        .filter(|(group_name, _)| *group_name == group)
         .map(|(group, version)| {
             json!({"groupVersion": group_version(group, version), "version": version})
         })
@@ -117,7 +118,7 @@ fn api_group(kinds: &Kinds, group: &str) -> Value {
     json!({"name": group, "versions": versions, "preferredVersion": versions.first()})
 }
 
-/// `/api/v1`, `/apis/{group}/{version}`; `None` when not served.
+/// The document at `/api/v1` or `/apis/{group}/{version}`, or `None` if the version is not served.
 pub fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Option<Value> {
     let resources: Vec<Value> = kinds_of(kinds, group, version)
         .flat_map(resources)
@@ -168,7 +169,7 @@ fn resources(kind: &Kind) -> Vec<Value> {
     resources
 }
 
-/// Upstream's: equal for all versions that are stored as one. Clients see by it that stored objects are to be migrated.
+/// Upstream's hash of the storage version. When it changes, clients know that stored objects need a migration.
 fn storage_version_hash(kind: &Kind) -> String {
     const BYTES: usize = 8;
     let stored = kind.stored();
@@ -176,7 +177,7 @@ fn storage_version_hash(kind: &Kind) -> String {
     STANDARD.encode(&Sha256::digest(named.as_bytes())[..BYTES])
 }
 
-/// Group, version and kind of what a subresource reads and writes.
+/// The group, version and kind of a subresource's requests and responses.
 pub fn subresource_kind(kind: &Kind, subresource: Subresource) -> (&str, &str, &str) {
     match subresource {
         Subresource::Scale => ("autoscaling", "v1", "Scale"),
@@ -196,7 +197,6 @@ pub fn subresource_kind(kind: &Kind, subresource: Subresource) -> (&str, &str, &
     }
 }
 
-/// The kind of a proxy's options, which differs by what is behind it.
 fn proxy_options(kind: &Kind) -> &'static str {
     match kind.plural() {
         "pods" => "PodProxyOptions",
@@ -208,26 +208,27 @@ fn proxy_options(kind: &Kind) -> &'static str {
 /// Aggregated discovery (`apidiscovery.k8s.io/v2`) of the core group (`/api`) or of all named groups (`/apis`).
 pub fn aggregated(kinds: &Kinds, core: bool) -> Value {
     let groups: Vec<&str> = if core { vec![""] } else { named_groups(kinds) };
-    let items = groups.into_iter().map(|group| {
-        let versions = group_versions(kinds)
-            .into_iter()
-            .filter(|(known, _)| *known == group);
-        let versions: Vec<Value> = versions
-            .map(|(group, version)| {
-                let resources: Vec<Value> = kinds_of(kinds, group, version)
-                    .map(aggregated_resource)
-                    .collect();
-                json!({"version": version, "resources": resources, "freshness": "Current"})
-            })
-            .collect();
-        let metadata = if group.is_empty() {
-            json!({"creationTimestamp": null})
-        } else {
-            json!({"name": group, "creationTimestamp": null})
-        };
-        json!({"metadata": metadata, "versions": versions})
-    });
-    let items: Vec<Value> = items.collect();
+    let items: Vec<Value> = groups
+        .into_iter()
+        .map(|group| {
+            let versions: Vec<Value> = group_versions(kinds)
+                .into_iter()
+                .filter(|(group_name, _)| *group_name == group)
+                .map(|(group, version)| {
+                    let resources: Vec<Value> = kinds_of(kinds, group, version)
+                        .map(aggregated_resource)
+                        .collect();
+                    json!({"version": version, "resources": resources, "freshness": "Current"})
+                })
+                .collect();
+            let metadata = if group.is_empty() {
+                json!({"creationTimestamp": null})
+            } else {
+                json!({"name": group, "creationTimestamp": null})
+            };
+            json!({"metadata": metadata, "versions": versions})
+        })
+        .collect();
     json!({
         "kind": "APIGroupDiscoveryList",
         "apiVersion": "apidiscovery.k8s.io/v2",
@@ -269,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_is_discovered_both_ways() {
+    fn every_kind_is_in_legacy_and_aggregated_discovery() {
         let kinds = Kinds::built_in();
         let aggregated = [true, false].map(|core| aggregated(&kinds, core).to_string());
         for kind in kinds.iter() {
@@ -291,13 +292,16 @@ mod tests {
     }
 
     #[test]
-    fn versions_in_storage_are_told_by_upstreams_hashes() {
+    fn storage_version_hashes_match_upstream() {
         let kinds = Kinds::built_in();
         let hash = |group: &str, version: &str, plural: &str| {
             let list = resource_list(&kinds, group, version).unwrap();
-            let mut resources = list["resources"].as_array().unwrap().iter();
-            let found = resources.find(|resource| resource["name"] == plural);
-            found.unwrap()["storageVersionHash"].clone()
+            let value = list["resources"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|resource| resource["name"] == plural);
+            value.unwrap()["storageVersionHash"].clone()
         };
         assert_eq!(hash("", "v1", "pods"), "xPOwRZ+Yhw8=");
         assert_eq!(hash("apps", "v1", "deployments"), "8aSe+NMegvE=");
@@ -310,10 +314,13 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_listed() {
+    fn groups_are_listed_in_upstreams_order() {
         let kinds = Kinds::built_in();
         let listed = api_group_list(&kinds);
-        let listed: Vec<&str> = (listed["groups"].as_array().unwrap().iter())
+        let listed: Vec<&str> = listed["groups"]
+            .as_array()
+            .unwrap()
+            .iter()
             .map(|group| group["name"].as_str().unwrap())
             .collect();
         // The served groups, in upstream's order.
@@ -338,11 +345,11 @@ mod tests {
             "discovery.k8s.io",
             "resource.k8s.io",
             "flowcontrol.apiserver.k8s.io",
-            // Of another server there.
+            // Upstream serves this group through metrics-server.
             "metrics.k8s.io",
         ];
         order.retain(|group| kinds.has_group(group));
-        assert_eq!(listed, order, "each once");
+        assert_eq!(listed, order, "each group is listed once");
         assert_eq!(
             group(&kinds, "apps").unwrap()["preferredVersion"]["groupVersion"],
             "apps/v1"
@@ -351,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_a_group_are_listed_best_first() {
+    fn preferred_version_is_listed_first() {
         let kinds = Kinds::built_in();
         let autoscaling = group(&kinds, "autoscaling").unwrap();
         assert_eq!(autoscaling["preferredVersion"]["version"], "v2");
@@ -364,10 +371,11 @@ mod tests {
         );
         let aggregated = aggregated(&kinds, false);
         let groups = aggregated["items"].as_array().unwrap();
-        let found: Vec<&Value> = (groups.iter())
+        let value: Vec<&Value> = groups
+            .iter()
             .filter(|group| group["metadata"]["name"] == "autoscaling")
             .collect();
-        assert_eq!(found.len(), 1);
-        assert_eq!(found[0]["versions"][1]["version"], "v1");
+        assert_eq!(value.len(), 1);
+        assert_eq!(value[0]["versions"][1]["version"], "v1");
     }
 }

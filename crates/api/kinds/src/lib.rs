@@ -1,8 +1,11 @@
-//! The kinds that Kontiki serves, and everything that depends on the kind: names, schema, defaulting, validation, printer
-//! columns, discovery, OpenAPI. A kind is one file in `kinds/` and one line in `kinds::KINDS`.
+//! The built-in Kubernetes kinds: their names, defaults, validation and table columns, and the discovery and OpenAPI documents
+//! derived from them.
 //!
-//! Deliberately absent: I/O, clocks, the store. Objects are `serde_json::Value`s here; typed structs
-//! (`k8s_openapi`) live only inside defaulting and validation.
+//! Each kind is one file in the module of its API group and one line in [`KINDS`]. [`Kinds`] adds the custom resources that a
+//! cluster serves. `pod_spec` holds what all workloads share.
+//!
+//! This crate does no I/O and reads neither a clock nor the store. Objects are `serde_json::Value`s; the `k8s_openapi` types are
+//! only used internally. Validation messages and warnings match upstream's exactly.
 
 pub mod admissionregistration;
 pub mod apps;
@@ -29,5 +32,16 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
+mod validation;
+
 pub use built_in::{KINDS, by_gvk, by_path, by_resource};
 pub use served::Kinds;
+
+/// Decodes a part of an object. An absent or null part is the default.
+pub(crate) fn decode<T: serde::de::DeserializeOwned + Default>(
+    value: Option<&serde_json::Value>,
+) -> Result<T, serde_json::Error> {
+    value
+        .filter(|value| !value.is_null())
+        .map_or_else(|| Ok(T::default()), T::deserialize)
+}

@@ -1,7 +1,7 @@
 //! OpenAPI v3 documents, one for each group version. kubectl uses them for `explain`, to validate fields, and to merge lists.
 //!
-//! Made on demand and not kept: the descriptions alone are larger than all that a replica holds of the kinds. Not here:
-//! serving, hashes and caching (gateway).
+//! Documents are built on demand and not kept, because their descriptions alone outweigh all other data about the kinds. Serving,
+//! hashing and caching them is up to the HTTP layer.
 
 use serde_json::{Map, Value, json};
 
@@ -14,10 +14,10 @@ mod paths;
 mod schemas;
 mod values;
 
-/// What the documents call the server's version.
+/// The Kubernetes version that the documents report.
 pub const VERSION: &str = "v1.35.0";
 
-/// The document of one group version; without paths when nothing of it is served.
+/// The document of one group version. It has no paths if the version is not served.
 pub fn openapi_v3(kinds: &Kinds, group: &str, version: &str) -> Value {
     let mut all_paths = Map::new();
     let mut components = schemas::Components::default();
@@ -46,15 +46,17 @@ mod tests {
     use super::*;
     use crate::discovery::group_versions;
 
-    fn references(value: &Value, found: &mut Vec<String>) {
+    fn references(value: &Value, collected: &mut Vec<String>) {
         match value {
             Value::Object(fields) => {
                 if let Some(Value::String(reference)) = fields.get("$ref") {
-                    found.push(reference.clone());
+                    collected.push(reference.clone());
                 }
-                fields.values().for_each(|value| references(value, found));
+                fields
+                    .values()
+                    .for_each(|value| references(value, collected));
             }
-            Value::Array(items) => items.iter().for_each(|value| references(value, found)),
+            Value::Array(items) => items.iter().for_each(|value| references(value, collected)),
             _ => {}
         }
     }
@@ -65,10 +67,10 @@ mod tests {
         for (group, version) in group_versions(&kinds) {
             let document = openapi_v3(&kinds, group, version);
             let schemas = document["components"]["schemas"].as_object().unwrap();
-            let mut found = Vec::new();
-            references(&document, &mut found);
-            assert!(!found.is_empty());
-            for reference in found {
+            let mut collected = Vec::new();
+            references(&document, &mut collected);
+            assert!(!collected.is_empty());
+            for reference in collected {
                 let name = reference.strip_prefix("#/components/schemas/").unwrap();
                 assert!(schemas.contains_key(name), "{group}/{version}: {reference}");
             }
@@ -76,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_take_field_validation_and_name_their_kind() {
+    fn patch_operation_lists_parameters_and_gvk() {
         let document = openapi_v3(&Kinds::built_in(), "apps", "v1");
         let path = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"];
         let patch = &path["patch"];
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_within_another_groups_is_named_there_too() {
+    fn embedded_kind_of_another_group_has_its_gvk() {
         let document = openapi_v3(&Kinds::built_in(), "apps", "v1");
         let claim = &document["components"]["schemas"]["io.k8s.api.core.v1.PersistentVolumeClaim"];
         let expected = json!([{"group": "", "version": "v1", "kind": "PersistentVolumeClaim"}]);
@@ -105,19 +107,23 @@ mod tests {
     }
 
     #[test]
-    fn fields_with_a_few_texts_exist() {
+    fn every_enum_field_exists_in_a_document() {
         let kinds = Kinds::built_in();
-        let versions = group_versions(&kinds).into_iter();
-        let documents: Vec<Value> = versions
+        let documents: Vec<Value> = group_versions(&kinds)
+            .into_iter()
             .map(|(group, version)| openapi_v3(&kinds, group, version))
             .collect();
         for field in values::fields() {
             let (definition, name) = field.rsplit_once('.').unwrap();
-            let at = format!("/components/schemas/io.k8s.api.{definition}/properties/{name}");
-            let found = documents.iter().find_map(|document| document.pointer(&at));
-            let found = found.unwrap_or_else(|| panic!("no {field}"));
-            let texts = found.get("enum").or_else(|| found["items"].get("enum"));
-            assert!(texts.is_some(), "{field}");
+            let pointer = format!("/components/schemas/io.k8s.api.{definition}/properties/{name}");
+            let collected = documents
+                .iter()
+                .find_map(|document| document.pointer(&pointer))
+                .unwrap_or_else(|| panic!("no {field}"));
+            let enum_values = collected
+                .get("enum")
+                .or_else(|| collected["items"].get("enum"));
+            assert!(enum_values.is_some(), "{field}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! The set of served kinds at one point in time, both built-in and custom.
 //!
-//! The set is immutable: a request uses the same one from beginning to end. Stores provide the definitions of custom kinds
-//! (`with`); those that have not changed are not compiled again.
+//! The set is immutable, so a request sees the same one throughout. A store derives a new set from its CustomResourceDefinitions,
+//! and only those that changed are compiled again.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,14 +14,14 @@ use serde_json::Value;
 use crate::built_in;
 use crate::built_in::KINDS;
 
-/// The kinds of one moment. Cheap to clone.
+/// A snapshot of the served kinds. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Kinds(Arc<Custom>);
+pub struct Kinds(Arc<CustomKinds>);
 
-/// The kinds that users defined.
+/// The kinds of CustomResourceDefinitions.
 #[derive(Default)]
-struct Custom {
-    /// In the order of discovery.
+struct CustomKinds {
+    /// In discovery order.
     served: Vec<Kind>,
     /// The stored kind of each resource, served or not.
     by_resource: HashMap<Arc<str>, Kind>,
@@ -36,45 +36,50 @@ impl fmt::Debug for Kinds {
 }
 
 impl Kinds {
-    /// The built-in kinds alone.
+    /// Only the built-in kinds.
     pub fn built_in() -> Self {
         Self::default()
     }
 
-    /// The kinds by these definitions: (name, revision, how to read it). The same when they are the same.
+    /// The set for these definitions, each given as its name, its revision and a function that reads it. Returns the same snapshot
+    /// if no definition changed.
+    #[deprecated = "with=>with_definitions later 592900113"]
     pub fn with<'a, R: FnOnce() -> Option<Value>>(
         &self,
         definitions: impl IntoIterator<Item = (&'a str, u64, R)>,
     ) -> Self {
-        let (mut families, mut is_other) = (HashMap::new(), false);
+        let (mut families, mut has_changed) = (HashMap::new(), false);
         for (name, revision, read) in definitions {
-            let known = self.0.families.get(name);
-            let family = match known.filter(|(known, _)| *known == revision) {
+            let cached = self.0.families.get(name);
+            let family = match cached.filter(|(cached, _)| *cached == revision) {
                 Some((_, family)) => Arc::clone(family),
                 None => {
-                    is_other = true;
+                    has_changed = true;
                     let family = read().map(|object| kinds_of(&object, revision));
                     Arc::new(family.unwrap_or_default())
                 }
             };
             families.insert(name.into(), (revision, family));
         }
-        if !is_other && families.len() == self.0.families.len() {
+        if !has_changed && families.len() == self.0.families.len() {
             return self.clone();
         }
-        Self(Arc::new(Custom::of(families)))
+        Self(Arc::new(CustomKinds::new(families)))
     }
 
-    /// All kinds in all served versions, in the order of discovery: `KINDS`, then the groups of users, the preferred
-    /// version of a group first.
+    /// All kinds in all served versions, in discovery order: the built-in ones, then the custom groups, each with its preferred
+    /// version first.
     pub fn iter(&self) -> impl Iterator<Item = &Kind> {
         KINDS.iter().copied().chain(&self.0.served)
     }
 
-    /// The kinds in the versions that are stored: each resource of the store once.
+    /// The storage version of each stored kind.
     pub fn stored(&self) -> impl Iterator<Item = &Kind> {
-        let built_in = KINDS.iter().copied().filter(|kind| kind.is_stored());
-        built_in.chain(self.0.by_resource.values())
+        KINDS
+            .iter()
+            .copied()
+            .filter(|kind| kind.is_stored())
+            .chain(self.0.by_resource.values())
     }
 
     /// The stored kind of a resource id such as `pods` or `deployments.apps`.
@@ -82,7 +87,7 @@ impl Kinds {
         built_in::by_resource(id).or_else(|| self.0.by_resource.get(id))
     }
 
-    /// The kind that a URL names.
+    /// The kind for the group, version and resource of a request path.
     pub fn by_path(&self, group: &str, version: &str, plural: &str) -> Option<&Kind> {
         built_in::by_path(group, version, plural).or_else(|| {
             self.0.served.iter().find(|kind| {
@@ -91,42 +96,44 @@ impl Kinds {
         })
     }
 
-    /// The kind of `apiVersion` and `kind`.
+    /// The kind for an object's `apiVersion` and `kind`.
     pub fn by_gvk(&self, api_version: &str, kind: &str) -> Option<&Kind> {
         built_in::by_gvk(api_version, kind).or_else(|| {
-            let mut served = self.0.served.iter();
-            served.find(|known| known.kind() == kind && known.api_version() == api_version)
+            self.0
+                .served
+                .iter()
+                .find(|cached| cached.kind() == kind && cached.api_version() == api_version)
         })
     }
 
-    /// Whether anything of a group is served.
     pub fn has_group(&self, group: &str) -> bool {
         self.iter().any(|kind| kind.group() == group)
     }
 
-    /// Whether anything of a group version is served.
     pub fn has_version(&self, group: &str, version: &str) -> bool {
         self.iter()
             .any(|kind| kind.group() == group && kind.version() == version)
     }
 
-    /// Whether both are of the same moment, without a look at the kinds.
+    /// Whether both are the same snapshot. Compares pointers, not kinds.
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Custom {
-    fn of(families: HashMap<Box<str>, (u64, Arc<Family>)>) -> Self {
+impl CustomKinds {
+    fn new(families: HashMap<Box<str>, (u64, Arc<Family>)>) -> Self {
         let all = || families.values().map(|(_, family)| family);
         let mut served: Vec<Kind> = all().flat_map(|family| family.served.clone()).collect();
         served.sort_by(|a, b| {
-            (a.group().cmp(b.group()))
+            a.group()
+                .cmp(b.group())
                 .then_with(|| versions::compare(b.version(), a.version()))
                 .then_with(|| a.plural().cmp(b.plural()))
         });
-        let stored = all().filter_map(|family| family.stored.clone());
-        let by_resource = stored.map(|kind| (Arc::clone(kind.resource()), kind));
+        let by_resource = all()
+            .filter_map(|family| family.stored.clone())
+            .map(|kind| (Arc::clone(kind.resource()), kind));
         Self {
             by_resource: by_resource.collect(),
             served,
@@ -156,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_come_and_go_with_their_definitions() {
+    fn custom_kinds_follow_their_definitions() {
         let (a, b) = (
             definition("as.x.example.com", &["v1", "v2"]),
             definition("bs.x.example.com", &["v1beta1"]),
@@ -165,13 +172,14 @@ mod tests {
             let value = value.clone();
             move || Some(value)
         };
-        let none = Kinds::built_in();
-        let both = none.with([
+        let empty = Kinds::built_in();
+        let both = empty.with([
             ("as.x.example.com", 3, read(&a)),
             ("bs.x.example.com", 4, read(&b)),
         ]);
-        let custom = both.iter().filter(|kind| kind.definition().is_some());
-        let custom: Vec<String> = custom
+        let custom: Vec<String> = both
+            .iter()
+            .filter(|kind| kind.definition().is_some())
             .map(|kind| format!("{}/{}", kind.api_version(), kind.plural()))
             .collect();
         assert_eq!(
@@ -189,7 +197,8 @@ mod tests {
             "v1"
         );
 
-        let unread = || -> Option<Value> { panic!("known already") };
+        let unread =
+            || -> Option<Value> { panic!("an unchanged definition must not be read again") };
         let same = both.with([
             ("as.x.example.com", 3, unread),
             ("bs.x.example.com", 4, unread),
@@ -197,11 +206,11 @@ mod tests {
         assert!(same.is_same(&both));
         let one = both.with([("as.x.example.com", 3, unread)]);
         assert!(!one.is_same(&both) && one.by_resource("bs.x.example.com").is_none());
-        let before = both.by_path("x.example.com", "v1", "as").unwrap();
+        let previous = both.by_path("x.example.com", "v1", "as").unwrap();
         assert!(
             one.by_path("x.example.com", "v1", "as")
                 .unwrap()
-                .is_same(before)
+                .is_same(previous)
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What the tests of kinds share: tables of changes to a valid object, each with the text of the first broken rule.
+//! Helpers for the tests of kinds: tables of changes to a valid object, each with the first error that it causes.
 
 use std::sync::Arc;
 
@@ -7,12 +7,11 @@ use kontiki_scheme::admission::{Admission, Objects, Requester};
 use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
-/// The texts of broken rules.
 pub fn texts(errors: &[FieldError]) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// `object` on its way through a create, before validation.
+/// `object` after defaulting and `prepare_create`, as validation sees it.
 pub fn created(kind: &Kind, object: &Value) -> Value {
     let mut object = object.clone();
     if object["metadata"].is_null() {
@@ -34,15 +33,15 @@ pub fn created(kind: &Kind, object: &Value) -> Value {
 pub fn with(object: &Value, pointer: &str, value: &Value) -> Value {
     let mut object = object.clone();
     let (parent, field) = pointer.rsplit_once('/').unwrap();
-    let mut at = &mut object;
+    let mut current = &mut object;
     for step in parent.split('/').skip(1) {
         let step = step.replace("~1", "/");
-        at = match at {
+        current = match current {
             Value::Array(items) => &mut items[step.parse::<usize>().unwrap()],
             other => &mut other[step],
         };
     }
-    match at {
+    match current {
         Value::Array(items) => items[field.parse::<usize>().unwrap()] = value.clone(),
         Value::Object(fields) if value.is_null() => drop(fields.remove(field)),
         other => other[field.replace("~1", "/")] = value.clone(),
@@ -50,24 +49,24 @@ pub fn with(object: &Value, pointer: &str, value: &Value) -> Value {
     object
 }
 
-/// A change at a pointer and the text of the first rule that it breaks, empty for none.
+/// A JSON pointer, its new value, and the first expected error, or `""` for none.
 pub type Case<'a> = (&'a str, Value, &'a str);
 
-fn first(errors: &[FieldError]) -> String {
+pub fn first_error(errors: &[FieldError]) -> String {
     errors.first().map(ToString::to_string).unwrap_or_default()
 }
 
-/// Creates of `valid`, changed, break these rules.
+/// Asserts that `valid` can be created, and the first error of creating it with each change.
 pub fn check_creates(kind: &Kind, valid: &Value, cases: &[Case<'_>]) {
     assert_eq!(texts(&kind.validate(&created(kind, valid), None)), [""; 0]);
     for (pointer, value, expected) in cases {
         let object = created(kind, &with(valid, pointer, value));
         let errors = kind.validate(&object, None);
-        assert_eq!(first(&errors), *expected, "{pointer} {value}");
+        assert_eq!(first_error(&errors), *expected, "{pointer} {value}");
     }
 }
 
-/// Updates from `old`, changed, break these rules.
+/// Asserts the first error of updating `old` with each change.
 pub fn check_updates(kind: &Kind, old: &Value, cases: &[Case<'_>]) {
     let old = created(kind, old);
     for (pointer, value, expected) in cases {
@@ -75,25 +74,25 @@ pub fn check_updates(kind: &Kind, old: &Value, cases: &[Case<'_>]) {
         kind.default(&mut new);
         kind.prepare_update(&mut new, &old);
         let errors = kind.validate(&new, Some(&old));
-        assert_eq!(first(&errors), *expected, "{pointer} {value}");
+        assert_eq!(first_error(&errors), *expected, "{pointer} {value}");
     }
 }
 
-/// Status updates from `old`, changed, break these rules.
+/// Asserts the first error of updating the status of `old` with each change.
 pub fn check_statuses(kind: &Kind, old: &Value, cases: &[Case<'_>]) {
     let old = created(kind, old);
     for (pointer, value, expected) in cases {
         let mut new = with(&old, pointer, value);
         kind.prepare_status(&mut new, &old);
         let errors = kind.validate_status(&new, &old);
-        assert_eq!(first(&errors), *expected, "{pointer} {value}");
+        assert_eq!(first_error(&errors), *expected, "{pointer} {value}");
     }
 }
 
 /// Objects for admission hooks to look up.
-pub(crate) struct Given(Vec<(&'static str, Vec<Arc<Value>>)>);
+pub(crate) struct FakeObjects(Vec<(&'static str, Vec<Arc<Value>>)>);
 
-impl Given {
+impl FakeObjects {
     pub(crate) fn new(objects: Vec<(&'static str, Vec<Value>)>) -> Self {
         let shared = |objects: Vec<Value>| objects.into_iter().map(Arc::new).collect();
         let all = objects.into_iter();
@@ -113,17 +112,19 @@ impl Given {
     }
 }
 
-impl Objects for Given {
+impl Objects for FakeObjects {
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        let mut list = self.list(resource).into_iter();
-        list.find(|object| {
+        self.list(resource).into_iter().find(|object| {
             let meta = kontiki_apimachinery::meta::Meta::of(object);
             meta.name() == name && meta.namespace() == namespace
         })
     }
 
     fn list(&self, resource: &str) -> Vec<Arc<Value>> {
-        let lists = self.0.iter().filter(|(known, _)| *known == resource);
-        lists.flat_map(|(_, list)| list.clone()).collect()
+        self.0
+            .iter()
+            .filter(|(candidate, _)| *candidate == resource)
+            .flat_map(|(_, list)| list.clone())
+            .collect()
     }
 }

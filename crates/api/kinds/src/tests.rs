@@ -1,4 +1,4 @@
-//! Tests of the generic machinery on the built-in kinds, which the crates below this one do not know.
+//! Tests that run the generic code of `kontiki_scheme` and `kontiki_apimachinery` on the built-in kinds, which those crates lack.
 
 mod custom_managed_fields;
 mod deletion;

@@ -1,43 +1,41 @@
 //! Audit policies (`audit.k8s.io/v1` Policy): how much is recorded of which request, and at which stages.
 //!
-//! Pure: reads a policy, says what is wrong with it, and decides. Not here: events and where they are written
-//! (apiserver).
+//! Parses and validates a policy, and evaluates it for a request. The API server builds and writes the events.
 
-mod check;
+mod validate;
 
 use kontiki_apimachinery::request_info::{RequestInfo, Resource, path_matches};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// How much is recorded.
+/// How much of a request is recorded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Level {
-    /// Nothing.
     #[default]
     None,
-    /// Who, what, when and how it ended.
+    /// The user, verb, resource, timestamps and response status.
     Metadata,
-    /// The body of the request as well.
+    /// Metadata and the request body.
     Request,
-    /// The answer as well.
+    /// Metadata, the request body and the response body.
     RequestResponse,
 }
 
-/// When something is recorded.
+/// The point in the handling of a request at which an event is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub enum Stage {
-    /// Before anything is decided.
+    /// Before the request is handled.
     RequestReceived,
-    /// The answer begins; only of long-running requests.
+    /// The response headers were sent. Only for long-running requests.
     ResponseStarted,
-    /// The answer has been made.
+    /// The response is complete.
     ResponseComplete,
-    /// Serving it failed in a way that it must not.
+    /// The handler panicked.
     Panic,
 }
 
 impl Level {
-    /// As events spell it.
+    /// The name used in audit events.
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "None",
@@ -49,7 +47,7 @@ impl Level {
 }
 
 impl Stage {
-    /// As events spell it.
+    /// The name used in audit events.
     pub const fn name(self) -> &'static str {
         match self {
             Self::RequestReceived => "RequestReceived",
@@ -60,7 +58,6 @@ impl Stage {
     }
 }
 
-/// A policy.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
@@ -68,7 +65,7 @@ pub struct Policy {
     api_version: String,
     #[serde(default, rename = "metadata")]
     _metadata: Value,
-    /// The first that matches a request decides.
+    /// The first rule that matches a request applies.
     #[serde(default)]
     rules: Vec<Rule>,
     #[serde(default)]
@@ -77,7 +74,7 @@ pub struct Policy {
     omit_managed_fields: bool,
 }
 
-/// What is recorded of requests that match all that a rule names.
+/// The audit level of the requests that match every non-empty field of the rule.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Rule {
@@ -112,28 +109,28 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// What a policy says of one request.
+/// The audit settings for one request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// How much is recorded.
     pub level: Level,
     omitted: [bool; 4],
-    /// Recorded objects go without `metadata.managedFields`.
+    /// Whether `metadata.managedFields` is omitted from recorded objects.
     pub omit_managed_fields: bool,
 }
 
 impl Decision {
-    /// Whether something is recorded at a stage.
+    /// Whether an event is recorded at `stage`.
     pub fn records(&self, stage: Stage) -> bool {
         self.level > Level::None && !self.omitted[stage as usize]
     }
 }
 
 impl Policy {
-    /// Reads a policy from its JSON tree; the error names what is wrong, on one line.
+    /// Decodes and validates a policy. The error is a single line.
+    #[deprecated = "read=>from_json later 592900118"]
     pub fn read(tree: Value) -> Result<Self, String> {
         let policy: Self = serde_json::from_value(tree).map_err(|error| error.to_string())?;
-        let errors = check::policy(&policy);
+        let errors = validate::policy(&policy);
         if errors.is_empty() {
             return Ok(policy);
         }
@@ -141,12 +138,11 @@ impl Policy {
         Err(errors.join("; "))
     }
 
-    /// What is recorded of a request.
     pub fn decide(&self, request: &RequestInfo<'_>) -> Decision {
         let rule = self.rules.iter().find(|rule| rule.matches(request));
-        let of_rule = rule.map_or(&[] as &[Stage], |rule| &rule.omit_stages);
+        let rule_stages = rule.map_or(&[] as &[Stage], |rule| &rule.omit_stages);
         let mut omitted = [false; 4];
-        for stage in self.omit_stages.iter().chain(of_rule) {
+        for stage in self.omit_stages.iter().chain(rule_stages) {
             omitted[*stage as usize] = true;
         }
         Decision {
@@ -163,7 +159,8 @@ impl Rule {
     fn matches(&self, request: &RequestInfo<'_>) -> bool {
         let subject = request.subject;
         let is_user = |name: &String| subject.is_some_and(|subject| subject.name == name);
-        let is_member = |group: &String| subject.is_some_and(|it| it.groups.contains(group));
+        let is_member =
+            |group: &String| subject.is_some_and(|subject| subject.groups.contains(group));
         if !(self.users.is_empty() || self.users.iter().any(is_user))
             || !(self.user_groups.is_empty() || self.user_groups.iter().any(is_member))
             || !(self.verbs.is_empty() || self.verbs.iter().any(|verb| verb == request.verb))
@@ -184,7 +181,7 @@ impl Rule {
 
     fn matches_resource(&self, resource: &Resource<'_>) -> bool {
         let mut namespaces = self.namespaces.iter();
-        if !self.namespaces.is_empty() && !namespaces.any(|known| known == resource.namespace) {
+        if !self.namespaces.is_empty() && !namespaces.any(|pattern| pattern == resource.namespace) {
             return false;
         }
         self.resources.is_empty() || self.resources.iter().any(|group| group.matches(resource))
@@ -197,23 +194,24 @@ impl GroupResources {
             return false;
         }
         let mut names = self.resource_names.iter();
-        let named = self.resource_names.is_empty() || names.any(|name| name == resource.name);
+        let name_matches =
+            self.resource_names.is_empty() || names.any(|name| name == resource.name);
         self.resources.is_empty()
-            || named
+            || name_matches
                 && self
                     .resources
                     .iter()
-                    .any(|known| resource_matches(known, resource))
+                    .any(|pattern| resource_matches(pattern, resource))
     }
 }
 
-fn resource_matches(known: &str, resource: &Resource<'_>) -> bool {
-    match known.split_once('/') {
-        None => known == "*" || (resource.subresource.is_empty() && known == resource.resource),
+fn resource_matches(pattern: &str, resource: &Resource<'_>) -> bool {
+    match pattern.split_once('/') {
+        None => pattern == "*" || (resource.subresource.is_empty() && pattern == resource.resource),
         Some(("*", subresource)) => {
             !resource.subresource.is_empty() && subresource == resource.subresource
         }
-        // `pods/*` holds for pods themselves, too, as upstream.
+        // As upstream, `pods/*` also matches `pods` itself.
         Some((plural, "*")) => plural == resource.resource,
         Some((plural, subresource)) => {
             plural == resource.resource && subresource == resource.subresource

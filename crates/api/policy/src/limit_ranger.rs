@@ -1,50 +1,53 @@
-//! The effects of LimitRanges on pods and claims: defaults for containers, and limits (upstream plugin `LimitRanger`).
+//! Applies LimitRanges to pods and claims: container defaults, and minimum and maximum checks (upstream plugin `LimitRanger`).
 //!
-//! Pure: the ranges of a namespace and an object in. The defaults of a range itself are its kind's.
+//! The defaults and validation of a LimitRange itself are in `kontiki_kinds`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use k8s_openapi::api::core::v1::{
-    Container, LimitRange, LimitRangeItem, PersistentVolumeClaim, Pod, PodSpec,
+    Container, LimitRange, LimitRangeItem, PodSpec, VolumeResourceRequirements,
 };
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::MAX_ERRORS;
-use kontiki_apimachinery::json::{Fields, each, ensure, into_object, list, typed};
+use kontiki_apimachinery::json::{Fields, each, ensure, into_object, list};
 use kontiki_apimachinery::pod::totals;
 use kontiki_apimachinery::pod::totals::{Amounts, amounts};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::size::Size;
 use serde_json::Value;
 
+use crate::decode;
+
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 const CONTAINER: &str = "Container";
 const POD: &str = "Pod";
 const CLAIM: &str = "PersistentVolumeClaim";
 
-/// Violations that are reported for one object.
+/// The most violations reported for one object.
 const MAX_VIOLATIONS: usize = 100;
 /// Bytes of JSON around a name and its amount: four quotes, a colon and a comma.
 const ENTRY_BYTES: usize = 6;
 
-/// The most that `set_defaults` adds to a pod. Each container gets a copy of each default.
+/// An upper bound on what [`set_defaults`] adds to a pod. Each container gets a copy of each default.
 pub fn size_of_defaults(pod: &Value, range: &LimitRange) -> Size {
-    let n_containers =
+    let container_count =
         list(pod, "/spec/containers").len() + list(pod, "/spec/initContainers").len();
-    let bytes: usize = (items(range, CONTAINER).into_iter())
+    let bytes: usize = items(range, CONTAINER)
+        .into_iter()
         .flat_map(|item| item.default_request.iter().chain(&item.default))
         .flatten()
         .map(|(name, amount)| name.len() + amount.0.len() + ENTRY_BYTES)
         .sum();
-    Size::flat(bytes.saturating_mul(n_containers))
+    Size::flat(bytes.saturating_mul(container_count))
 }
 
-/// Gives a pod's containers the defaults of one range, and notes that in an annotation.
+/// Sets the range's default requests and limits in a pod's containers, and records that in an annotation.
 pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
     let items = items(range, CONTAINER);
-    let defaults = |side: fn(&LimitRangeItem) -> Option<&BTreeMap<String, Text>>| -> Fields {
+    let defaults = |side: fn(&LimitRangeItem) -> Option<&BTreeMap<String, RawQuantity>>| -> Fields {
         let amounts = items.iter().filter_map(|item| side(item)).flatten();
-        let text = |amount: &Text| Value::from(amount.0.as_str());
+        let text = |amount: &RawQuantity| Value::from(amount.0.as_str());
         amounts
             .map(|(name, amount)| (name.clone(), text(amount)))
             .collect()
@@ -58,14 +61,17 @@ pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
         ("initContainers", "init container"),
     ] {
         for container in each(spec, field) {
-            let name = container.get("name").and_then(Value::as_str);
-            let name = name.unwrap_or_default().to_owned();
+            let name = container
+                .get("name")
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+                .to_owned();
             if requests.is_empty() && limits.is_empty() {
                 continue;
             }
             let resources = ensure(container, "resources");
-            for (side, given) in [("requests", &requests), ("limits", &limits)] {
-                let set = fill_in(resources, side, given);
+            for (side, defaults) in [("requests", &requests), ("limits", &limits)] {
+                let set = add_missing(resources, side, defaults);
                 if !set.is_empty() {
                     let side = side.trim_end_matches('s');
                     notes.push(format!("{} {side} for {noun} {name}", set.join(", ")));
@@ -80,14 +86,14 @@ pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
     }
 }
 
-/// Sets what is missing; answers the names, sorted.
-fn fill_in(resources: &mut Fields, side: &str, given: &Fields) -> Vec<String> {
-    if given.is_empty() {
+/// Adds the missing `defaults` to `requests` or `limits`, and returns their sorted names.
+fn add_missing(resources: &mut Fields, side: &str, defaults: &Fields) -> Vec<String> {
+    if defaults.is_empty() {
         return Vec::new();
     }
     let amounts = ensure(resources, side);
     let mut set = BTreeSet::new();
-    for (name, amount) in given {
+    for (name, amount) in defaults {
         if !amounts.contains_key(name) {
             amounts.insert(name.clone(), amount.clone());
             set.insert(name.clone());
@@ -101,86 +107,87 @@ fn items<'a>(range: &'a LimitRange, kind: &str) -> Vec<&'a LimitRangeItem> {
     items.filter(|item| item.type_ == kind).collect()
 }
 
-/// What of a pod is out of a range's bounds.
+/// Checks a pod against a range. The error is upstream's message.
 pub fn check_pod(pod: &Value, range: &LimitRange) -> Result<(), String> {
-    let pod: Pod = typed(Some(pod));
-    let Some(spec) = &pod.spec else { return Ok(()) };
-    let mut bounds = Bounds::default();
+    let spec: Option<PodSpec> =
+        decode(pod.get("spec")).map_err(|error| format!("failed to decode spec: {error}"))?;
+    let Some(spec) = &spec else { return Ok(()) };
+    let mut violations = Violations::default();
     for item in range.spec.iter().flat_map(|spec| &spec.limits) {
         match item.type_.as_str() {
             CONTAINER => {
                 let init = spec.init_containers.iter().flatten();
                 for container in spec.containers.iter().chain(init) {
-                    let (requests, limits) = asked(container);
-                    bounds.check(item, &requests, &limits);
+                    let (requests, limits) = container_resources(container);
+                    violations.check(item, &requests, &limits);
                 }
             }
             POD => {
-                let (requests, limits) = asked_as_a_whole(spec);
-                bounds.check(item, &requests, &limits);
+                let (requests, limits) = pod_resources(spec);
+                violations.check(item, &requests, &limits);
             }
             _ => {}
         }
     }
-    bounds.finish()
+    violations.finish()
 }
 
-/// What of a claim is out of a range's bounds.
+/// Checks a claim against a range. The error is upstream's message.
 pub fn check_claim(claim: &Value, range: &LimitRange) -> Result<(), String> {
-    let claim: PersistentVolumeClaim = typed(Some(claim));
-    let resources = claim.spec.and_then(|spec| spec.resources);
-    let requests = amounts(resources.as_ref().and_then(|it| it.requests.as_ref()));
-    let mut bounds = Bounds::default();
+    let resources: VolumeResourceRequirements = decode(claim.pointer("/spec/resources"))
+        .map_err(|error| format!("failed to decode spec.resources: {error}"))?;
+    let requests = amounts(resources.requests.as_ref());
+    let mut violations = Violations::default();
     for item in items(range, CLAIM) {
-        // A claim's limits mean nothing.
+        // Only the requests of a claim are checked; its limits have no effect.
         for (name, min) in amounts(item.min.as_ref()) {
-            bounds.min(CLAIM, &name, min, requests.get(&name), None);
+            violations.min(CLAIM, &name, min, requests.get(&name), None);
         }
         for (name, max) in amounts(item.max.as_ref()) {
             let Some(request) = requests.get(&name) else {
-                bounds.refuse(format!(
+                violations.report(format!(
                     "maximum {name} usage per {CLAIM} is {max}.  No request is specified"
                 ));
                 continue;
             };
-            bounds.above(CLAIM, &name, max, *request, "request");
+            violations.check_not_above(CLAIM, &name, max, *request, "request");
         }
     }
-    bounds.finish()
+    violations.finish()
 }
 
-fn asked(container: &Container) -> (Amounts, Amounts) {
+fn container_resources(container: &Container) -> (Amounts, Amounts) {
     let resources = container.resources.as_ref();
     (
-        amounts(resources.and_then(|it| it.requests.as_ref())),
-        amounts(resources.and_then(|it| it.limits.as_ref())),
+        amounts(resources.and_then(|resources| resources.requests.as_ref())),
+        amounts(resources.and_then(|resources| resources.limits.as_ref())),
     )
 }
 
-fn asked_as_a_whole(spec: &PodSpec) -> (Amounts, Amounts) {
+fn pod_resources(spec: &PodSpec) -> (Amounts, Amounts) {
     (
-        totals::of(spec, |it| it.requests.as_ref()),
-        totals::of(spec, |it| it.limits.as_ref()),
+        totals::of(spec, |resources| resources.requests.as_ref()),
+        totals::of(spec, |resources| resources.limits.as_ref()),
     )
 }
 
-/// What is out of bounds, in upstream's words.
+/// Collects violations of a range, with upstream's messages.
 #[derive(Default)]
-struct Bounds {
+struct Violations {
     violations: Vec<String>,
-    /// Violations including repeated ones.
-    n_found: usize,
+    /// The number of violations, including duplicates.
+    total_count: usize,
 }
 
-impl Bounds {
-    fn refuse(&mut self, why: String) {
-        self.n_found += 1;
-        if self.violations.len() < MAX_VIOLATIONS && !self.violations.contains(&why) {
-            self.violations.push(why);
+impl Violations {
+    fn report(&mut self, message: String) {
+        self.total_count += 1;
+        if self.violations.len() < MAX_VIOLATIONS && !self.violations.contains(&message) {
+            self.violations.push(message);
         }
     }
 
-    /// As Go prints an aggregate of errors: each once.
+    /// Formats the distinct violations like upstream's aggregate error.
     fn finish(self) -> Result<(), String> {
         match self.violations.as_slice() {
             [] => Ok(()),
@@ -190,7 +197,7 @@ impl Bounds {
     }
 
     fn check(&mut self, item: &LimitRangeItem, requests: &Amounts, limits: &Amounts) {
-        if self.n_found >= MAX_ERRORS {
+        if self.total_count >= MAX_ERRORS {
             return;
         }
         let kind = item.type_.as_str();
@@ -215,12 +222,12 @@ impl Bounds {
     ) {
         let bound = format!("minimum {name} usage per {kind} is {min}");
         match (request, limit) {
-            (None, _) => self.refuse(format!("{bound}.  No request is specified")),
+            (None, _) => self.report(format!("{bound}.  No request is specified")),
             (Some(request), _) if *request < min => {
-                self.refuse(format!("{bound}, but request is {request}"));
+                self.report(format!("{bound}, but request is {request}"));
             }
             (_, Some(limit)) if *limit < min => {
-                self.refuse(format!("{bound}, but limit is {limit}"));
+                self.report(format!("{bound}, but limit is {limit}"));
             }
             _ => {}
         }
@@ -236,17 +243,17 @@ impl Bounds {
     ) {
         let Some(limit) = limit else {
             let bound = format!("maximum {name} usage per {kind} is {max}");
-            return self.refuse(format!("{bound}.  No limit is specified"));
+            return self.report(format!("{bound}.  No limit is specified"));
         };
-        if self.above(kind, name, max, *limit, "limit") {
+        if self.check_not_above(kind, name, max, *limit, "limit") {
             return;
         }
         if let Some(request) = request {
-            self.above(kind, name, max, *request, "request");
+            self.check_not_above(kind, name, max, *request, "request");
         }
     }
 
-    fn above(
+    fn check_not_above(
         &mut self,
         kind: &str,
         name: &str,
@@ -256,7 +263,7 @@ impl Bounds {
     ) -> bool {
         let is_above = amount > max;
         if is_above {
-            self.refuse(format!(
+            self.report(format!(
                 "maximum {name} usage per {kind} is {max}, but {side} is {amount}"
             ));
         }
@@ -272,18 +279,19 @@ impl Bounds {
         limit: Option<&Quantity>,
     ) {
         let bound = format!("{name} max limit to request ratio per {kind} is {ratio}");
-        let present = |amount: Option<&Quantity>| amount.filter(|it| it.sign() != 0).copied();
+        let present =
+            |amount: Option<&Quantity>| amount.filter(|amount| amount.sign() != 0).copied();
         let Some(request) = present(request) else {
-            let why = "but no request is specified or request is 0";
-            return self.refuse(format!("{bound}, {why}"));
+            let message = "but no request is specified or request is 0";
+            return self.report(format!("{bound}, {message}"));
         };
         let Some(limit) = present(limit) else {
-            let why = "but no limit is specified or limit is 0";
-            return self.refuse(format!("{bound}, {why}"));
+            let message = "but no limit is specified or limit is 0";
+            return self.report(format!("{bound}, {message}"));
         };
         let provided = limit.milli_value() as f64 / request.milli_value() as f64;
         if provided * 1000.0 > ratio.milli_value() as f64 {
-            self.refuse(format!("{bound}, but provided ratio is {provided:.6}"));
+            self.report(format!("{bound}, but provided ratio is {provided:.6}"));
         }
     }
 }
@@ -304,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_get_what_they_leave_out() {
+    fn containers_get_missing_defaults() {
         let range = range(
             json!({"type": "Container", "default": {"cpu": "2", "memory": "1Gi"},
             "defaultRequest": {"cpu": "1"}}),
@@ -315,7 +323,7 @@ mod tests {
                 "requests": {"cpu": "1m"}, "limits": {"cpu": "1", "memory": "1"}}}],
         }});
         set_defaults(&mut pod, &range);
-        let resources = |at: &str| pod.pointer(at).unwrap().clone();
+        let resources = |pointer: &str| pod.pointer(pointer).unwrap().clone();
         assert_eq!(
             resources("/spec/containers/0/resources"),
             json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2", "memory": "1Gi"}})
@@ -332,9 +340,21 @@ mod tests {
     }
 
     #[test]
+    fn undecodable_objects_are_denied() {
+        let range = range(json!({"type": "Container", "max": {"cpu": "1"}}));
+        let pod = json!({"spec": {"containers": "a"}});
+        assert!(
+            check_pod(&pod, &range)
+                .unwrap_err()
+                .starts_with("failed to decode spec: ")
+        );
+        assert!(check_claim(&json!({"spec": {"resources": 1}}), &range).is_err());
+    }
+
+    #[test]
     fn a_range_without_defaults_changes_nothing() {
         let mut pod = pod(json!({"cpu": "1"}), json!({}));
-        let before = pod.clone();
+        let previous = pod.clone();
         set_defaults(
             &mut pod,
             &range(json!({"type": "Container", "max": {"cpu": "1"}})),
@@ -343,11 +363,11 @@ mod tests {
             &mut pod,
             &range(json!({"type": "Pod", "max": {"cpu": "1"}})),
         );
-        assert_eq!(pod, before);
+        assert_eq!(pod, previous);
     }
 
     #[test]
-    fn bounds_are_told_in_upstreams_words() {
+    fn violation_messages_match_upstream() {
         for (item, requests, limits, expected) in [
             (
                 json!({"type": "Container", "min": {"cpu": "100m"}}),
@@ -417,13 +437,13 @@ mod tests {
                 "",
             ),
         ] {
-            let told = check_pod(&pod(requests, limits), &range(item.clone()));
-            assert_eq!(told.err().unwrap_or_default(), expected, "{item}");
+            let result = check_pod(&pod(requests, limits), &range(item.clone()));
+            assert_eq!(result.err().unwrap_or_default(), expected, "{item}");
         }
     }
 
     #[test]
-    fn claims_are_bound_by_their_requests() {
+    fn claim_requests_are_checked() {
         let claim =
             |storage: &str| json!({"spec": {"resources": {"requests": {"storage": storage}}}});
         let range = range(
@@ -445,10 +465,10 @@ mod tests {
                 expected
             );
         }
-        let told = check_claim(&json!({}), &range).unwrap_err();
+        let result = check_claim(&json!({}), &range).unwrap_err();
         assert!(
-            told.starts_with("[minimum storage") && told.contains("No request"),
-            "{told}"
+            result.starts_with("[minimum storage") && result.contains("No request"),
+            "{result}"
         );
     }
 }

@@ -1,7 +1,7 @@
-//! The Pod Security Standards: the checks of their levels, by version, as the labels of a namespace select them.
+//! The Pod Security Standards: the checks of each level and version, and the namespace labels that select them.
 //!
-//! Pure: labels in, a policy out; a pod in, what is wrong with it out. When it is asked is admission's to say
-//! (apiserver). The checks are upstream's `pod-security-admission/policy`, with their ids and words.
+//! The checks, their ids and their messages follow upstream's `pod-security-admission/policy`. The API server's admission plugin
+//! decides when to evaluate them.
 
 mod baseline;
 mod restricted;
@@ -14,49 +14,46 @@ use k8s_openapi::api::core::v1::PodSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use serde_json::Value;
 
-/// The newest minor version that checks changed in; later ones are the same.
+/// The latest minor version in which a check changed. Later versions behave the same.
 const NEWEST_MINOR: u32 = 35;
 const PREFIX: &str = "pod-security.kubernetes.io/";
 
-/// How much a pod may do, from everything to little.
+/// A Pod Security level, ordered from least to most restrictive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Everything.
+    /// Unrestricted.
     #[default]
     Privileged,
-    /// Nothing that is known to give away the node.
+    /// Prevents known privilege escalations.
     Baseline,
-    /// What a hardened pod needs.
+    /// Also requires pod hardening best practices.
     Restricted,
 }
 
-/// Which version's checks hold.
+/// The Kubernetes version whose checks apply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Version {
-    /// The newest.
     #[default]
     Latest,
-    /// Those of `v1.N`.
+    /// `v1.N`.
     Minor(u32),
 }
 
 /// A level at a version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Standard {
-    /// Level.
     pub level: Level,
-    /// Version.
     pub version: Version,
 }
 
-/// What a namespace asks for.
+/// The standard of each mode that a namespace's labels select.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Pods against it are refused.
+    /// Violating pods are rejected.
     pub enforce: Standard,
-    /// Pods against it are noted in the audit log.
+    /// Violations are recorded in the audit log.
     pub audit: Standard,
-    /// Of pods against it the client is warned.
+    /// Violations are returned to the client as warnings.
     pub warn: Standard,
 }
 
@@ -105,15 +102,16 @@ impl fmt::Display for Standard {
 }
 
 impl Policy {
-    /// The policy that a namespace's labels ask for, and what is wrong with them. What cannot be read enforces the
-    /// strictest, and neither warns nor is noted.
+    /// Parses a namespace's labels, and returns the errors of invalid ones. An invalid level counts as `restricted` for `enforce`,
+    /// and as `privileged` for `audit` and `warn`.
+    #[deprecated = "of_labels=>from_labels later 592900120"]
     pub fn of_labels(namespace: &Value) -> (Self, Vec<FieldError>) {
         let (mut policy, mut errors) = (Self::default(), Vec::new());
         let label = |name: &str| {
             let labels = namespace.pointer("/metadata/labels")?;
             labels.get(format!("{PREFIX}{name}"))?.as_str()
         };
-        let mut refuse = |name: &str, value: &str, detail: &str| {
+        let mut reject = |name: &str, value: &str, detail: &str| {
             let field = format!("metadata.labels[{PREFIX}{name}]");
             errors.push(FieldError::invalid(field, value, detail));
         };
@@ -126,7 +124,7 @@ impl Policy {
             if let Some(text) = label(mode) {
                 let level = Level::parse(text);
                 if level.is_none() {
-                    refuse(
+                    reject(
                         mode,
                         text,
                         "must be one of privileged, baseline, restricted",
@@ -139,12 +137,12 @@ impl Policy {
             if let Some(text) = label(&version) {
                 let parsed = Version::parse(text);
                 if parsed.is_none() {
-                    refuse(&version, text, "must be \"latest\" or \"v1.x\"");
+                    reject(&version, text, "must be \"latest\" or \"v1.x\"");
                 }
                 standard.version = parsed.unwrap_or_default();
             }
         }
-        // Who enforces something is warned about it as well, unless he says otherwise.
+        // `warn` defaults to the enforced standard.
         if enforces && label("warn").is_none() && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
             if label("warn-version").is_none() {
@@ -163,63 +161,66 @@ impl Policy {
     }
 }
 
-/// What checks look at.
+/// The parts of a pod or pod template that the checks read.
+#[deprecated = "Checked=>PodView later 592900119"]
 pub struct Checked<'a> {
-    /// `metadata.annotations`.
     pub annotations: &'a BTreeMap<String, String>,
-    /// `spec`.
     pub spec: &'a PodSpec,
 }
 
-/// What a check finds wrong.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Violation {
     reason: String,
     detail: String,
 }
 
-/// All that is wrong with a pod.
+/// The failed checks of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violations(Vec<Violation>);
 
 impl Violations {
-    /// In short: what to count alike pods by.
+    /// The short reasons, by which pods with the same violations are grouped.
     pub fn reasons(&self) -> String {
-        let reasons: Vec<&str> = self.0.iter().map(|it| it.reason.as_str()).collect();
+        let reasons: Vec<&str> = self
+            .0
+            .iter()
+            .map(|violation| violation.reason.as_str())
+            .collect();
         reasons.join(", ")
     }
 
-    /// At length.
+    /// The reasons with their details.
     pub fn details(&self) -> String {
-        let told = self
+        let details = self
             .0
             .iter()
-            .map(|it| format!("{} ({})", it.reason, it.detail));
-        told.collect::<Vec<_>>().join(", ")
+            .map(|violation| format!("{} ({})", violation.reason, violation.detail));
+        details.collect::<Vec<_>>().join(", ")
     }
 }
 
-type CheckPod = fn(&Checked<'_>) -> Option<Violation>;
+type CheckFn = fn(&Checked<'_>) -> Option<Violation>;
 
-/// A check and how it changed.
+/// A check, with its implementation for each range of versions.
 struct Check {
     id: &'static str,
-    /// From which minor version on it is what.
-    versions: &'static [(u32, CheckPod)],
-    /// Checks of the level below that it takes the place of.
+    /// Each implementation with the first minor version that it applies to, in ascending order.
+    versions: &'static [(u32, CheckFn)],
+    /// The ids of the baseline checks that this one replaces.
     overrides: &'static [&'static str],
 }
 
 impl Check {
-    fn at(&self, minor: u32) -> Option<CheckPod> {
-        let mut versions = self.versions.iter().rev();
-        versions
+    fn for_version(&self, minor: u32) -> Option<CheckFn> {
+        self.versions
+            .iter()
+            .rev()
             .find(|(since, _)| *since <= minor)
             .map(|(_, check)| *check)
     }
 }
 
-/// What is wrong with a pod by a standard; none when nothing is.
+/// Evaluates a pod against a standard. Returns `None` if it passes.
 pub fn evaluate(standard: Standard, pod: &Checked<'_>) -> Option<Violations> {
     let minor = standard.version.minor();
     let restricted: &[Check] = match standard.level {
@@ -228,15 +229,16 @@ pub fn evaluate(standard: Standard, pod: &Checked<'_>) -> Option<Violations> {
         Level::Restricted => restricted::CHECKS,
     };
     let is_overridden = |id: &str| {
-        let mut present = restricted.iter().filter(|check| check.at(minor).is_some());
-        present.any(|check| check.overrides.contains(&id))
+        restricted
+            .iter()
+            .filter(|check| check.for_version(minor).is_some())
+            .any(|check| check.overrides.contains(&id))
     };
-    let baseline = baseline::CHECKS
+    let violations: Vec<Violation> = baseline::CHECKS
         .iter()
-        .filter(|check| !is_overridden(check.id));
-    let violations: Vec<Violation> = baseline
+        .filter(|check| !is_overridden(check.id))
         .chain(restricted)
-        .filter_map(|check| check.at(minor)?(pod))
+        .filter_map(|check| check.for_version(minor)?(pod))
         .collect();
     (!violations.is_empty()).then_some(Violations(violations))
 }

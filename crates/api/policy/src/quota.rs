@@ -1,8 +1,7 @@
-//! The arithmetic of ResourceQuotas: what an object uses, which quotas it counts against, and whether they allow it.
+//! ResourceQuota arithmetic: what an object uses, which quotas it counts against, and whether they allow it.
 //!
-//! Pure, and shared by admission, which charges what is new, and by the controller, which counts what is there. Names,
-//! scopes and texts are upstream's (`pkg/quota/v1/evaluator/core`, plugin `ResourceQuota`). Rules of the quota itself are
-//! its kind's.
+//! Admission uses it to charge writes, and the quota controller to recount existing objects. Names, scopes and messages follow
+//! upstream (`pkg/quota/v1/evaluator/core`, plugin `ResourceQuota`). A ResourceQuota itself is validated in `kontiki_kinds`.
 
 mod names;
 mod scopes;
@@ -11,119 +10,139 @@ mod usage;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
-use kontiki_apimachinery::json::typed;
 use kontiki_apimachinery::pod::totals::{Amounts, add, amounts};
 use kontiki_apimachinery::quantity::Quantity;
-pub use names::{counted, matching};
+use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES};
+pub use names::{counted, matching_names};
 use serde_json::Value;
-pub use usage::{is_charged, missing};
+pub use usage::{is_charged, require_constrained_resources};
 
-/// An object that may count against quotas, read as far as counting needs.
+use crate::decode;
+
+/// An object that may count against quotas.
 pub enum Subject<'a> {
-    /// `pods`.
     Pod(&'a Pod),
-    /// `services`.
     Service(&'a Service),
-    /// `persistentvolumeclaims`.
     Claim(&'a PersistentVolumeClaim),
-    /// Any other resource, of which only the number counts: its id, such as `jobs.batch`.
+    /// An object of another resource, such as `jobs.batch`, for which quotas only count objects.
     Other(&'a str),
+    /// A pod, Service or claim whose usage is unknown because it does not decode.
+    Undecodable {
+        resource: &'a str,
+        error: &'a serde_json::Error,
+    },
 }
 
-/// The same with its object.
+/// The owned counterpart of [`Subject`].
+#[deprecated = "Owned=>OwnedSubject later 592900122"]
 pub enum Owned {
-    /// `pods`.
     Pod(Box<Pod>),
-    /// `services`.
     Service(Box<Service>),
-    /// `persistentvolumeclaims`.
     Claim(Box<PersistentVolumeClaim>),
-    /// Any other resource.
     Other(String),
+    Undecodable {
+        resource: String,
+        error: serde_json::Error,
+    },
 }
 
 impl Owned {
-    /// Reads an object of a resource.
+    /// Decodes `object` as far as quotas need for its `resource`.
+    #[deprecated = "of=>decode later 592900123"]
     pub fn of(resource: &str, object: &Value) -> Self {
-        match resource {
-            "pods" => Self::Pod(Box::new(typed(Some(object)))),
-            "services" => Self::Service(Box::new(typed(Some(object)))),
-            "persistentvolumeclaims" => Self::Claim(Box::new(typed(Some(object)))),
-            other => Self::Other(other.to_owned()),
-        }
+        let decoded = match resource {
+            PODS => decode(Some(object)).map(Self::Pod),
+            SERVICES => decode(Some(object)).map(Self::Service),
+            PERSISTENT_VOLUME_CLAIMS => decode(Some(object)).map(Self::Claim),
+            other => Ok(Self::Other(other.to_owned())),
+        };
+        decoded.unwrap_or_else(|error| Self::Undecodable {
+            resource: resource.to_owned(),
+            error,
+        })
     }
 
-    /// What counting reads.
     pub fn subject(&self) -> Subject<'_> {
         match self {
             Self::Pod(pod) => Subject::Pod(pod),
             Self::Service(service) => Subject::Service(service),
             Self::Claim(claim) => Subject::Claim(claim),
             Self::Other(resource) => Subject::Other(resource),
+            Self::Undecodable { resource, error } => Subject::Undecodable { resource, error },
         }
     }
 }
 
 impl Subject<'_> {
-    /// What it uses, by the names that quotas may give it.
+    /// The object's usage, by quota resource name.
     pub fn usage(&self, now_ms: u64) -> Amounts {
         match self {
-            Self::Pod(pod) => usage::of_pod(pod, now_ms),
-            Self::Service(service) => usage::of_service(service),
-            Self::Claim(claim) => usage::of_claim(claim),
-            Self::Other(resource) => usage::of_any(resource),
+            Self::Pod(pod) => usage::pod_usage(pod, now_ms),
+            Self::Service(service) => usage::service_usage(service),
+            Self::Claim(claim) => usage::claim_usage(claim),
+            Self::Other(resource) | Self::Undecodable { resource, .. } => {
+                usage::object_count_usage(resource)
+            }
         }
     }
 
-    /// Its resource's id.
     pub fn resource(&self) -> &str {
         match self {
-            Self::Pod(_) => "pods",
-            Self::Service(_) => "services",
-            Self::Claim(_) => "persistentvolumeclaims",
-            Self::Other(resource) => resource,
+            Self::Pod(_) => PODS,
+            Self::Service(_) => SERVICES,
+            Self::Claim(_) => PERSISTENT_VOLUME_CLAIMS,
+            Self::Other(resource) | Self::Undecodable { resource, .. } => resource,
         }
     }
 
-    /// Whether a quota's scopes cover it.
+    /// Whether the object matches all scopes of `quota`.
     pub fn is_in_scope(&self, quota: &ResourceQuota) -> bool {
-        scopes::cover(quota, self)
+        scopes::matches_all(quota, self)
     }
 }
 
-/// A change of what is used: the object as it shall be, and as it was.
+/// A create or update of an object.
 pub struct Change<'a> {
-    /// The new object.
     pub new: Subject<'a>,
-    /// The old one; none for a create.
+    /// `None` for a create.
     pub old: Option<Subject<'a>>,
 }
 
-/// A quota that a change counts against, by its index, and what is used of it then.
+/// The new usage of a quota that a change counts against.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Charge {
-    /// Among the quotas asked about.
+    /// The index in the slice passed to [`charge`].
     pub quota_idx: usize,
     /// All of `status.used` after the change.
     pub used: Amounts,
 }
 
-/// What a change costs, or why it must not be (the reason of a 403).
+/// Computes the new usage of each affected quota. The error is the message of a 403 response.
 pub fn charge(
     quotas: &[&ResourceQuota],
     change: &Change<'_>,
     now_ms: u64,
 ) -> Result<Vec<Charge>, String> {
-    let mut interested = Vec::new();
+    if matches!(change.old, Some(Subject::Undecodable { .. })) {
+        // The difference is unknown, and a stored object must stay updatable.
+        return Ok(Vec::new());
+    }
+    let mut affected = Vec::new();
     for (quota_idx, quota) in quotas.iter().enumerate() {
         let hard = hard(quota);
-        let restricted = matching(change.new.resource(), hard.keys().map(String::as_str));
+        let restricted = matching_names(change.new.resource(), hard.keys().map(String::as_str));
         if restricted.is_empty() || !change.new.is_in_scope(quota) {
             continue;
         }
         let name = quota.metadata.name.as_deref().unwrap_or_default();
+        if let Subject::Undecodable { error, .. } = change.new {
+            return Err(format!(
+                "failed quota: {name}: failed to decode the object: {error}"
+            ));
+        }
         if let Subject::Pod(pod) = change.new {
-            missing(pod, &restricted).map_err(|why| format!("failed quota: {name}: {why}"))?;
+            require_constrained_resources(pod, &restricted)
+                .map_err(|message| format!("failed quota: {name}: {message}"))?;
         }
         let used = used(quota);
         if restricted.iter().any(|name| !used.contains_key(*name)) {
@@ -132,27 +151,27 @@ pub fn charge(
                 "status unknown for quota: {name}, resources: {resources}"
             ));
         }
-        interested.push((quota_idx, name, hard, used));
+        affected.push((quota_idx, name, hard, used));
     }
-    if interested.is_empty() {
+    if affected.is_empty() {
         return Ok(Vec::new());
     }
     let delta = delta(change, now_ms)?;
     let mut charges = Vec::new();
-    for (quota_idx, name, hard, mut used) in interested {
+    for (quota_idx, name, hard, mut used) in affected {
         let mut requested = delta.clone();
         requested.retain(|name, amount| amount.sign() != 0 && hard.contains_key(name));
         if requested.is_empty() {
             continue;
         }
-        fits(name, &requested, &used, &hard)?;
+        check_fits(name, &requested, &used, &hard)?;
         add(&mut used, &requested);
         charges.push(Charge { quota_idx, used });
     }
     Ok(charges)
 }
 
-/// What a change adds to what is used.
+/// The usage that a change adds, which is negative where it frees some.
 fn delta(change: &Change<'_>, now_ms: u64) -> Result<Amounts, String> {
     let mut delta = change.new.usage(now_ms);
     let negative: Vec<&str> = delta
@@ -175,35 +194,47 @@ fn delta(change: &Change<'_>, now_ms: u64) -> Result<Amounts, String> {
     Ok(delta)
 }
 
-/// Refuses what asks for more than is left. What asks for less may also where too much is used already.
-fn fits(name: &str, requested: &Amounts, used: &Amounts, hard: &Amounts) -> Result<(), String> {
-    let is_exceeded = |resource: &String, more: &Quantity| {
+/// Rejects a request that exceeds the quota. A decrease is allowed even if the quota is already exceeded.
+fn check_fits(
+    name: &str,
+    requested: &Amounts,
+    used: &Amounts,
+    hard: &Amounts,
+) -> Result<(), String> {
+    let is_exceeded = |resource: &String, increase: &Quantity| {
         let used = used.get(resource).copied().unwrap_or_default();
         let limit = hard.get(resource);
-        more.sign() > 0 && limit.is_some_and(|limit| used.plus(*more) > *limit)
+        increase.sign() > 0 && limit.is_some_and(|limit| used.plus(*increase) > *limit)
     };
     let exceeded: BTreeSet<&String> = requested
         .iter()
-        .filter(|(resource, more)| is_exceeded(resource, more))
+        .filter(|(resource, increase)| is_exceeded(resource, increase))
         .map(|(resource, _)| resource)
         .collect();
     if exceeded.is_empty() {
         return Ok(());
     }
-    let told = |amounts: &Amounts| {
-        let told = exceeded.iter().filter_map(|resource| {
-            let amount = amounts.get(*resource)?;
-            Some(format!("{resource}={amount}"))
-        });
-        told.collect::<Vec<_>>().join(",")
+    let format_exceeded = |amounts: &Amounts| {
+        exceeded
+            .iter()
+            .filter_map(|resource| {
+                let amount = amounts.get(*resource)?;
+                Some(format!("{resource}={amount}"))
+            })
+            .collect::<Vec<_>>()
+            .join(",")
     };
-    let (requested, used, hard) = (told(requested), told(used), told(hard));
+    let (requested, used, hard) = (
+        format_exceeded(requested),
+        format_exceeded(used),
+        format_exceeded(hard),
+    );
     Err(format!(
         "exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}"
     ))
 }
 
-/// What may be used, as the controller has taken note of it.
+/// `status.hard`: the limits that the quota controller has observed.
 pub fn hard(quota: &ResourceQuota) -> Amounts {
     amounts(
         quota
@@ -213,7 +244,7 @@ pub fn hard(quota: &ResourceQuota) -> Amounts {
     )
 }
 
-/// What is used, as far as it is known.
+/// `status.used`. Resources that have not been counted yet are missing.
 pub fn used(quota: &ResourceQuota) -> Amounts {
     amounts(
         quota

@@ -1,7 +1,6 @@
-//! The rules of RBAC: what a rule allows, whether one set covers another, and their description for users.
+//! RBAC rules: whether one allows a request, whether one set covers another, and how they are printed.
 //!
-//! Shared by the authorizer, the escalation checks and the reconciliation of the default roles. Not here: bindings and
-//! who is bound (apiserver), the kinds (`kinds/`).
+//! Used by the authorizer, the escalation checks and the reconciliation of the default roles. The API server resolves bindings.
 
 mod cover;
 
@@ -10,61 +9,60 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 
 /// The API group of roles and bindings.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
-/// Everything, wherever a rule lists something.
+/// The wildcard in a rule's lists.
 pub const ALL: &str = "*";
 
-/// What a rule is asked about.
+/// The attributes of a request that rules are matched against.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[deprecated = "Ask=>RequestAttributes later 592900132"]
 pub struct Ask<'a> {
-    /// `get`, `list`, `create`, ... or an HTTP method in lower case for a path.
+    /// `get`, `list`, `create` and so on, or the lower-case HTTP method of a non-resource request.
     pub verb: &'a str,
-    /// API group.
     pub group: &'a str,
-    /// Plural.
     pub resource: &'a str,
     /// Empty for the object itself.
     pub subresource: &'a str,
-    /// Empty where the request names none.
+    /// Empty if the request names no object.
     pub name: &'a str,
-    /// A URL that is no resource's; the fields above but for the verb are empty then.
+    /// The URL of a non-resource request. If it is set, only `verb` is used besides it.
     pub path: Option<&'a str>,
 }
 
 /// Whether a rule allows a request (upstream `RuleAllows`).
-pub fn allows(rule: &PolicyRule, ask: &Ask<'_>) -> bool {
-    if !has(&rule.verbs, ask.verb) {
+pub fn allows(rule: &PolicyRule, request: &Ask<'_>) -> bool {
+    if !has(&rule.verbs, request.verb) {
         return false;
     }
-    match ask.path {
+    match request.path {
         Some(path) => list(&rule.non_resource_urls)
             .iter()
             .any(|url| url_covers(url, path)),
         None => {
-            has(list(&rule.api_groups), ask.group)
-                && resource_matches(list(&rule.resources), ask)
-                && name_matches(list(&rule.resource_names), ask.name)
+            has(list(&rule.api_groups), request.group)
+                && resource_matches(list(&rule.resources), request)
+                && name_matches(list(&rule.resource_names), request.name)
         }
     }
 }
 
-fn resource_matches(resources: &[String], ask: &Ask<'_>) -> bool {
-    resources.iter().any(|known| {
-        if known == ALL {
+fn resource_matches(resources: &[String], request: &Ask<'_>) -> bool {
+    resources.iter().any(|pattern| {
+        if pattern == ALL {
             return true;
         }
-        match known.split_once('/') {
-            None => ask.subresource.is_empty() && known == ask.resource,
+        match pattern.split_once('/') {
+            None => request.subresource.is_empty() && pattern == request.resource,
             Some((resource, subresource)) => {
-                !ask.subresource.is_empty()
-                    && subresource == ask.subresource
-                    && (resource == ALL || resource == ask.resource)
+                !request.subresource.is_empty()
+                    && subresource == request.subresource
+                    && (resource == ALL || resource == request.resource)
             }
         }
     })
 }
 
 fn name_matches(names: &[String], name: &str) -> bool {
-    names.is_empty() || names.iter().any(|known| known == name)
+    names.is_empty() || names.iter().any(|pattern| pattern == name)
 }
 
 /// Whether a URL of a rule covers a path, or another rule's URL.
@@ -76,9 +74,11 @@ fn url_covers(url: &str, path: &str) -> bool {
             .is_some_and(|prefix| path.starts_with(prefix.trim_end_matches('*')))
 }
 
-/// Whether a list holds `value` or everything.
+/// Whether a list contains `value` or the wildcard.
 fn has(values: &[String], value: &str) -> bool {
-    values.iter().any(|known| known == ALL || known == value)
+    values
+        .iter()
+        .any(|pattern| pattern == ALL || pattern == value)
 }
 
 /// The items of an optional list.
@@ -86,7 +86,7 @@ pub(crate) fn list(values: &Option<Vec<String>>) -> &[String] {
     values.as_deref().unwrap_or_default()
 }
 
-/// A rule in one line, as refusals spell it.
+/// Formats a rule on one line, as upstream's escalation errors do.
 pub fn describe(rule: &PolicyRule) -> String {
     let parts = [
         ("APIGroups", list(&rule.api_groups)),
@@ -95,8 +95,9 @@ pub fn describe(rule: &PolicyRule) -> String {
         ("ResourceNames", list(&rule.resource_names)),
         ("Verbs", &rule.verbs),
     ];
-    let parts = parts.into_iter().filter(|(_, values)| !values.is_empty());
     let parts: Vec<String> = parts
+        .into_iter()
+        .filter(|(_, values)| !values.is_empty())
         .map(|(name, values)| format!("{name}:{}", quoted(values)))
         .collect();
     format!("{{{}}}", parts.join(", "))
@@ -122,7 +123,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn rules_allow_what_upstreams_allow() {
+    fn rules_match_like_upstream() {
         let pods = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods", "*/scale", "pods/log"]});
         let named = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["secrets"], "resourceNames": ["a"]});
         let all = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]});
@@ -142,7 +143,7 @@ pub(crate) mod tests {
             (&all, "escalate", "x", "y/z", "", true),
         ] {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-            let ask = Ask {
+            let request = Ask {
                 verb,
                 group,
                 resource,
@@ -150,12 +151,16 @@ pub(crate) mod tests {
                 name,
                 path: None,
             };
-            assert_eq!(allows(&rule(spec.clone()), &ask), allowed, "{ask:?}");
+            assert_eq!(
+                allows(&rule(spec.clone()), &request),
+                allowed,
+                "{request:?}"
+            );
         }
     }
 
     #[test]
-    fn paths_match_whole_or_by_prefix() {
+    fn non_resource_urls_match_exactly_or_by_prefix() {
         let urls = rule(json!({"verbs": ["get"], "nonResourceURLs": ["/api", "/apis/*", "/x*"]}));
         for (verb, path, allowed) in [
             ("get", "/api", true),
@@ -167,28 +172,28 @@ pub(crate) mod tests {
             ("post", "/api", false),
         ] {
             let path = Some(path);
-            let ask = Ask {
+            let request = Ask {
                 verb,
                 path,
                 ..Ask::default()
             };
-            assert_eq!(allows(&urls, &ask), allowed, "{ask:?}");
+            assert_eq!(allows(&urls, &request), allowed, "{request:?}");
         }
         let resources = rule(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
-        let ask = Ask {
+        let request = Ask {
             verb: "get",
             path: Some("/metrics"),
             ..Ask::default()
         };
-        assert!(!allows(&resources, &ask));
+        assert!(!allows(&resources, &request));
     }
 
     #[test]
-    fn rules_are_told_in_one_line() {
+    fn describe_formats_a_rule_like_upstream() {
         let text = describe(&rule(json!({"verbs": ["get", "list"], "apiGroups": [""],
             "resources": ["pods"], "resourceNames": ["a"]})));
-        let wanted =
+        let expected =
             r#"{APIGroups:[""], Resources:["pods"], ResourceNames:["a"], Verbs:["get" "list"]}"#;
-        assert_eq!(text, wanted);
+        assert_eq!(text, expected);
     }
 }

@@ -1,7 +1,7 @@
-//! What the kinds of group `admissionregistration.k8s.io` share: rules that match requests, and the addresses of webhooks.
+//! Defaults and validation shared by the kinds of `admissionregistration.k8s.io`: match rules and webhook client configs.
 //!
-//! Rules, paths and texts are upstream's (`pkg/apis/admissionregistration/validation`). Not here: calling anything, and
-//! the types in CEL expressions.
+//! Field paths and messages follow upstream's `pkg/apis/admissionregistration/validation`. Nothing here calls a webhook or
+//! type-checks CEL expressions.
 
 pub(crate) mod client;
 pub(crate) mod defaults;

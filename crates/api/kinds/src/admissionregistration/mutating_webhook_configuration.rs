@@ -1,4 +1,4 @@
-//! MutatingWebhookConfiguration. Its rules are in `admissionspec`, shared with the validating one.
+//! MutatingWebhookConfiguration. Defaults and validation are in `common`, shared with ValidatingWebhookConfiguration.
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kontiki_apimachinery::json::or_pointer;
@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use crate::admissionregistration::common::{defaults, webhooks};
 
-/// MutatingWebhookConfiguration.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "mutatingwebhookconfiguration",
     categories: &["api-extensions"],
@@ -18,8 +17,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     unconditional_update: false,
     hooks: Hooks {
         default: |configuration| {
-            for webhook in defaults::webhooks(configuration) {
-                defaults::webhook(webhook);
+            for webhook in defaults::webhooks_mut(configuration) {
+                defaults::default_webhook(webhook);
                 or_pointer(webhook, "reinvocationPolicy", "Never");
             }
         },
@@ -30,7 +29,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<MutatingWebhookConfiguration>()
 });
 
-/// Columns of both configurations.
+/// Shared with ValidatingWebhookConfiguration, as is `row`.
 pub(crate) const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::typed(
@@ -41,7 +40,6 @@ pub(crate) const COLUMNS: &[Column] = &[
     Column::AGE,
 ];
 
-/// Cells of both configurations.
 pub(crate) fn row(configuration: &Value, now_unix_ms: u64) -> Vec<Value> {
     vec![
         table::name(configuration),
@@ -66,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_upstreams() {
+    fn defaults_match_upstream() {
         let configuration = created(&KIND, &configuration());
         let webhook = &configuration["webhooks"][0];
         for (field, value) in [
@@ -85,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &configuration(),
@@ -161,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_wrong_before_may_stay() {
+    fn update_may_keep_deprecated_side_effects() {
         let mut old = configuration();
         old["webhooks"][0]["sideEffects"] = json!("Unknown");
         check_updates(

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicy: the kind, its defaults and columns. Rules are in `validating_admission_policy/`.
+//! ValidatingAdmissionPolicy: defaults and table columns. Validation and type checking are in the submodules.
 
 mod expressions;
 mod type_check;
@@ -14,7 +14,6 @@ pub use type_check::expression_warnings;
 
 use crate::admissionregistration::common::defaults;
 
-/// ValidatingAdmissionPolicy.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "validatingadmissionpolicy",
     categories: &["api-extensions"],
@@ -40,7 +39,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         default: |policy| {
             let spec = ensure(into_object(policy), "spec");
             or_pointer(spec, "failurePolicy", "Fail");
-            defaults::match_resources(spec, "matchConstraints");
+            defaults::default_match_resources(spec, "matchConstraints");
         },
         validate: validate::validate,
         validate_status: validate::validate_status,

@@ -7,7 +7,7 @@ use k8s_openapi::api::admissionregistration::v1::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, into_object, text, typed};
+use kontiki_apimachinery::json::{child, into_object, text};
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -15,11 +15,11 @@ use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::admissionregistration::common::{defaults, resources};
-use crate::pod_spec::scaled::SPEC;
+use crate::decode;
+use crate::validation::{SPEC, decode_new, invalid_row};
 
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 
-/// ValidatingAdmissionPolicyBinding.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "validatingadmissionpolicybinding",
     categories: &["api-extensions"],
@@ -41,7 +41,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     hooks: Hooks {
         default: |binding| {
             if let Some(spec) = child(into_object(binding), "spec") {
-                defaults::match_resources(spec, "matchResources");
+                defaults::default_match_resources(spec, "matchResources");
             }
         },
         validate,
@@ -51,73 +51,76 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<ValidatingAdmissionPolicyBinding>()
 });
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: ValidatingAdmissionPolicyBindingSpec = typed(new.get("spec"));
-    let (policy, policy_at) = (spec.policy_name.given(), SPEC.child("policyName"));
+    let Some(spec) =
+        decode_new::<ValidatingAdmissionPolicyBindingSpec>(&mut errors, new, old, "/spec")
+    else {
+        return errors.0;
+    };
+    let (policy, policy_path) = (spec.policy_name.given(), SPEC.child("policyName"));
     if policy.is_empty() {
-        errors.required(policy_at, "");
+        errors.required(policy_path, "");
     } else {
-        errors.invalid_each(policy_at, policy, names::dns1123_subdomain(policy));
+        errors.invalid_each(policy_path, policy, names::dns1123_subdomain(policy));
     }
-    if let Some(found) = &spec.param_ref {
-        param_ref(&mut errors, &SPEC.child("paramRef"), found);
+    if let Some(value) = &spec.param_ref {
+        validate_param_ref(&mut errors, &SPEC.child("paramRef"), value);
     }
     let matched = new.pointer("/spec/matchResources");
-    if let Some(found) = matched.filter(|found| !found.is_null()) {
-        resources::validate(&mut errors, &SPEC.child("matchResources"), found);
+    if let Some(value) = matched.filter(|value| !value.is_null()) {
+        resources::validate(&mut errors, &SPEC.child("matchResources"), value);
     }
-    actions(&mut errors, spec.validation_actions.given());
+    validate_actions(&mut errors, spec.validation_actions.given());
     errors.0
 }
 
-fn param_ref(errors: &mut Errors, at: &Path<'_>, param: &ParamRef) {
+fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef) {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
     let name = param.name.given();
     let (has_name, has_selector) = (!name.is_empty(), param.selector.is_some());
-    errors.invalid_each(at.child("name"), name, names::path_segment(name, false));
+    errors.invalid_each(path.child("name"), name, names::path_segment(name, false));
     if has_name && has_selector {
-        errors.forbidden(at.child("name"), EXCLUSIVE);
+        errors.forbidden(path.child("name"), EXCLUSIVE);
     }
-    typed::validate(errors, &at.child("selector"), param.selector.as_ref());
+    typed::validate(errors, &path.child("selector"), param.selector.as_ref());
     if has_name && has_selector {
-        errors.forbidden(at.child("selector"), EXCLUSIVE);
+        errors.forbidden(path.child("selector"), EXCLUSIVE);
     }
     if !has_name && !has_selector {
-        errors.required(*at, "one of name or selector must be specified");
+        errors.required(*path, "one of name or selector must be specified");
     }
     errors.one_of(
-        at.child("parameterNotFoundAction"),
+        path.child("parameterNotFoundAction"),
         param.parameter_not_found_action.given(),
         &["Deny", "Allow"],
     );
 }
 
-fn actions(errors: &mut Errors, actions: &[String]) {
-    let at = SPEC.child("validationActions");
+fn validate_actions(errors: &mut Errors, actions: &[String]) {
+    let path = SPEC.child("validationActions");
     let mut seen = BTreeSet::new();
     for (i, action) in actions.iter().enumerate() {
-        errors.one_of_if(at.index(i), Some(action), ACTIONS);
+        errors.one_of_if(path.index(i), Some(action), ACTIONS);
         if !seen.insert(action) {
-            errors.duplicate(at.index(i), action.as_str());
+            errors.duplicate(path.index(i), action.as_str());
         }
     }
-    let has = |wanted: &str| actions.iter().any(|action| action == wanted);
+    let has = |expected: &str| actions.iter().any(|action| action == expected);
     if has("Deny") && has("Warn") {
         let detail = "must not contain both Deny and Warn (repeating the same validation failure information in the \
                       API response and headers serves no purpose)";
-        errors.invalid(at, actions, detail);
+        errors.invalid(path, actions, detail);
     }
     if actions.is_empty() {
-        errors.required(at, "at least one validation action is required");
+        errors.required(path, "at least one validation action is required");
     }
 }
 
 fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let param: Option<ParamRef> = binding
-        .pointer("/spec/paramRef")
-        .filter(|found| !found.is_null())
-        .map(|found| typed(Some(found)));
+    let Ok(param) = decode::<Option<ParamRef>>(binding.pointer("/spec/paramRef")) else {
+        return invalid_row(&KIND, binding, now_unix_ms);
+    };
     let shown = param.map_or_else(
         || "<unset>".to_owned(),
         |param| match (param.namespace.given(), param.name.given()) {
@@ -146,7 +149,7 @@ mod tests {
     use crate::testing::{check_creates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let binding = json!({"spec": {
             "policyName": "replicas", "validationActions": ["Deny"],
             "paramRef": {"name": "limits", "parameterNotFoundAction": "Deny"},

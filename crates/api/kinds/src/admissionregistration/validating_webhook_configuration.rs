@@ -1,4 +1,4 @@
-//! ValidatingWebhookConfiguration. Its rules are in `admissionspec`, shared with the mutating one.
+//! ValidatingWebhookConfiguration. Defaults and validation are in `common`, shared with MutatingWebhookConfiguration.
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
@@ -6,7 +6,6 @@ use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use super::mutating_webhook_configuration::{COLUMNS, row};
 use crate::admissionregistration::common::{defaults, webhooks};
 
-/// ValidatingWebhookConfiguration.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "validatingwebhookconfiguration",
     categories: &["api-extensions"],
@@ -16,7 +15,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     unconditional_update: false,
     hooks: Hooks {
         default: |configuration| {
-            defaults::webhooks(configuration).for_each(defaults::webhook);
+            defaults::webhooks_mut(configuration).for_each(defaults::default_webhook);
         },
         validate: webhooks::validate,
         row,
@@ -33,7 +32,7 @@ mod tests {
     use crate::testing::{check_creates, created};
 
     #[test]
-    fn rules_are_those_of_the_mutating_one() {
+    fn shares_validation_with_mutating_configuration() {
         let configuration = json!({"webhooks": [{
             "name": "pods.hooks.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
             "clientConfig": {"url": "https://hooks.example.com/pods"},

@@ -1,4 +1,4 @@
-//! ControllerRevision: a snapshot of a workload's template, never changed once made (upstream `pkg/apis/apps`).
+//! ControllerRevision: an immutable snapshot of a workload's template (upstream `pkg/apis/apps`).
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use kontiki_apimachinery::field_error::FieldError;
@@ -10,17 +10,16 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::unchanged;
+use crate::validation::validate_immutable;
 
-/// ControllerRevision.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "controllerrevision",
     columns: &[
         Column::NAME,
-        Column::text("Controller", "The controller that made the revision."),
+        Column::text("Controller", "The controller that owns the revision."),
         Column::text(
             "Revision",
-            "The number of the revision: later ones are larger.",
+            "The revision number. Later revisions have higher numbers.",
         ),
         Column::AGE,
     ],
@@ -36,30 +35,32 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let data = |object: &Value| object.get("data").cloned().unwrap_or_default();
     if old.is_some() {
-        // Upstream looks at an update as at a new object besides.
-        (errors.0).extend(meta::validate(new, true, names::subdomain));
+        // Upstream also runs the create validation on an update.
+        errors.0.extend(meta::validate(new, true, names::subdomain));
     }
     if data(new).is_null() {
         errors.required(Path::root("data"), "data is mandatory");
     }
     errors.nonnegative(Path::root("revision"), int(new, "/revision"));
     if let Some(old) = old {
-        unchanged(&mut errors, Path::root("data"), &data(new), &data(old));
+        validate_immutable(&mut errors, Path::root("data"), &data(new), &data(old));
     }
     errors.0
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let owners = Meta::of(object).owners();
-    let controller = owners.iter().find(|owner| owner["controller"] == true);
-    let controller = controller.map_or("<none>".to_owned(), |owner| {
-        let text = |field: &str| owner[field].as_str().unwrap_or_default();
-        let group = text("apiVersion")
-            .split_once('/')
-            .map_or("", |(group, _)| group);
-        let kind = kontiki_base::status::qualified(group, text("kind"));
-        format!("{}/{}", kind.to_lowercase(), text("name"))
-    });
+    let controller = owners
+        .iter()
+        .find(|owner| owner["controller"] == true)
+        .map_or("<none>".to_owned(), |owner| {
+            let text = |field: &str| owner[field].as_str().unwrap_or_default();
+            let group = text("apiVersion")
+                .split_once('/')
+                .map_or("", |(group, _)| group);
+            let kind = kontiki_base::status::qualified(group, text("kind"));
+            format!("{}/{}", kind.to_lowercase(), text("name"))
+        });
     vec![
         table::name(object),
         controller.into(),
@@ -73,6 +74,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     fn revision() -> Value {
         json!({
@@ -86,13 +88,12 @@ mod tests {
     }
 
     #[test]
-    fn data_is_there_and_stays() {
-        let texts = |new: &Value, old: Option<&Value>| -> Vec<String> {
-            validate(new, old).iter().map(ToString::to_string).collect()
-        };
-        assert_eq!(texts(&revision(), None), [""; 0]);
+    fn data_is_required_and_immutable() {
+        let errors_for =
+            |new: &Value, old: Option<&Value>| -> Vec<String> { texts(&validate(new, old)) };
+        assert_eq!(errors_for(&revision(), None), [""; 0]);
         assert_eq!(
-            texts(&json!({"revision": -1}), None),
+            errors_for(&json!({"revision": -1}), None),
             [
                 "data: Required value: data is mandatory",
                 "revision: Invalid value: -1: must be greater than or equal to 0",
@@ -100,10 +101,10 @@ mod tests {
         );
         let mut new = revision();
         new["revision"] = json!(2);
-        assert_eq!(texts(&new, Some(&revision())), [""; 0]);
+        assert_eq!(errors_for(&new, Some(&revision())), [""; 0]);
         new["data"] = json!({"spec": {"a": 1}});
         assert_eq!(
-            texts(&new, Some(&revision())),
+            errors_for(&new, Some(&revision())),
             ["data: Invalid value: {\"spec\":{\"a\":1}}: field is immutable"]
         );
     }

@@ -1,4 +1,4 @@
-//! DaemonSet: defaults, rules and columns (upstream `pkg/apis/apps`).
+//! DaemonSet: defaults, validation and table columns (upstream `pkg/apis/apps`).
 
 use k8s_openapi::api::apps::v1::{
     DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, RollingUpdateDaemonSet,
@@ -6,20 +6,22 @@ use k8s_openapi::api::apps::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer, same, typed};
+use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer, same};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::{SPEC, always_running, at_most_all, int_or_percent, is_zero};
-use crate::pod_spec::{defaults, print, scaled, validate as podspec, warnings};
+use crate::pod_spec::workload::{
+    is_zero, validate_always_running, validate_at_most_100_percent, validate_int_or_percent,
+};
+use crate::pod_spec::{defaults, print, validate as pod_validation, warnings, workload};
+use crate::validation::{SPEC, decode_new};
 
-/// Counts the changes of the template. It was a field once; clients of that time find it here.
+/// Counts changes of the template. Replaces `spec.templateGeneration` of `extensions/v1beta1`.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// DaemonSet.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "daemonset",
     short_names: &["ds"],
@@ -63,7 +65,7 @@ const COLUMNS: &[Column] = &[
     Column::typed(
         "Up-to-date",
         "integer",
-        "The number of nodes whose daemon pod is of the current template.",
+        "The number of nodes whose daemon pod runs the current template.",
     ),
     Column::typed(
         "Available",
@@ -87,7 +89,7 @@ fn default(object: &mut Value) {
         or_pointer(rolling, "maxSurge", 0);
     }
     or_pointer(spec, "revisionHistoryLimit", 10);
-    defaults::template_of(object);
+    defaults::workload_template(object);
 }
 
 fn template_generation(object: &Value) -> i64 {
@@ -106,79 +108,79 @@ fn set_template_generation(object: &mut Value, generation: i64) {
 }
 
 fn prepare_update(new: &mut Value, old: &Value) {
-    let template = |object: &Value| {
-        object
-            .pointer("/spec/template")
-            .cloned()
-            .unwrap_or_default()
-    };
-    let changed = !same(&template(new), &template(old));
+    let changed = !same(&new["spec"]["template"], &old["spec"]["template"]);
     set_template_generation(new, template_generation(old) + i64::from(changed));
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: DaemonSetSpec = typed(new.get("spec"));
-    let (selector_at, template_at) = (SPEC.child("selector"), SPEC.child("template"));
-    let given = new.pointer("/spec/selector");
-    let selector = given
+    let Some(spec) = decode_new::<DaemonSetSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    let (selector_path, template_path) = (SPEC.child("selector"), SPEC.child("template"));
+    let specified = new.pointer("/spec/selector");
+    let selector = specified
         .filter(|selector| !selector.is_null())
         .map(|_| &spec.selector);
-    typed::validate(&mut errors, &selector_at, selector);
-    scaled::template_matches(&mut errors, &template_at, &spec.template, selector);
+    typed::validate(&mut errors, &selector_path, selector);
+    workload::validate_template_matches(&mut errors, &template_path, &spec.template, selector);
     if let Some(selector) = selector.filter(|selector| typed::is_empty(selector)) {
         let detail = "empty selector is invalid for daemonset";
-        errors.invalid(selector_at, to_value(selector), detail);
+        errors.invalid(selector_path, to_value(selector), detail);
     }
-    podspec::template(&mut errors, &template_at, &spec.template);
-    scaled::read_only_disks(&mut errors, &template_at, &spec.template);
-    always_running(&mut errors, &template_at, &spec.template, "DaemonSet");
+    pod_validation::template(&mut errors, &template_path, &spec.template);
+    workload::validate_read_only_disks(&mut errors, &template_path, &spec.template);
+    validate_always_running(&mut errors, &template_path, &spec.template, "DaemonSet");
     errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
-    let none = DaemonSetUpdateStrategy::default();
-    let strategy = spec.update_strategy.as_ref().unwrap_or(&none);
-    update_strategy(&mut errors, &SPEC.child("updateStrategy"), strategy);
+    let empty = DaemonSetUpdateStrategy::default();
+    let strategy = spec.update_strategy.as_ref().unwrap_or(&empty);
+    validate_update_strategy(&mut errors, &SPEC.child("updateStrategy"), strategy);
     errors.nonnegative_if(
         SPEC.child("revisionHistoryLimit"),
         spec.revision_history_limit,
     );
     if let Some(old) = old {
-        scaled::selector_unchanged(&mut errors, new, old);
+        workload::validate_selector_unchanged(&mut errors, new, old);
     }
     errors.0
 }
 
-fn update_strategy(errors: &mut Errors, at: &Path<'_>, strategy: &DaemonSetUpdateStrategy) {
-    let rolling_at = at.child("rollingUpdate");
+fn validate_update_strategy(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    strategy: &DaemonSetUpdateStrategy,
+) {
+    let rolling_path = path.child("rollingUpdate");
     match (strategy.type_.given(), &strategy.rolling_update) {
         ("OnDelete", _) => {}
-        ("RollingUpdate", None) => errors.required(rolling_at, ""),
-        ("RollingUpdate", Some(rolling)) => rolling_update(errors, &rolling_at, rolling),
-        _ => errors.not_supported(*at, to_value(strategy), &["OnDelete", "RollingUpdate"]),
+        ("RollingUpdate", None) => errors.required(rolling_path, ""),
+        ("RollingUpdate", Some(rolling)) => validate_rolling_update(errors, &rolling_path, rolling),
+        _ => errors.not_supported(*path, to_value(strategy), &["OnDelete", "RollingUpdate"]),
     }
 }
 
-fn rolling_update(errors: &mut Errors, at: &Path<'_>, rolling: &RollingUpdateDaemonSet) {
+fn validate_rolling_update(errors: &mut Errors, path: &Path<'_>, rolling: &RollingUpdateDaemonSet) {
     let zero = IntOrString::Int(0);
     let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&zero);
     let surge = rolling.max_surge.as_ref().unwrap_or(&zero);
-    let (unavailable_at, surge_at) = (at.child("maxUnavailable"), at.child("maxSurge"));
-    int_or_percent(errors, unavailable_at, unavailable);
-    int_or_percent(errors, surge_at, surge);
-    at_most_all(errors, unavailable_at, unavailable);
-    at_most_all(errors, surge_at, surge);
+    let (unavailable_path, surge_path) = (path.child("maxUnavailable"), path.child("maxSurge"));
+    validate_int_or_percent(errors, unavailable_path, unavailable);
+    validate_int_or_percent(errors, surge_path, surge);
+    validate_at_most_100_percent(errors, unavailable_path, unavailable);
+    validate_at_most_100_percent(errors, surge_path, surge);
     match (is_zero(unavailable), is_zero(surge)) {
         (false, false) => {
             let detail = "may not be set when maxUnavailable is non-zero";
-            errors.invalid(surge_at, to_value(surge), detail);
+            errors.invalid(surge_path, to_value(surge), detail);
         }
-        (true, true) => errors.required(unavailable_at, "cannot be 0 when maxSurge is 0"),
+        (true, true) => errors.required(unavailable_path, "cannot be 0 when maxSurge is 0"),
         _ => {}
     }
 }
 
 fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let at = Path::root("status");
+    let path = Path::root("status");
     for field in [
         "currentNumberScheduled",
         "numberMisscheduled",
@@ -190,9 +192,9 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
         "numberUnavailable",
         "collisionCount",
     ] {
-        errors.nonnegative(at.child(field), int(new, &format!("/status/{field}")));
+        errors.nonnegative(path.child(field), int(new, &format!("/status/{field}")));
     }
-    scaled::collisions_only_grow(&mut errors, new, old);
+    workload::validate_collision_count(&mut errors, new, old);
     errors.0
 }
 
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         assert_eq!(validate(&daemon(), None), []);
         for (pointer, value, expected) in [
             (
@@ -290,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_are_counted() {
+    fn template_change_bumps_template_generation() {
         let mut old = daemon();
         KIND.prepare_create(&mut old);
         let generation = |object: &Value| {
@@ -313,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_selector_is_immutable_and_rows_tell_counts() {
+    fn selector_is_immutable_and_row_shows_counts() {
         let old = daemon();
         let mut new = daemon();
         new["spec"]["selector"]["matchLabels"] = json!({"app": "d", "x": "y"});

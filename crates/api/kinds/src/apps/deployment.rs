@@ -1,20 +1,20 @@
-//! Deployment: defaults, rules and columns (upstream `pkg/apis/apps`).
+//! Deployment: defaults, validation and table columns (upstream `pkg/apis/apps`).
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer, typed};
+use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata, metadata_mut};
 use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::{SPEC, at_most_all, int_or_percent, is_zero};
-use crate::pod_spec::{defaults, print, scaled, warnings};
+use crate::pod_spec::workload::{is_zero, validate_at_most_100_percent, validate_int_or_percent};
+use crate::pod_spec::{defaults, print, warnings, workload};
+use crate::validation::{SPEC, decode_new};
 
-/// Deployment.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "deployment",
     short_names: &["deploy"],
@@ -39,7 +39,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::text("Ready", "Number of the pod with ready state"),
-    Column::text("Up-to-date", "Number of pods of the current template."),
+    Column::text(
+        "Up-to-date",
+        "Number of pods that run the current template.",
+    ),
     Column::text(
         "Available",
         "Number of pods that have been ready for minReadySeconds.",
@@ -62,13 +65,14 @@ fn default(object: &mut Value) {
         or_pointer(rolling, "maxUnavailable", "25%");
         or_pointer(rolling, "maxSurge", "25%");
     }
-    defaults::template_of(object);
+    defaults::workload_template(object);
 }
 
-/// A change of annotations counts as one of the spec: they hold the rollout's parameters.
+/// Bumps the generation when annotations change, because they hold rollout parameters.
 fn prepare_update(new: &mut Value, old: &Value) {
     let annotations = |object: &Value| {
-        let mut pairs: Vec<(String, String)> = (Meta::of(object).annotations())
+        let mut pairs: Vec<(String, String)> = Meta::of(object)
+            .annotations()
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect();
         pairs.sort_unstable();
@@ -82,65 +86,67 @@ fn prepare_update(new: &mut Value, old: &Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: DeploymentSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<DeploymentSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
-    let selector = scaled::selector(&mut errors, new);
-    scaled::template(&mut errors, Some(&spec.template), selector.as_ref());
-    strategy(&mut errors, &SPEC.child("strategy"), &spec);
+    let selector = workload::validate_selector(&mut errors, new);
+    workload::validate_template(&mut errors, Some(&spec.template), selector.as_ref());
+    validate_strategy(&mut errors, &SPEC.child("strategy"), &spec);
     errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     errors.nonnegative_if(
         SPEC.child("revisionHistoryLimit"),
         spec.revision_history_limit,
     );
     if let Some(seconds) = spec.progress_deadline_seconds {
-        let at = SPEC.child("progressDeadlineSeconds");
-        errors.nonnegative(at, seconds);
+        let path = SPEC.child("progressDeadlineSeconds");
+        errors.nonnegative(path, seconds);
         if seconds <= spec.min_ready_seconds.unwrap_or_default() {
-            errors.invalid(at, seconds, "must be greater than minReadySeconds");
+            errors.invalid(path, seconds, "must be greater than minReadySeconds");
         }
     }
     if let Some(old) = old {
-        scaled::selector_unchanged(&mut errors, new, old);
+        workload::validate_selector_unchanged(&mut errors, new, old);
     }
     errors.0
 }
 
-fn strategy(errors: &mut Errors, at: &Path<'_>, spec: &DeploymentSpec) {
+fn validate_strategy(errors: &mut Errors, path: &Path<'_>, spec: &DeploymentSpec) {
     let Some(strategy) = &spec.strategy else {
         return;
     };
-    let rolling_at = at.child("rollingUpdate");
+    let rolling_path = path.child("rollingUpdate");
     match (strategy.type_.given(), &strategy.rolling_update) {
         ("Recreate", None) => {}
         ("Recreate", Some(_)) => {
             let detail = "may not be specified when strategy `type` is 'Recreate'";
-            errors.forbidden(rolling_at, detail);
+            errors.forbidden(rolling_path, detail);
         }
         ("RollingUpdate", None) => {
-            errors.required(rolling_at, "this should be defaulted and never be nil");
+            errors.required(rolling_path, "this should be defaulted and never be nil");
         }
         ("RollingUpdate", Some(rolling)) => {
             let zero = IntOrString::Int(0);
             let unavailable = rolling.max_unavailable.as_ref().unwrap_or(&zero);
             let surge = rolling.max_surge.as_ref().unwrap_or(&zero);
-            let unavailable_at = rolling_at.child("maxUnavailable");
-            int_or_percent(errors, unavailable_at, unavailable);
-            int_or_percent(errors, rolling_at.child("maxSurge"), surge);
+            let unavailable_path = rolling_path.child("maxUnavailable");
+            validate_int_or_percent(errors, unavailable_path, unavailable);
+            validate_int_or_percent(errors, rolling_path.child("maxSurge"), surge);
             if is_zero(unavailable) && is_zero(surge) {
                 let detail = "may not be 0 when `maxSurge` is 0";
-                errors.invalid(unavailable_at, to_value(unavailable), detail);
+                errors.invalid(unavailable_path, to_value(unavailable), detail);
             }
-            at_most_all(errors, unavailable_at, unavailable);
+            validate_at_most_100_percent(errors, unavailable_path, unavailable);
         }
         (kind, _) => {
-            errors.not_supported(at.child("type"), kind, &["Recreate", "RollingUpdate"]);
+            errors.not_supported(path.child("type"), kind, &["Recreate", "RollingUpdate"]);
         }
     }
 }
 
 fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    scaled::counts(
+    workload::validate_counts(
         &mut errors,
         new,
         &["updatedReplicas", "readyReplicas", "availableReplicas"],
@@ -151,7 +157,7 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
             "collisionCount",
         ],
     );
-    scaled::collisions_only_grow(&mut errors, new, old);
+    workload::validate_collision_count(&mut errors, new, old);
     errors.0
 }
 
@@ -180,6 +186,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     fn web() -> Value {
         let mut object = json!({
@@ -197,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_upstreams() {
+    fn defaults_match_upstream() {
         let object = web();
         assert_eq!(object["spec"]["replicas"], 1);
         assert_eq!(
@@ -215,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let labels = "`selector` does not match template `labels`";
         for (pointer, value, expected) in [
             (
@@ -262,16 +269,13 @@ mod tests {
         ] {
             let mut object = web();
             *object.pointer_mut(&format!("/spec{pointer}")).unwrap() = value;
-            let errors: Vec<String> = validate(&object, None)
-                .iter()
-                .map(ToString::to_string)
-                .collect();
+            let errors = texts(&validate(&object, None));
             assert_eq!(errors[0], expected);
         }
     }
 
     #[test]
-    fn the_selector_is_immutable_and_annotations_count_as_generations() {
+    fn selector_is_immutable_and_annotations_bump_generation() {
         let old = web();
         let mut new = web();
         new["spec"]["selector"]["matchLabels"]["x"] = json!("y");

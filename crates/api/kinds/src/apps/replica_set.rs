@@ -1,17 +1,16 @@
-//! ReplicaSet: defaults, rules and columns (upstream `pkg/apis/apps`).
+//! ReplicaSet: defaults, validation and table columns (upstream `pkg/apis/apps`).
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{ensure, into_object, or_pointer, typed};
+use kontiki_apimachinery::json::{ensure, into_object, or_pointer};
 use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
-use crate::pod_spec::{defaults, scaled, warnings};
+use crate::pod_spec::{defaults, warnings, workload};
+use crate::validation::{SPEC, decode_new};
 
-/// ReplicaSet.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "replicaset",
     short_names: &["rs"],
@@ -26,38 +25,40 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         validate_status,
         warnings: |new, old| warnings::workload(new, old, "spec.template"),
         row,
-        fields: scaled::fields,
+        fields: workload::fields,
         ..Hooks::NONE
     },
     ..BuiltIn::of::<ReplicaSet>()
 });
 
-const COLUMNS: &[Column] = &scaled::columns("Label selector for pods.");
+const COLUMNS: &[Column] = &workload::columns("Label selector for pods.");
 
 fn default(object: &mut Value) {
     or_pointer(ensure(into_object(object), "spec"), "replicas", 1);
-    defaults::template_of(object);
+    defaults::workload_template(object);
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: ReplicaSetSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<ReplicaSetSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
     errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
-    let selector = scaled::selector(&mut errors, new);
-    scaled::template(&mut errors, spec.template.as_ref(), selector.as_ref());
+    let selector = workload::validate_selector(&mut errors, new);
+    workload::validate_template(&mut errors, spec.template.as_ref(), selector.as_ref());
     if let Some(old) = old {
-        scaled::selector_unchanged(&mut errors, new, old);
+        workload::validate_selector_unchanged(&mut errors, new, old);
     }
     errors.0
 }
 
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
-    scaled::validate_status(new, &["observedGeneration", "terminatingReplicas"])
+    workload::validate_status(new, &["observedGeneration", "terminatingReplicas"])
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    scaled::row(
+    workload::row(
         object,
         now_unix_ms,
         typed::cell_at(object, "/spec/selector"),
@@ -69,15 +70,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn counts_must_agree() {
+    fn status_counts_must_be_consistent() {
         let object =
             json!({"status": {"replicas": 1, "readyReplicas": 2, "availableReplicas": -1}});
-        let errors: Vec<String> = validate_status(&object, &object)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate_status(&object, &object));
         assert_eq!(
             errors,
             [

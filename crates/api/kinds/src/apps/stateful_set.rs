@@ -1,13 +1,11 @@
-//! StatefulSet: defaults, rules and columns (upstream `pkg/apis/apps`).
+//! StatefulSet: defaults, validation and table columns (upstream `pkg/apis/apps`).
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, PodTemplateSpec, Volume};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{
-    child, each, ensure, int, into_object, or, or_pointer, same, typed,
-};
+use kontiki_apimachinery::json::{child, each, ensure, int, into_object, or, or_pointer, same};
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -15,10 +13,13 @@ use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::core::persistent_volume_claim as claim;
-use crate::pod_spec::scaled::{SPEC, always_running, at_most_all, int_or_percent, is_zero};
-use crate::pod_spec::{defaults, print, scaled, validate as podspec, warnings};
+use crate::decode;
+use crate::pod_spec::workload::{
+    is_zero, validate_always_running, validate_at_most_100_percent, validate_int_or_percent,
+};
+use crate::pod_spec::{defaults, print, validate as pod_validation, warnings, workload};
+use crate::validation::{SPEC, decode_new, decode_old};
 
-/// StatefulSet.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "statefulset",
     short_names: &["sts"],
@@ -46,7 +47,7 @@ const COLUMNS: &[Column] = &[
     print::IMAGES,
 ];
 
-/// What of a spec may change.
+/// The spec fields that an update may change.
 const MUTABLE: &[&str] = &[
     "replicas",
     "ordinals",
@@ -79,64 +80,66 @@ fn default(object: &mut Value) {
     for template in each(spec, "volumeClaimTemplates") {
         or(template, "apiVersion", "v1");
         or(template, "kind", "PersistentVolumeClaim");
-        claim::fill_in(template);
+        claim::set_defaults(template);
     }
-    defaults::template_of(object);
+    defaults::workload_template(object);
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: StatefulSetSpec = typed(new.get("spec"));
-    let was: Option<StatefulSetSpec> = old.map(|old| typed(old.get("spec")));
-    if was.is_none() && !spec.service_name.given().is_empty() {
+    let Some(spec) = decode_new::<StatefulSetSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    let old_spec: Option<StatefulSetSpec> = old.and_then(|old| decode_old(old, "/spec"));
+    if old.is_none() && !spec.service_name.given().is_empty() {
         let name = spec.service_name.given();
         let messages = names::dns1123_label(name);
         errors.invalid_each(SPEC.child("serviceName"), name, messages);
     }
-    own_spec(&mut errors, &spec);
-    // A template that was taken before it was looked at may stay as it is.
-    let was_broken = was.as_ref().is_some_and(|was| {
+    validate_spec_without_template(&mut errors, &spec);
+    // An update may keep a template that was already invalid.
+    let was_invalid = old_spec.as_ref().is_some_and(|old_spec| {
         let mut errors = Errors::default();
-        own_spec(&mut errors, was);
-        template(&mut errors, was);
+        validate_spec_without_template(&mut errors, old_spec);
+        validate_template(&mut errors, old_spec);
         !errors.0.is_empty()
     });
-    if !was_broken {
-        template(&mut errors, &spec);
+    if !was_invalid {
+        validate_template(&mut errors, &spec);
     }
     match old {
-        Some(old) => immutable(&mut errors, new, old),
-        None => claims(&mut errors, &spec),
+        Some(old) => validate_immutable_fields(&mut errors, new, old),
+        None => validate_claim_templates(&mut errors, &spec),
     }
     errors.0
 }
 
-/// What its pods could not ask for is refused at once: no client hears of the controller's failures.
-fn claims(errors: &mut Errors, spec: &StatefulSetSpec) {
-    let list = SPEC.child("volumeClaimTemplates");
+/// Rejects invalid claim templates up front, because the client would not see the controller fail to create the claims.
+fn validate_claim_templates(errors: &mut Errors, spec: &StatefulSetSpec) {
+    let list_path = SPEC.child("volumeClaimTemplates");
     for (i, template) in spec.volume_claim_templates.given().iter().enumerate() {
-        let at = list.index(i);
+        let path = list_path.index(i);
         let spec = template.spec.clone().unwrap_or_default();
-        claim::validate_spec(errors, &at.child("spec"), &spec);
+        claim::validate_spec(errors, &path.child("spec"), &spec);
     }
 }
 
-/// All of a spec but what is within the pod template.
-fn own_spec(errors: &mut Errors, spec: &StatefulSetSpec) {
-    let at = SPEC.child("podManagementPolicy");
+/// Validates the spec except for the contents of the pod template.
+fn validate_spec_without_template(errors: &mut Errors, spec: &StatefulSetSpec) {
+    let path = SPEC.child("podManagementPolicy");
     match spec.pod_management_policy.given() {
-        "" => errors.required(at, ""),
+        "" => errors.required(path, ""),
         "OrderedReady" | "Parallel" => {}
-        policy => errors.invalid(at, policy, "must be 'OrderedReady' or 'Parallel'"),
+        policy => errors.invalid(path, policy, "must be 'OrderedReady' or 'Parallel'"),
     }
-    update_strategy(errors, spec);
+    validate_update_strategy(errors, spec);
     if let Some(policy) = &spec.persistent_volume_claim_retention_policy {
-        let at = SPEC.child("persistentVolumeClaimRetentionPolicy");
+        let path = SPEC.child("persistentVolumeClaimRetentionPolicy");
         for (field, value) in [
             ("whenDeleted", policy.when_deleted.given()),
             ("whenScaled", policy.when_scaled.given()),
         ] {
-            errors.one_of_if(at.child(field), Some(value), &["Delete", "Retain"]);
+            errors.one_of_if(path.child(field), Some(value), &["Delete", "Retain"]);
         }
     }
     errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
@@ -149,7 +152,7 @@ fn own_spec(errors: &mut Errors, spec: &StatefulSetSpec) {
         let detail = "empty selector is invalid for statefulset";
         errors.invalid(SPEC.child("selector"), to_value(&spec.selector), detail);
     } else {
-        scaled::template_matches(
+        workload::validate_template_matches(
             errors,
             &SPEC.child("template"),
             &spec.template,
@@ -158,45 +161,45 @@ fn own_spec(errors: &mut Errors, spec: &StatefulSetSpec) {
     }
 }
 
-fn update_strategy(errors: &mut Errors, spec: &StatefulSetSpec) {
-    let at = SPEC.child("updateStrategy");
-    let rolling_at = at.child("rollingUpdate");
-    let none = Default::default();
-    let strategy = spec.update_strategy.as_ref().unwrap_or(&none);
+fn validate_update_strategy(errors: &mut Errors, spec: &StatefulSetSpec) {
+    let path = SPEC.child("updateStrategy");
+    let rolling_path = path.child("rollingUpdate");
+    let empty = Default::default();
+    let strategy = spec.update_strategy.as_ref().unwrap_or(&empty);
     match (strategy.type_.given(), &strategy.rolling_update) {
-        ("", _) => errors.required(at, ""),
+        ("", _) => errors.required(path, ""),
         ("OnDelete", None) | ("RollingUpdate", None) => {}
         ("OnDelete", Some(rolling)) => {
             let detail = "only allowed for updateStrategy 'RollingUpdate'";
-            errors.invalid(rolling_at, to_value(rolling), detail);
+            errors.invalid(rolling_path, to_value(rolling), detail);
         }
         ("RollingUpdate", Some(rolling)) => {
-            errors.nonnegative_if(rolling_at.child("partition"), rolling.partition);
+            errors.nonnegative_if(rolling_path.child("partition"), rolling.partition);
             if let Some(unavailable) = &rolling.max_unavailable {
-                let at = rolling_at.child("maxUnavailable");
-                int_or_percent(errors, at, unavailable);
+                let path = rolling_path.child("maxUnavailable");
+                validate_int_or_percent(errors, path, unavailable);
                 if is_zero(unavailable) && *unavailable != IntOrString::String(String::new()) {
-                    errors.invalid(at, to_value(unavailable), "cannot be 0");
+                    errors.invalid(path, to_value(unavailable), "cannot be 0");
                 }
-                at_most_all(errors, at, unavailable);
+                validate_at_most_100_percent(errors, path, unavailable);
             }
         }
         _ => {
             let detail = "must be 'RollingUpdate' or 'OnDelete'";
-            errors.invalid(at, to_value(strategy), detail);
+            errors.invalid(path, to_value(strategy), detail);
         }
     }
 }
 
-/// The pods mount their claims as if they were volumes of the template.
-fn template(errors: &mut Errors, spec: &StatefulSetSpec) {
-    let at = SPEC.child("template");
+/// Validates the pod template with a volume added for each claim template, since containers mount claims as volumes.
+fn validate_template(errors: &mut Errors, spec: &StatefulSetSpec) {
+    let path = SPEC.child("template");
     let mut with_claims: PodTemplateSpec = spec.template.clone();
     if let Some(pod) = &mut with_claims.spec {
         let volumes = pod.volumes.get_or_insert_default();
         for claim in spec.volume_claim_templates.given() {
             let name = claim.metadata.name.given();
-            // Claims take the place of volumes of the same name.
+            // A claim replaces a volume of the same name.
             volumes.retain(|volume| volume.name != name);
             volumes.push(Volume {
                 name: name.to_owned(),
@@ -205,19 +208,19 @@ fn template(errors: &mut Errors, spec: &StatefulSetSpec) {
             });
         }
     }
-    podspec::template(errors, &at, &with_claims);
-    always_running(errors, &at, &spec.template, "StatefulSet");
+    pod_validation::template(errors, &path, &with_claims);
+    validate_always_running(errors, &path, &spec.template, "StatefulSet");
 }
 
-fn immutable(errors: &mut Errors, new: &Value, old: &Value) {
-    let fixed = |object: &Value| {
+fn validate_immutable_fields(errors: &mut Errors, new: &Value, old: &Value) {
+    let immutable_fields = |object: &Value| {
         let mut spec = object.get("spec").cloned().unwrap_or_default();
         for field in MUTABLE {
             into_object(&mut spec).remove(*field);
         }
         spec
     };
-    if !same(&fixed(new), &fixed(old)) {
+    if !same(&immutable_fields(new), &immutable_fields(old)) {
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
                       'template', 'updateStrategy', 'revisionHistoryLimit', \
                       'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -227,7 +230,7 @@ fn immutable(errors: &mut Errors, new: &Value, old: &Value) {
 
 fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let at = Path::root("status");
+    let path = Path::root("status");
     let count = |field: &str| int(new, &format!("/status/{field}"));
     for field in [
         "replicas",
@@ -238,37 +241,39 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
         "observedGeneration",
         "collisionCount",
     ] {
-        errors.nonnegative(at.child(field), count(field));
+        errors.nonnegative(path.child(field), count(field));
     }
-    for (field, most) in [
+    for (field, upper_bound) in [
         ("readyReplicas", "replicas"),
         ("currentReplicas", "replicas"),
         ("updatedReplicas", "replicas"),
         ("availableReplicas", "replicas"),
         ("availableReplicas", "readyReplicas"),
     ] {
-        if count(field) > count(most) {
-            let detail = format!("cannot be greater than status.{most}");
-            errors.invalid(at.child(field), count(field), detail);
+        if count(field) > count(upper_bound) {
+            let detail = format!("cannot be greater than status.{upper_bound}");
+            errors.invalid(path.child(field), count(field), detail);
         }
     }
-    scaled::collisions_only_grow(&mut errors, new, old);
+    workload::validate_collision_count(&mut errors, new, old);
     errors.0
 }
 
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let mut said = warnings::template(new, old, "spec.template");
-    let spec: StatefulSetSpec = typed(new.get("spec"));
+    let mut message = warnings::template(new, old, "spec.template");
+    let Ok(spec) = decode::<StatefulSetSpec>(new.get("spec")) else {
+        return message;
+    };
     for (i, template) in spec.volume_claim_templates.given().iter().enumerate() {
-        let at = format!("spec.volumeClaimTemplates[{i}].spec");
-        said.extend(warnings::fractional_storage(&at, template.spec.as_ref()));
+        let path = format!("spec.volumeClaimTemplates[{i}].spec");
+        message.extend(warnings::fractional_storage(&path, template.spec.as_ref()));
     }
     if spec.revision_history_limit.is_some_and(|limit| limit < 0) {
         let warning = "spec.revisionHistoryLimit: a negative value retains all historical revisions; a \
                        value >= 0 is recommended";
-        said.push(warning.to_owned());
+        message.push(warning.to_owned());
     }
-    said
+    message
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
@@ -292,6 +297,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     fn web() -> Value {
         let mut object = json!({
@@ -318,12 +324,12 @@ mod tests {
         object
     }
 
-    fn texts(new: &Value, old: Option<&Value>) -> Vec<String> {
-        validate(new, old).iter().map(ToString::to_string).collect()
+    fn errors_for(new: &Value, old: Option<&Value>) -> Vec<String> {
+        texts(&validate(new, old))
     }
 
     #[test]
-    fn defaults_are_upstreams() {
+    fn defaults_match_upstream() {
         let object = web();
         let spec = &object["spec"];
         for (field, value) in [
@@ -347,11 +353,11 @@ mod tests {
         assert_eq!(claim["kind"], "PersistentVolumeClaim");
         assert_eq!(claim["spec"]["volumeMode"], "Filesystem");
         assert_eq!(claim["status"]["phase"], "Pending");
-        assert_eq!(texts(&object, None), [""; 0]);
+        assert_eq!(errors_for(&object, None), [""; 0]);
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         for (pointer, value, expected) in [
             (
                 "/podManagementPolicy",
@@ -419,21 +425,21 @@ mod tests {
         ] {
             let mut object = web();
             *object.pointer_mut(&format!("/spec{pointer}")).unwrap() = value;
-            assert_eq!(texts(&object, None)[0], expected);
+            assert_eq!(errors_for(&object, None)[0], expected);
         }
     }
 
     #[test]
-    fn only_some_fields_change() {
+    fn update_may_only_change_mutable_fields() {
         let old = web();
         let mut new = web();
         new["spec"]["replicas"] = json!(3);
         new["spec"]["minReadySeconds"] = json!(3);
         new["spec"]["ordinals"] = json!({"start": 2});
-        assert_eq!(texts(&new, Some(&old)), [""; 0]);
+        assert_eq!(errors_for(&new, Some(&old)), [""; 0]);
         new["spec"]["serviceName"] = json!("other");
         assert_eq!(
-            texts(&new, Some(&old)),
+            errors_for(&new, Some(&old)),
             [
                 "spec: Forbidden: updates to statefulset spec for fields other than 'replicas', \
               'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', \
@@ -443,14 +449,11 @@ mod tests {
     }
 
     #[test]
-    fn statuses_agree_with_themselves() {
+    fn status_counts_must_be_consistent() {
         let old = json!({"status": {"collisionCount": 2}});
         let new = json!({"status": {"replicas": 1, "readyReplicas": 1, "availableReplicas": 2,
             "currentReplicas": -1, "collisionCount": 1}});
-        let errors: Vec<String> = validate_status(&new, &old)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate_status(&new, &old));
         assert_eq!(
             errors,
             [
@@ -464,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_readiness() {
+    fn row_shows_ready_replicas() {
         let mut object = web();
         object["status"] = json!({"readyReplicas": 1});
         let cells = row(&object, 0);

@@ -1,8 +1,7 @@
-//! CertificateSigningRequest: the kind, the record of who created it, and its columns. Validation is in
-//! `certificate_signing_request/`.
+//! CertificateSigningRequest: admission, which records the requester, and table columns.
 //!
-//! The request itself is fixed at the create; approval goes through one subresource and the certificate through
-//! another, so that different people may be allowed to do either.
+//! The spec is immutable. Approval and the issued certificate are written through separate subresources, so that RBAC can grant
+//! them to different users.
 
 pub mod pem;
 mod validate;
@@ -18,15 +17,14 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-/// The signer of certificates with which one speaks to the API.
+/// The signer of client certificates for the API server.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-/// The group that may do everything.
+/// The superuser group.
 const MASTERS: &str = "system:masters";
 /// The group of separate gateway processes, which forward the identities of their clients to replicas. Certificates with this
 /// group are only issued for join tokens.
 pub const GATEWAYS: &str = "system:kontiki:gateways";
 
-/// CertificateSigningRequest.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "certificatesigningrequest",
     short_names: &["csr"],
@@ -39,7 +37,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "SignerName",
             "signerName indicates the requested signer, and is a qualified name.",
         ),
-        Column::text("Requestor", "Who asked for the certificate."),
+        Column::text("Requestor", "The user who requested the certificate."),
         Column::text(
             "RequestedDuration",
             "expirationSeconds is the requested duration of validity of the issued certificate.",
@@ -72,22 +70,22 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<CertificateSigningRequest>()
 });
 
-/// Sets the author of the request from its authentication, and the times of conditions.
+/// Records the authenticated requester on create, and sets condition timestamps on status and approval updates.
 fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
     match (old, admission.subresource) {
         (None, _) => {
-            requester(ensure(into_object(new), "spec"), admission);
+            set_requester(ensure(into_object(new), "spec"), admission);
             restrict_subject(new)
         }
         (Some(old), Some(Subresource::Status | Subresource::Approval)) => {
-            timestamps(new, old, admission.now);
+            set_condition_timestamps(new, old, admission.now);
             Ok(())
         }
         _ => Ok(()),
     }
 }
 
-fn requester(spec: &mut Fields, admission: &Admission<'_>) {
+fn set_requester(spec: &mut Fields, admission: &Admission<'_>) {
     for field in ["username", "uid", "groups", "extra"] {
         spec.remove(field);
     }
@@ -105,13 +103,15 @@ fn requester(spec: &mut Fields, admission: &Admission<'_>) {
     }
 }
 
-/// Nobody becomes a master by a certificate (upstream's plugin CertificateSubjectRestriction), or a gateway.
+/// Denies client certificates for the groups `MASTERS` (upstream's CertificateSubjectRestriction plugin) and `GATEWAYS`.
 fn restrict_subject(request: &Value) -> Result<(), Denied> {
     if text(request, "/spec/signerName") != CLIENT_SIGNER {
         return Ok(());
     }
-    // A request that cannot be read is refused by validation.
-    let organizations = pem::organizations(text(request, "/spec/request")).unwrap_or_default();
+    let Ok(organizations) = pem::organizations(text(request, "/spec/request")) else {
+        // Validation rejects a request that does not parse.
+        return Ok(());
+    };
     match organizations
         .iter()
         .find(|group| [MASTERS, GATEWAYS].contains(&group.as_str()))
@@ -123,9 +123,11 @@ fn restrict_subject(request: &Value) -> Result<(), Denied> {
     }
 }
 
-fn timestamps(new: &mut Value, old: &Value, now: &str) {
+fn set_condition_timestamps(new: &mut Value, old: &Value, now: &str) {
     // Reversed, so that the first of two equal conditions wins.
-    let before: HashMap<(&str, &str), &Value> = (list(old, "/status/conditions").iter().rev())
+    let previous: HashMap<(&str, &str), &Value> = list(old, "/status/conditions")
+        .iter()
+        .rev()
         .map(|old| ((text(old, "/type"), text(old, "/status")), old))
         .collect();
     let conditions = new
@@ -140,8 +142,9 @@ fn timestamps(new: &mut Value, old: &Value, now: &str) {
         }
         let field = |name: &str| condition.get(name).and_then(Value::as_str);
         let key = field("type").zip(field("status"));
-        let since = key.and_then(|key| before.get(&key).copied());
-        let since = since.map_or("", |condition| text(condition, "/lastTransitionTime"));
+        let since = key
+            .and_then(|key| previous.get(&key).copied())
+            .map_or("", |condition| text(condition, "/lastTransitionTime"));
         let since = Value::from(if since.is_empty() { now } else { since });
         condition.insert("lastTransitionTime".to_owned(), since);
     }
@@ -151,31 +154,37 @@ fn prepare_create(request: &mut Value) {
     into_object(request).insert("status".to_owned(), json!({}));
 }
 
-fn conditions_of<'a>(request: &'a Value, kind: &str) -> Vec<&'a Value> {
-    let conditions = list(request, "/status/conditions").iter();
-    conditions
+fn conditions_of_type<'a>(request: &'a Value, kind: &str) -> Vec<&'a Value> {
+    list(request, "/status/conditions")
+        .iter()
         .filter(|condition| text(condition, "/type") == kind)
         .collect()
 }
 
-/// A signer neither approves nor denies: such conditions stay as they were.
+/// Restores the Approved and Denied conditions, which a signer may not change.
 fn prepare_status(new: &mut Value, old: &Value) {
     for kind in ["Approved", "Denied"] {
-        let before: Vec<Value> = conditions_of(old, kind).into_iter().cloned().collect();
-        // Added or removed conditions are errors.
-        if before.len() != conditions_of(new, kind).len() {
+        let previous: Vec<Value> = conditions_of_type(old, kind).into_iter().cloned().collect();
+        // Validation rejects added or removed conditions.
+        if previous.len() != conditions_of_type(new, kind).len() {
             continue;
         }
         let conditions = new
             .pointer_mut("/status/conditions")
             .and_then(Value::as_array_mut);
-        let same_kind = |condition: &&mut Value| condition["type"] == kind;
-        let now = conditions.into_iter().flatten().filter(same_kind);
-        now.zip(before).for_each(|(now, before)| *now = before);
+        let same_type = |condition: &&mut Value| condition["type"] == kind;
+        for (condition, old) in conditions
+            .into_iter()
+            .flatten()
+            .filter(same_type)
+            .zip(previous)
+        {
+            *condition = old;
+        }
     }
 }
 
-/// An approval changes conditions and nothing else of the status.
+/// An approval may only change `status.conditions`.
 fn prepare_approval(new: &mut Value, old: &Value) {
     let conditions = new.pointer("/status/conditions").cloned();
     copy_field(new, old, "status");
@@ -189,11 +198,11 @@ fn prepare_approval(new: &mut Value, old: &Value) {
 fn row(request: &Value, now_unix_ms: u64) -> Vec<Value> {
     let duration = request
         .pointer("/spec/expirationSeconds")
-        .and_then(Value::as_i64);
-    let duration = duration.map_or_else(
-        || "<none>".to_owned(),
-        |seconds| time::human_duration_ms(seconds.saturating_mul(1000)),
-    );
+        .and_then(Value::as_i64)
+        .map_or_else(
+            || "<none>".to_owned(),
+            |seconds| time::human_duration_ms(seconds.saturating_mul(1000)),
+        );
     vec![
         table::name(request),
         table::age(request, now_unix_ms),
@@ -205,13 +214,9 @@ fn row(request: &Value, now_unix_ms: u64) -> Vec<Value> {
 }
 
 fn state(request: &Value) -> String {
-    let has = |kind: &str| !conditions_of(request, kind).is_empty();
-    let mut state = match () {
-        () if has("Denied") => "Denied",
-        () if has("Approved") => "Approved",
-        () => "Pending",
-    }
-    .to_owned();
+    let has = |kind: &str| !conditions_of_type(request, kind).is_empty();
+    let decision = ["Denied", "Approved"].into_iter().find(|kind| has(kind));
+    let mut state = decision.unwrap_or("Pending").to_owned();
     if has("Failed") {
         state.push_str(",Failed");
     }
@@ -228,11 +233,11 @@ pub(crate) mod tests {
     use kontiki_scheme::admission::Requester;
 
     use super::*;
-    use crate::testing::{Given, created};
+    use crate::testing::{FakeObjects, created};
 
-    /// Asks for a certificate of `system:node:n1` in `system:nodes`.
+    /// A request for `CN=system:node:n1, O=system:nodes`.
     pub(crate) const NODE_REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIcU1JR1NBZ0VBTURBeEZUQVRCZ05WQkFvTURITjVjM1JsYlRwdWIyUmxjekVYTUJVR0ExVUVBd3dPYzNsegpkR1Z0T201dlpHVTZiakV3V1RBVEJnY3Foa2pPUFFJQkJnZ3Foa2pPUFFNQkJ3TkNBQVI1enJ3eGh0RytZdkowCmNDd2EwTXhmRCtjbFB1NmphMndwWmErN0FNNHV0UG1HbGUyUzdzYXJ3WlJwdDVOWEFxNTRZdUNBN0kvOTVONHYKVWtjQS80d01vQUF3Q2dZSUtvWkl6ajBFQXdJRFJ3QXdSQUlnT2xBUXduNVk5dEtuV3hYMjRFZ2R2RkxPTkNRKwp5TkxQNWFKVE9XSGNmOThDSUhNM2V1V3NwT0VXMTlVN3JrVUE2WGVqY3I2TTljU3gzbUd2dDZTRGljRU0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==";
-    /// Asks for a certificate of `root` in `system:masters`.
+    /// A request for `CN=root, O=system:masters`.
     const MASTERS_REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIa01JR0tBZ0VBTUNneEZ6QVZCZ05WQkFvTURuTjVjM1JsYlRwdFlYTjBaWEp6TVEwd0N3WURWUVFEREFSeQpiMjkwTUZrd0V3WUhLb1pJemowQ0FRWUlLb1pJemowREFRY0RRZ0FFemlmbVIrWmFWaGNiSlFGdjJCWk1GVFZ3CjlpSDJoeFZpOVNmZGl4d04xTDdJSU9CQ1MvY0JKQXZNbUp1VVRPZlk2Z1BEWXpXNnhpMnRYcDI5L1RlUWQ2QUEKTUFvR0NDcUdTTTQ5QkFNQ0Ewa0FNRVlDSVFEWlQ1Q21ZeGNRdElsZWNIMTRxYkRoTWVxWGI5R2pZT3FMQW9icQp6eVc3R0FJaEFNajZxOE5ncEM3bHdpR0s0cVFwcE9OaHJPcytaNWgrT0F0STZyK2twbGNDCi0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=";
 
     pub(crate) fn request() -> Value {
@@ -243,8 +248,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_requester_is_written_down() {
-        let none = Given::new(Vec::new());
+    fn admission_records_the_requester() {
+        let no_objects = FakeObjects::new(Vec::new());
         let groups = ["dev".to_owned()];
         let extra = BTreeMap::from([("from".to_owned(), vec!["token".to_owned()])]);
         let admission = Admission {
@@ -254,7 +259,7 @@ pub(crate) mod tests {
                 groups: &groups,
                 extra: Some(&extra),
             },
-            ..none.admission()
+            ..no_objects.admission()
         };
         let mut new = request();
         new["spec"]["username"] = json!("root");
@@ -280,20 +285,20 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn nobody_becomes_a_master_by_certificate() {
-        let none = Given::new(Vec::new());
+    fn client_certificate_for_system_masters_is_denied() {
+        let no_objects = FakeObjects::new(Vec::new());
         let mut new = request();
         new["spec"]["request"] = json!(MASTERS_REQUEST);
-        assert!(admit(&mut new, None, &none.admission()).is_ok());
+        assert!(admit(&mut new, None, &no_objects.admission()).is_ok());
         new["spec"]["signerName"] = json!(CLIENT_SIGNER);
-        let why = "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed";
-        let denied = admit(&mut new, None, &none.admission());
-        assert_eq!(denied, Err(Denied(why.to_owned())));
+        let message = "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed";
+        let denied = admit(&mut new, None, &no_objects.admission());
+        assert_eq!(denied, Err(Denied(message.to_owned())));
     }
 
     #[test]
-    fn conditions_tell_when_they_changed() {
-        let none = Given::new(Vec::new());
+    fn status_update_sets_condition_timestamps() {
+        let no_objects = FakeObjects::new(Vec::new());
         let mut old = created(&KIND, &request());
         old["status"] = json!({"conditions": [{"type": "Approved", "status": "True",
             "lastUpdateTime": "2025-01-01T00:00:00Z", "lastTransitionTime": "2025-01-01T00:00:00Z"}]});
@@ -303,7 +308,7 @@ pub(crate) mod tests {
         ]);
         let admission = Admission {
             subresource: Some(Subresource::Status),
-            ..none.admission()
+            ..no_objects.admission()
         };
         admit(&mut new, Some(&old), &admission).unwrap();
         let conditions = &new["status"]["conditions"];
@@ -319,7 +324,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn approvals_change_conditions_alone() {
+    fn approval_only_changes_conditions() {
         let mut old = created(&KIND, &request());
         old["status"] = json!({"certificate": "eA=="});
         let mut new = old.clone();

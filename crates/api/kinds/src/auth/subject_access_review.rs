@@ -1,10 +1,8 @@
-//! SubjectAccessReview: May this user do that? (upstream
-//! `pkg/registry/authorization/subjectaccessreview`).
+//! SubjectAccessReview: checks whether a user may perform an action (upstream `pkg/registry/authorization/subjectaccessreview`).
 
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 
-/// SubjectAccessReview.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "subjectaccessreview",
     namespaced: false,

@@ -1,9 +1,8 @@
-//! TokenReview: Whose token is it? (upstream `pkg/registry/authentication/tokenreview`).
+//! TokenReview: authenticates a bearer token (upstream `pkg/registry/authentication/tokenreview`).
 
 use k8s_openapi::api::authentication::v1::TokenReview;
 use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 
-/// TokenReview.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "tokenreview",
     namespaced: false,

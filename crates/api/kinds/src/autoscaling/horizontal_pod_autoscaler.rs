@@ -1,5 +1,4 @@
-//! HorizontalPodAutoscaler: defaults and columns. `autoscaling/v2` is stored; `horizontal_pod_autoscaler/v1.rs` converts it to
-//! `v1`. Validation is in `horizontal_pod_autoscaler/validate.rs`.
+//! HorizontalPodAutoscaler: defaults and table columns. `autoscaling/v2` is the storage version; `v1` converts to and from it.
 
 mod cell;
 pub mod v1;
@@ -33,15 +32,15 @@ const HOOKS: Hooks = Hooks {
 
 const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::text("Reference", "What is scaled, as kind and name."),
-    Column::text("Targets", "Each metric's present value and its target."),
-    Column::text("MinPods", "The fewest replicas to scale down to."),
-    Column::text("MaxPods", "The most replicas to scale up to."),
-    Column::text("Replicas", "The number of replicas when last looked at."),
+    Column::text("Reference", "The kind and name of the scale target."),
+    Column::text("Targets", "Each metric's current value and its target."),
+    Column::text("MinPods", "The minimum number of replicas."),
+    Column::text("MaxPods", "The maximum number of replicas."),
+    Column::text("Replicas", "The last observed number of replicas."),
     Column::AGE,
 ];
 
-/// The utilization of CPU to aim at when nothing is asked for, in percent.
+/// The target CPU utilization in percent if the spec has no metrics.
 const DEFAULT_CPU_UTILIZATION: i64 = 80;
 
 fn default(object: &mut Value) {
@@ -52,20 +51,20 @@ fn default(object: &mut Value) {
         spec.insert("metrics".to_owned(), json!([default_metric()]));
     }
     if let Some(behavior) = child(spec, "behavior") {
-        let quick = json!([
+        let scale_up_policies = json!([
             {"type": "Pods", "value": 4, "periodSeconds": 15},
             {"type": "Percent", "value": 100, "periodSeconds": 15},
         ]);
         let up = ensure(behavior, "scaleUp");
         or_pointer(up, "stabilizationWindowSeconds", 0);
-        scaling_rules(up, quick);
-        // How long to wait before scaling down is the controller's setting, so it is left open here.
-        let all_at_once = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]);
-        scaling_rules(ensure(behavior, "scaleDown"), all_at_once);
+        default_scaling_rules(up, scale_up_policies);
+        // The scale-down stabilization window gets no default here: it is a setting of the controller.
+        let scale_down_policies = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]);
+        default_scaling_rules(ensure(behavior, "scaleDown"), scale_down_policies);
     }
 }
 
-fn scaling_rules(rules: &mut Fields, policies: Value) {
+fn default_scaling_rules(rules: &mut Fields, policies: Value) {
     or_pointer(rules, "selectPolicy", "Max");
     or_pointer(rules, "policies", policies);
 }
@@ -100,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_upstreams() {
+    fn defaults_match_upstream() {
         let mut object = json!({"spec": {"maxReplicas": 3, "behavior": {
             "scaleUp": {"policies": []}, "scaleDown": {"stabilizationWindowSeconds": 60},
         }}});
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_targets() {
+    fn row_shows_targets() {
         let object = json!({
             "metadata": {"name": "web"},
             "spec": {

@@ -1,8 +1,8 @@
 //! Cron schedules of CronJobs: five fields or a descriptor, evaluated in one time zone.
 //!
-//! The grammar and the error texts are robfig/cron's, which upstream uses; the fields are normalised to lists of
-//! values so that croner, which finds the next moment, sees no syntax of its own (`L`, `W`, `#`, seconds, `7`).
-//! Deliberately absent: the clock. Callers pass moments in.
+//! The grammar and error messages follow robfig/cron, which upstream uses. Fields are expanded to lists of values before croner
+//! computes the next time, so that croner's extensions (`L`, `W`, `#`, seconds, `7`) are not accepted. This module never reads
+//! the clock.
 
 use std::str::FromStr;
 
@@ -10,30 +10,27 @@ use chrono::{DateTime, SecondsFormat, TimeZone, Utc};
 use chrono_tz::Tz;
 use croner::Cron;
 
-/// Why a schedule or a time zone was refused; the text is what a user reads.
+/// An invalid schedule or time zone. The message is shown to users.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The schedule is malformed.
     #[error("{0}")]
     Schedule(String),
-    /// No such time zone.
     #[error("unknown time zone {0}")]
     TimeZone(String),
 }
 
-/// A parsed schedule.
 #[derive(Debug, Clone)]
 pub struct Schedule {
-    inner: Inner,
+    recurrence: Recurrence,
     tz: Tz,
 }
 
 #[derive(Debug, Clone)]
-enum Inner {
+enum Recurrence {
     Cron(Box<Cron>),
     /// `@every`: a period in milliseconds.
     Every(u64),
-    /// A date that never comes, such as 30 February.
+    /// A date that never occurs, such as 30 February.
     Never,
 }
 
@@ -76,7 +73,7 @@ const FIELDS: [Bounds; 5] = [
 ];
 
 impl Schedule {
-    /// Reads `schedule` in time zone `tz` (UTC when none).
+    /// Parses `schedule` in time zone `tz`, or in UTC if there is none.
     pub fn parse(schedule: &str, tz: Option<&str>) -> Result<Self, Error> {
         let tz = match tz {
             None => Tz::UTC,
@@ -84,17 +81,17 @@ impl Schedule {
                 Tz::from_str(name).map_err(|_unknown| Error::TimeZone(name.to_owned()))?
             }
         };
-        let inner = parse_inner(schedule.trim()).map_err(Error::Schedule)?;
-        Ok(Self { inner, tz })
+        let recurrence = parse_recurrence(schedule.trim()).map_err(Error::Schedule)?;
+        Ok(Self { recurrence, tz })
     }
 
-    /// The first moment strictly after `unix_ms`, or none when there never is one.
+    /// The first scheduled time strictly after `unix_ms`, or `None` if the schedule never fires.
     pub fn next_after(&self, unix_ms: u64) -> Option<u64> {
         let second = unix_ms / 1000;
-        match &self.inner {
-            Inner::Never => None,
-            Inner::Every(period_ms) => (second * 1000).checked_add(*period_ms),
-            Inner::Cron(cron) => {
+        match &self.recurrence {
+            Recurrence::Never => None,
+            Recurrence::Every(period_ms) => (second * 1000).checked_add(*period_ms),
+            Recurrence::Cron(cron) => {
                 let start: DateTime<Tz> = self
                     .tz
                     .timestamp_opt(i64::try_from(second).ok()?, 0)
@@ -105,15 +102,16 @@ impl Schedule {
         }
     }
 
-    /// A moment as the schedule's time zone writes it (RFC 3339).
+    /// Formats a time as RFC 3339 in the schedule's time zone.
+    #[deprecated = "written=>format_rfc3339 later 592900012"]
     pub fn written(&self, unix_ms: u64) -> Option<String> {
         let second = i64::try_from(unix_ms / 1000).ok()?;
-        let moment = self.tz.timestamp_opt(second, 0).single()?;
-        Some(moment.to_rfc3339_opts(SecondsFormat::Secs, true))
+        let time = self.tz.timestamp_opt(second, 0).single()?;
+        Some(time.to_rfc3339_opts(SecondsFormat::Secs, true))
     }
 }
 
-fn parse_inner(schedule: &str) -> Result<Inner, String> {
+fn parse_recurrence(schedule: &str) -> Result<Recurrence, String> {
     if schedule.is_empty() {
         return Err("empty spec string".to_owned());
     }
@@ -149,15 +147,15 @@ fn parse_inner(schedule: &str) -> Result<Inner, String> {
             pattern.push_str(&values.join(","));
         }
     }
-    if never(&sets, pattern.ends_with('*')) {
-        return Ok(Inner::Never);
+    if never_fires(&sets, pattern.ends_with('*')) {
+        return Ok(Recurrence::Never);
     }
     let cron = Cron::from_str(&pattern).map_err(|error| error.to_string())?;
-    Ok(Inner::Cron(Box::new(cron)))
+    Ok(Recurrence::Cron(Box::new(cron)))
 }
 
-/// Whether no month of the set has a day of the set; a set of weekdays always comes round.
-fn never(sets: &[u64; 5], any_weekday: bool) -> bool {
+/// Whether none of the scheduled months has a scheduled day. A schedule that restricts weekdays always fires eventually.
+fn never_fires(sets: &[u64; 5], any_weekday: bool) -> bool {
     const LENGTHS: [u32; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
     let first_day = sets[2].trailing_zeros();
     any_weekday
@@ -166,7 +164,7 @@ fn never(sets: &[u64; 5], any_weekday: bool) -> bool {
             .all(|m| first_day > LENGTHS[m - 1])
 }
 
-/// A field's values as bits, and whether it is a bare star.
+/// Returns a field's values as a bit set, and whether the field is a bare `*`.
 fn parse_field(field: &str, bounds: &Bounds) -> Result<(u64, bool), String> {
     let mut set = 0;
     let mut star = false;
@@ -243,15 +241,16 @@ fn parse_number(text: &str) -> Result<u32, String> {
     })
 }
 
-/// Longest period: what Go's durations hold, 292 years.
+/// The maximum of Go's `time.Duration`, about 292 years.
 const MAX_EVERY_MS: f64 = 9_223_372_036_854.0;
 
-/// `@every 1h30m`, in Go's notation of durations; never shorter than a second.
-fn parse_every(descriptor: &str) -> Result<Inner, String> {
+/// Parses `@every 1h30m`, with Go's duration syntax. The period is at least one second.
+fn parse_every(descriptor: &str) -> Result<Recurrence, String> {
     let Some(text) = descriptor.strip_prefix("@every ") else {
         return Err(format!("unrecognized descriptor: {descriptor}"));
     };
-    let failed = |why: &str| format!("failed to parse duration {descriptor}: time: {why} {text:?}");
+    let failed =
+        |reason: &str| format!("failed to parse duration {descriptor}: time: {reason} {text:?}");
     let mut rest = text;
     let mut total_ms = 0f64;
     while !rest.is_empty() {
@@ -281,7 +280,9 @@ fn parse_every(descriptor: &str) -> Result<Inner, String> {
     if text.is_empty() || total_ms.is_nan() || total_ms > MAX_EVERY_MS {
         return Err(failed("invalid duration"));
     }
-    Ok(Inner::Every(((total_ms / 1000.0) as u64).max(1) * 1000))
+    Ok(Recurrence::Every(
+        ((total_ms / 1000.0) as u64).max(1) * 1000,
+    ))
 }
 
 #[cfg(test)]
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_the_next_moment() {
+    fn next_after_finds_the_next_run() {
         for (schedule, tz, from, next) in [
             (
                 "*/15 * * * *",
@@ -359,8 +360,8 @@ mod tests {
                 "2026-01-01T01:30:00Z",
             ),
         ] {
-            let schedule_ = Schedule::parse(schedule, tz).unwrap();
-            assert_eq!(schedule_.next_after(ms(from)), Some(ms(next)), "{schedule}");
+            let parsed = Schedule::parse(schedule, tz).unwrap();
+            assert_eq!(parsed.next_after(ms(from)), Some(ms(next)), "{schedule}");
         }
         assert_eq!(
             Schedule::parse("0 0 30 2 *", None).unwrap().next_after(0),
@@ -369,19 +370,19 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_written_as_their_time_zone_has_them() {
+    fn times_are_formatted_in_the_schedule_time_zone() {
         for (tz, written) in [
             (None, "2026-07-02T01:00:00Z"),
             (Some("Europe/Berlin"), "2026-07-02T03:00:00+02:00"),
         ] {
             let schedule = Schedule::parse("0 3 * * *", tz).unwrap();
-            let moment = schedule.written(ms("2026-07-02T01:00:00.1Z"));
-            assert_eq!(moment.as_deref(), Some(written));
+            let time = schedule.written(ms("2026-07-02T01:00:00.1Z"));
+            assert_eq!(time.as_deref(), Some(written));
         }
     }
 
     #[test]
-    fn refuses_in_upstreams_words() {
+    fn parse_errors_match_upstream() {
         for (schedule, tz, error) in [
             ("", None, "empty spec string"),
             ("* * *", None, "expected exactly 5 fields, found 3: [* * *]"),

@@ -1,9 +1,9 @@
-//! CronJob: defaults, rules and columns (upstream `pkg/apis/batch`). Schedules themselves are in `cron`.
+//! CronJob: defaults, validation and table columns (upstream `pkg/apis/batch`). Schedules are parsed in `cron`.
 
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{ensure, into_object, list, or, or_pointer, text, typed};
+use kontiki_apimachinery::json::{ensure, into_object, list, or, or_pointer, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
 use kontiki_apimachinery::selector::typed;
 use kontiki_apimachinery::time;
@@ -14,16 +14,15 @@ use serde_json::Value;
 
 use super::job;
 use crate::batch::cron::Schedule;
-use crate::pod_spec::scaled::SPEC;
 use crate::pod_spec::{defaults, print, warnings};
+use crate::validation::{SPEC, decode_new};
 
-/// Annotation with the time of the schedule's last change: moments before it, which the schedule would have had, are not
-/// made up for.
+/// Annotation with the time of the last schedule change. The controller does not catch up on runs from before that time.
+#[deprecated = "RESCHEDULED=>RESCHEDULED_ANNOTATION later 592900013"]
 pub const RESCHEDULED: &str = "cronjob.kontiki.io/rescheduled";
-/// A name leaves room for the eleven characters that the Jobs' names add.
+/// Leaves room for the 11 characters that are appended to form Job names.
 const MAX_NAME_BYTES: usize = 63 - 11;
 
-/// CronJob.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "cronjob",
     short_names: &["cj"],
@@ -75,49 +74,52 @@ fn default(object: &mut Value) {
     or_pointer(spec, "suspend", false);
     or_pointer(spec, "successfulJobsHistoryLimit", 3);
     or_pointer(spec, "failedJobsHistoryLimit", 1);
-    // The Job within gets its own defaults when it is made; only its pods get theirs now.
+    // The Job gets its defaults when it is created. Only the pod template is defaulted now.
     let template = ensure(spec, "jobTemplate");
     ensure(template, "metadata");
     let job_spec = ensure(template, "spec");
-    job::failure_policy(job_spec);
+    job::default_pod_failure_policy(job_spec);
     defaults::template(ensure(job_spec, "template"));
 }
 
-/// Notes when the schedule changed.
+/// Records in an annotation when the schedule or time zone changed.
 fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
     let Some(old) = old.filter(|_| admission.subresource.is_none()) else {
         return Ok(());
     };
-    let when = |cron: &Value| ["schedule", "timeZone"].map(|field| cron["spec"][field].clone());
-    let since = if when(new) == when(old) {
+    let schedule_of =
+        |cron: &Value| ["schedule", "timeZone"].map(|field| cron["spec"][field].clone());
+    let rescheduled_time = if schedule_of(new) == schedule_of(old) {
         Meta::of(old).annotation(RESCHEDULED)
     } else {
         Some(admission.now)
     };
-    if let Some(since) = since {
+    if let Some(rescheduled_time) = rescheduled_time {
         let annotations = metadata_mut(new).entry("annotations");
         let annotations = object_mut(annotations.or_insert(Value::Null));
-        annotations.insert(RESCHEDULED.to_owned(), since.into());
+        annotations.insert(RESCHEDULED.to_owned(), rescheduled_time.into());
     }
     Ok(())
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: CronJobSpec = typed(new.get("spec"));
-    let zone_at = SPEC.child("timeZone");
-    schedule(&mut errors, SPEC.child("schedule"), &spec.schedule);
+    let Some(spec) = decode_new::<CronJobSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    let zone_path = SPEC.child("timeZone");
+    validate_schedule(&mut errors, SPEC.child("schedule"), &spec.schedule);
     errors.nonnegative_if(
         SPEC.child("startingDeadlineSeconds"),
         spec.starting_deadline_seconds,
     );
-    let zone_before = old
+    let old_zone = old
         .and_then(|old| old.pointer("/spec/timeZone"))
         .and_then(Value::as_str);
     if let Some(zone) = spec.time_zone.as_deref()
-        && zone_before != Some(zone)
+        && old_zone != Some(zone)
     {
-        time_zone(&mut errors, zone_at, zone);
+        validate_time_zone(&mut errors, zone_path, zone);
     }
     errors.one_of(
         SPEC.child("concurrencyPolicy"),
@@ -125,7 +127,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         &["Allow", "Forbid", "Replace"],
     );
     let job_spec = spec.job_template.spec.unwrap_or_default();
-    job::template_spec(&mut errors, &SPEC.child("jobTemplate"), &job_spec);
+    job::validate_template_spec(&mut errors, &SPEC.child("jobTemplate"), &job_spec);
     for (field, limit) in [
         (
             "successfulJobsHistoryLimit",
@@ -143,28 +145,28 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-fn schedule(errors: &mut Errors, at: Path<'_>, schedule: &str) {
+fn validate_schedule(errors: &mut Errors, path: Path<'_>, schedule: &str) {
     if schedule.is_empty() {
-        return errors.required(at, "");
+        return errors.required(path, "");
     }
     if schedule.contains("TZ") {
         let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
-        return errors.invalid(at, schedule, detail);
+        return errors.invalid(path, schedule, detail);
     }
     if let Err(error) = Schedule::parse(schedule, None) {
-        errors.invalid(at, schedule, error.to_string());
+        errors.invalid(path, schedule, error.to_string());
     }
 }
 
-fn time_zone(errors: &mut Errors, at: Path<'_>, zone: &str) {
+fn validate_time_zone(errors: &mut Errors, path: Path<'_>, zone: &str) {
     if zone.is_empty() {
-        errors.invalid(at, zone, "timeZone must be nil or non-empty string");
+        errors.invalid(path, zone, "timeZone must be nil or non-empty string");
     } else if zone.eq_ignore_ascii_case("local") {
         let detail =
             "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
-        errors.invalid(at, zone, detail);
+        errors.invalid(path, zone, detail);
     } else if let Err(error) = Schedule::parse("@daily", Some(zone)) {
-        errors.invalid(at, zone, error.to_string());
+        errors.invalid(path, zone, error.to_string());
     }
 }
 
@@ -198,7 +200,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::Given;
+    use crate::testing::FakeObjects;
 
     fn nightly() -> Value {
         let mut object = json!({
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_reach_the_pods_but_not_the_job() {
+    fn defaults_apply_to_the_pod_template_but_not_the_job() {
         let object = nightly();
         let spec = &object["spec"];
         assert_eq!(spec["concurrencyPolicy"], "Allow");
@@ -226,26 +228,27 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_schedule_is_noted_with_its_time() {
-        let nothing = Given::new(Vec::new());
-        let admission = nothing.admission();
-        let noted = |cron: &Value| cron["metadata"]["annotations"][RESCHEDULED].clone();
+    fn schedule_change_is_recorded_in_an_annotation() {
+        let no_objects = FakeObjects::new(Vec::new());
+        let admission = no_objects.admission();
+        let annotation = |cron: &Value| cron["metadata"]["annotations"][RESCHEDULED].clone();
         let mut new = nightly();
         new["spec"]["suspend"] = json!(true);
         KIND.admit(&mut new, Some(&nightly()), &admission).unwrap();
-        assert_eq!(noted(&new), Value::Null);
+        assert_eq!(annotation(&new), Value::Null);
         new["spec"]["timeZone"] = json!("Europe/Berlin");
         KIND.admit(&mut new, Some(&nightly()), &admission).unwrap();
-        assert_eq!(noted(&new), admission.now);
-        // Who writes the object back without the note does not take it away.
-        let mut back = new.clone();
-        back["metadata"]["annotations"] = Value::Null;
-        KIND.admit(&mut back, Some(&new), &admission).unwrap();
-        assert_eq!(back, new);
+        assert_eq!(annotation(&new), admission.now);
+        // An update that omits the annotation does not remove it.
+        let mut resubmitted = new.clone();
+        resubmitted["metadata"]["annotations"] = Value::Null;
+        KIND.admit(&mut resubmitted, Some(&new), &admission)
+            .unwrap();
+        assert_eq!(resubmitted, new);
     }
 
     #[test]
-    fn schedules_and_zones_are_checked() {
+    fn invalid_schedules_and_time_zones_are_rejected() {
         for (field, value, expected) in [
             ("schedule", json!(""), "spec.schedule: Required value"),
             (

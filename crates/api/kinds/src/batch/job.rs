@@ -1,13 +1,12 @@
-//! Job: defaults, the generated selector, columns. Validation is in `job/validate.rs`.
+//! Job: defaults, the generated selector, and table columns.
 
 mod policies;
 mod status;
 mod validate;
 
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use kontiki_apimachinery::field_path::Given;
 use kontiki_apimachinery::json::{
-    Fields, child, each, ensure, int, into_object, or, or_pointer, text, typed,
+    Fields, child, each, ensure, int, into_object, or, or_pointer, text,
 };
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::selector::typed;
@@ -16,24 +15,24 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-pub(crate) use self::validate::template_spec;
-use crate::pod_spec;
+pub(crate) use self::validate::validate_template_spec;
 use crate::pod_spec::{defaults, print};
+use crate::validation::invalid_row;
+use crate::{decode, pod_spec};
 
-/// Label with the uid of the Job that made a pod; selectors that the server makes use it.
+/// Label with the UID of the Job that owns a pod. Generated selectors match on it.
 pub const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
-/// Label with the name of the Job that made a pod.
+/// Label with the name of the Job that owns a pod.
 pub const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
-/// The older form of [`CONTROLLER_UID_LABEL`].
+/// The unprefixed predecessor of [`CONTROLLER_UID_LABEL`].
 pub const LEGACY_CONTROLLER_UID_LABEL: &str = "controller-uid";
-/// The older form of [`JOB_NAME_LABEL`].
+/// The unprefixed predecessor of [`JOB_NAME_LABEL`].
 pub const LEGACY_JOB_NAME_LABEL: &str = "job-name";
 
-/// Beyond both of these the ranges of failed indexes may not fit into a status.
-const MANY_COMPLETIONS: i64 = 100_000;
-const MUCH_PARALLELISM: i64 = 10_000;
+/// If a Job exceeds both thresholds, its index ranges may not fit into the status.
+const COMPLETIONS_WARNING_THRESHOLD: i64 = 100_000;
+const PARALLELISM_WARNING_THRESHOLD: i64 = 10_000;
 
-/// Job.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "job",
     categories: &["all"],
@@ -41,7 +40,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     selectable: &["status.successful"],
     counts_generation: true,
-    // From before there was a policy to name.
+    // Upstream's default, which predates `propagationPolicy`.
     orphans_dependents: true,
     deletion_warning: Some(
         "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to \
@@ -68,7 +67,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::text("Status", "Status of the job."),
-    Column::text("Completions", "How many pods succeeded of those wanted."),
+    Column::text("Completions", "The number of succeeded and desired pods."),
     Column::text("Duration", "Time required to complete the job."),
     Column::AGE,
     print::CONTAINERS,
@@ -96,16 +95,16 @@ fn default(job: &mut Value) {
     or_pointer(spec, "completionMode", "NonIndexed");
     or_pointer(spec, "suspend", false);
     or_pointer(spec, "manualSelector", false);
-    let by_failure = spec
+    let has_failure_policy = spec
         .get("podFailurePolicy")
         .is_some_and(|policy| !policy.is_null());
-    let replacement = if by_failure {
+    let replacement = if has_failure_policy {
         "Failed"
     } else {
         "TerminatingOrFailed"
     };
     or_pointer(spec, "podReplacementPolicy", replacement);
-    failure_policy(spec);
+    default_pod_failure_policy(spec);
     let template = spec
         .get("template")
         .and_then(|template| template.pointer("/metadata/labels"));
@@ -118,11 +117,11 @@ fn default(job: &mut Value) {
     if unlabelled && !labels.is_null() {
         metadata.insert("labels".to_owned(), labels);
     }
-    defaults::template_of(job);
+    defaults::workload_template(job);
 }
 
-/// Patterns of conditions mean `True` unless they say otherwise.
-pub(crate) fn failure_policy(spec: &mut Fields) {
+/// Defaults the `status` of each `onPodConditions` pattern to `True`.
+pub(crate) fn default_pod_failure_policy(spec: &mut Fields) {
     let Some(policy) = child(spec, "podFailurePolicy") else {
         return;
     };
@@ -133,7 +132,7 @@ pub(crate) fn failure_policy(spec: &mut Fields) {
     }
 }
 
-/// Gives the pods of a new Job labels of their own and selects by them. The uid must be set already.
+/// Generates the selector of a new Job and the matching pod labels. The UID must already be set.
 fn prepare_create(job: &mut Value) {
     if job.pointer("/spec/manualSelector") == Some(&Value::Bool(true)) {
         return;
@@ -152,11 +151,11 @@ fn prepare_create(job: &mut Value) {
         labels.entry(label).or_insert_with(|| json!(value));
     }
     let labels = Value::Object(labels.clone());
-    let matched = ensure(ensure(spec, "selector"), "matchLabels");
-    matched
+    let match_labels = ensure(ensure(spec, "selector"), "matchLabels");
+    match_labels
         .entry(CONTROLLER_UID_LABEL)
         .or_insert_with(|| json!(uid));
-    // A Job without labels gets those of its pods, so that both are found by the same selector.
+    // A Job without labels inherits those of its pods, so that one selector finds both.
     let metadata = ensure(into_object(job), "metadata");
     metadata.entry("labels").or_insert(labels);
 }
@@ -165,8 +164,8 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = pod_spec::warnings::workload(new, old, "spec.template");
     let is_indexed = text(new, "/spec/completionMode") == "Indexed";
     if is_indexed
-        && int(new, "/spec/completions") > MANY_COMPLETIONS
-        && int(new, "/spec/parallelism") > MUCH_PARALLELISM
+        && int(new, "/spec/completions") > COMPLETIONS_WARNING_THRESHOLD
+        && int(new, "/spec/parallelism") > PARALLELISM_WARNING_THRESHOLD
     {
         let warning = "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism \
                        higher than 10^4, Kubernetes might not be able to track completedIndexes when a \
@@ -177,7 +176,9 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn row(job: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let status: JobStatus = typed(job.get("status"));
+    let Ok(status) = decode::<JobStatus>(job.get("status")) else {
+        return invalid_row(&KIND, job, now_unix_ms);
+    };
     let [names, images] = print::container_cells(job, "/spec/template");
     let succeeded = status.succeeded.unwrap_or_default();
     let completions = match job.pointer("/spec/completions").and_then(Value::as_i64) {
@@ -207,10 +208,7 @@ fn row(job: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 fn state(job: &Value, status: &JobStatus) -> &'static str {
     let deleting = !text(job, "/metadata/deletionTimestamp").is_empty();
-    let is_true = |kind: &str| {
-        let mut conditions = status.conditions.given().iter();
-        conditions.any(|condition| condition.type_ == kind && condition.status == "True")
-    };
+    let is_true = |kind: &str| status::is_true(status, kind);
     match () {
         () if is_true("Complete") => "Complete",
         () if is_true("Failed") => "Failed",
@@ -239,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_job_is_filled_in_and_selects_its_own_pods() {
+    fn new_job_gets_defaults_and_a_generated_selector() {
         let mut job = job();
         default(&mut job);
         KIND.prepare_create(&mut job);
@@ -274,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_without_labels_has_those_of_its_pods() {
+    fn job_without_labels_inherits_pod_labels() {
         let mut job = job();
         job["spec"]["template"]["metadata"] = json!({});
         default(&mut job);
@@ -285,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_progress() {
+    fn row_shows_progress() {
         let mut job = job();
         job["spec"]["completions"] = json!(3);
         job["status"] = json!({

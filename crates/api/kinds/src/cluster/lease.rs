@@ -6,7 +6,6 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-/// Lease.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "lease",
     columns: &[
@@ -29,7 +28,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<Lease>()
 });
 
-/// Coordinated leader election is behind a gate that is off by default: its fields stay only where they were before.
+/// Drops the fields of coordinated leader election, whose feature gate is off by default, unless the old Lease had them.
 fn drop_coordination(lease: &mut Value, old: Option<&Value>) {
     for field in ["strategy", "preferredHolder"] {
         let was_set = old.is_some_and(|old| !old["spec"][field].is_null());
@@ -81,6 +80,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
     fn gated_fields_are_dropped() {
@@ -94,12 +94,9 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_bounded() {
+    fn out_of_range_numbers_are_rejected() {
         let lease = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1}});
-        let errors: Vec<String> = validate(&lease, None)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate(&lease, None));
         assert_eq!(
             errors,
             [

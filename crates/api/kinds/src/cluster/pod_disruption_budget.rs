@@ -1,33 +1,40 @@
-//! PodDisruptionBudget: rules and columns (upstream `pkg/apis/policy`).
+//! PodDisruptionBudget: validation and table columns (upstream `pkg/apis/policy`).
 //!
-//! Not here: the counting of pods, which is a controller's, and the eviction that asks for it.
+//! The disruption controller counts the pods, and the API server handles evictions.
 
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::conditions;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path, to_value};
-use kontiki_apimachinery::json::{int, list, typed};
+use kontiki_apimachinery::json::{int, list};
 use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::pod_spec::scaled::{SPEC, at_most_all, int_or_percent};
+use crate::decode;
+use crate::pod_spec::workload::{validate_at_most_100_percent, validate_int_or_percent};
+use crate::validation::{SPEC, decode_new, invalid_row};
 
-/// PodDisruptionBudget.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "poddisruptionbudget",
     short_names: &["pdb"],
     subresources: &[Subresource::Status],
     columns: &[
         Column::NAME,
-        Column::text("Min Available", "The pods that must stay available."),
-        Column::text("Max Unavailable", "The pods that may be unavailable."),
+        Column::text(
+            "Min Available",
+            "The number of pods that must stay available.",
+        ),
+        Column::text(
+            "Max Unavailable",
+            "The number of pods that may be unavailable.",
+        ),
         Column::typed(
             "Allowed Disruptions",
             "integer",
-            "The pods that may be evicted now.",
+            "The number of pods that may be evicted now.",
         ),
         Column::AGE,
     ],
@@ -42,20 +49,22 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<PodDisruptionBudget>()
 });
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: PodDisruptionBudgetSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<PodDisruptionBudgetSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     if spec.min_available.is_some() && spec.max_unavailable.is_some() {
         let detail = "minAvailable and maxUnavailable cannot be both set";
         errors.invalid(SPEC, to_value(&spec), detail);
     }
-    for (field, share) in [
+    for (field, threshold) in [
         ("minAvailable", &spec.min_available),
         ("maxUnavailable", &spec.max_unavailable),
     ] {
-        if let Some(share) = share {
-            int_or_percent(&mut errors, SPEC.child(field), share);
-            at_most_all(&mut errors, SPEC.child(field), share);
+        if let Some(threshold) = threshold {
+            validate_int_or_percent(&mut errors, SPEC.child(field), threshold);
+            validate_at_most_100_percent(&mut errors, SPEC.child(field), threshold);
         }
     }
     typed::validate(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
@@ -69,10 +78,10 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let at = Path::root("status");
+    let path = Path::root("status");
     conditions::validate(
         &mut errors,
-        &at.child("conditions"),
+        &path.child("conditions"),
         new,
         "/status/conditions",
     );
@@ -82,15 +91,15 @@ fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
         "desiredHealthy",
         "expectedPods",
     ] {
-        errors.nonnegative(at.child(field), int(new, &format!("/status/{field}")));
+        errors.nonnegative(path.child(field), int(new, &format!("/status/{field}")));
     }
     errors.0
 }
 
-/// The condition that tells whether a pod may be evicted now.
-pub const ALLOWED: &str = "DisruptionAllowed";
+/// The condition that is true while the budget allows an eviction.
+pub const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
-/// Brings that condition in line with `status.disruptionsAllowed`.
+/// Updates the `DisruptionAllowed` condition from `status.disruptionsAllowed`.
 pub fn update_condition(budget: &mut Value, now: &str) {
     let (status, reason) = if int(budget, "/status/disruptionsAllowed") > 0 {
         ("True", "SufficientPods")
@@ -100,11 +109,11 @@ pub fn update_condition(budget: &mut Value, now: &str) {
     set_condition(budget, status, reason, "", now);
 }
 
-/// Sets that condition; its time moves with its status.
+/// Sets the `DisruptionAllowed` condition. `lastTransitionTime` only changes with the status.
 pub fn set_condition(budget: &mut Value, status: &str, reason: &str, message: &str, now: &str) {
     let generation = int(budget, "/status/observedGeneration");
     let mut condition = json!({
-        "type": ALLOWED,
+        "type": DISRUPTION_ALLOWED,
         "status": status,
         "reason": reason,
         "message": message,
@@ -112,12 +121,15 @@ pub fn set_condition(budget: &mut Value, status: &str, reason: &str, message: &s
         "lastTransitionTime": now,
     });
     let mut conditions = list(budget, "/status/conditions").to_vec();
-    match conditions.iter_mut().find(|other| other["type"] == ALLOWED) {
-        Some(other) => {
-            if other["status"] == *status {
-                condition["lastTransitionTime"] = other["lastTransitionTime"].clone();
+    match conditions
+        .iter_mut()
+        .find(|existing| existing["type"] == DISRUPTION_ALLOWED)
+    {
+        Some(existing) => {
+            if existing["status"] == *status {
+                condition["lastTransitionTime"] = existing["lastTransitionTime"].clone();
             }
-            *other = condition;
+            *existing = condition;
         }
         None => conditions.push(condition),
     }
@@ -125,16 +137,18 @@ pub fn set_condition(budget: &mut Value, status: &str, reason: &str, message: &s
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let spec: PodDisruptionBudgetSpec = typed(object.get("spec"));
-    let share = |share: &Option<IntOrString>| match share {
+    let Ok(spec) = decode::<PodDisruptionBudgetSpec>(object.get("spec")) else {
+        return invalid_row(&KIND, object, now_unix_ms);
+    };
+    let threshold = |threshold: &Option<IntOrString>| match threshold {
         None => "N/A".to_owned(),
         Some(IntOrString::Int(number)) => number.to_string(),
         Some(IntOrString::String(text)) => text.clone(),
     };
     vec![
         table::name(object),
-        share(&spec.min_available).into(),
-        share(&spec.max_unavailable).into(),
+        threshold(&spec.min_available).into(),
+        threshold(&spec.max_unavailable).into(),
         int(object, "/status/disruptionsAllowed").into(),
         table::age(object, now_unix_ms),
     ]
@@ -145,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         for (spec, expected) in [
             (
                 json!({"minAvailable": 1, "maxUnavailable": 1}),
@@ -174,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_and_rows() {
+    fn invalid_status_is_rejected_and_row_shows_thresholds() {
         let budget = json!({"metadata": {"name": "b"}, "spec": {"maxUnavailable": "30%"},
             "status": {"disruptionsAllowed": -1, "conditions": [{"type": "X"}]}});
         let errors = validate_status(&budget, &budget);

@@ -7,19 +7,19 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{int, into_object, or_pointer, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
+use kontiki_base::resources::PRIORITY_CLASSES;
 use kontiki_scheme::admission::{Admission, Denied, Objects};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::unchanged;
+use crate::validation::validate_immutable;
 
-/// The resource of classes.
-pub const RESOURCE: &str = "priorityclasses.scheduling.k8s.io";
-/// Names that begin so are the system's.
+pub const RESOURCE: &str = PRIORITY_CLASSES;
+
+/// Names with this prefix are reserved for the system classes.
 const SYSTEM_PREFIX: &str = "system-";
-/// The highest value that a class of a user may have.
-const HIGHEST_USER_VALUE: i64 = 1_000_000_000;
+const MAX_USER_PRIORITY: i64 = 1_000_000_000;
 
 /// The classes that always exist: name, value, description.
 pub const SYSTEM_CLASSES: [(&str, i32, &str); 2] = [
@@ -35,7 +35,6 @@ pub const SYSTEM_CLASSES: [(&str, i32, &str); 2] = [
     ),
 ];
 
-/// PriorityClass.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "priorityclass",
     short_names: &["pc"],
@@ -71,7 +70,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         },
         admit,
         admit_delete,
-        // The generation says that there is one, and stays.
+        // As upstream: the generation starts at 1 and never changes.
         prepare_create: |class| {
             metadata_mut(class).insert("generation".to_owned(), 1.into());
         },
@@ -86,17 +85,21 @@ fn is_default(class: &Value) -> bool {
     class["globalDefault"] == true
 }
 
-/// The class of pods that name none; of several the one with the lowest value.
+/// The class for pods that specify none. If several are marked as default, the lowest value wins.
 pub(crate) fn default_class(objects: &dyn Objects) -> Option<Arc<Value>> {
-    let classes = objects.list(RESOURCE).into_iter();
-    let defaults = classes.filter(|class| is_default(class));
-    defaults.min_by_key(|class| int(class, "/value"))
+    objects
+        .list(PRIORITY_CLASSES)
+        .into_iter()
+        .filter(|class| is_default(class))
+        .min_by_key(|class| int(class, "/value"))
 }
 
-/// The class of that name. The system's are known before they are stored.
-pub(crate) fn class(objects: &dyn Objects, name: &str) -> Option<Arc<Value>> {
-    objects.get(RESOURCE, "", name).or_else(|| {
-        let (_, value, _) = SYSTEM_CLASSES.iter().find(|(known, ..)| *known == name)?;
+/// Looks up a class by name. The system classes are found even before they are stored.
+pub(crate) fn get_class(objects: &dyn Objects, name: &str) -> Option<Arc<Value>> {
+    objects.get(PRIORITY_CLASSES, "", name).or_else(|| {
+        let (_, value, _) = SYSTEM_CLASSES
+            .iter()
+            .find(|(system_name, ..)| *system_name == name)?;
         let class = serde_json::json!({
             "metadata": {"name": name}, "value": value, "preemptionPolicy": "PreemptLowerPriority",
         });
@@ -121,7 +124,10 @@ fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Res
 
 fn admit_delete(class: &Value) -> Result<(), Denied> {
     let name = Meta::of(class).name();
-    if SYSTEM_CLASSES.iter().any(|(known, ..)| *known == name) {
+    if SYSTEM_CLASSES
+        .iter()
+        .any(|(system_name, ..)| *system_name == name)
+    {
         Err(Denied(
             "this is a system priority class and cannot be deleted".to_owned(),
         ))
@@ -132,37 +138,40 @@ fn admit_delete(class: &Value) -> Result<(), Denied> {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (value_at, policy_at) = (Path::root("value"), Path::root("preemptionPolicy"));
+    let (value_path, policy_path) = (Path::root("value"), Path::root("preemptionPolicy"));
     if let Some(old) = old {
         if int(new, "/value") != int(old, "/value") {
-            errors.forbidden(value_at, "may not be changed in an update.");
+            errors.forbidden(value_path, "may not be changed in an update.");
         }
         let policy = |class: &Value| class["preemptionPolicy"].clone();
-        unchanged(&mut errors, policy_at, &policy(new), &policy(old));
+        validate_immutable(&mut errors, policy_path, &policy(new), &policy(old));
         return errors.0;
     }
     if Meta::of(new).name().starts_with(SYSTEM_PREFIX) {
-        if let Err(why) = is_known_system_class(new) {
+        if let Err(error) = check_system_class(new) {
             let detail = format!(
-                "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {why}"
+                "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {error}"
             );
             errors.forbidden(Path::root("metadata.name"), detail);
         }
-    } else if int(new, "/value") > HIGHEST_USER_VALUE {
+    } else if int(new, "/value") > MAX_USER_PRIORITY {
         let detail =
-            format!("maximum allowed value of a user defined priority is {HIGHEST_USER_VALUE}");
-        errors.forbidden(value_at, detail);
+            format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");
+        errors.forbidden(value_path, detail);
     }
     match new.get("preemptionPolicy").and_then(Value::as_str) {
-        Some("") => errors.required(policy_at, ""),
-        policy => errors.one_of_if(policy_at, policy, &["PreemptLowerPriority", "Never"]),
+        Some("") => errors.required(policy_path, ""),
+        policy => errors.one_of_if(policy_path, policy, &["PreemptLowerPriority", "Never"]),
     }
     errors.0
 }
 
-fn is_known_system_class(class: &Value) -> Result<(), String> {
+fn check_system_class(class: &Value) -> Result<(), String> {
     let name = Meta::of(class).name();
-    let Some((_, value, _)) = SYSTEM_CLASSES.iter().find(|(known, ..)| *known == name) else {
+    let Some((_, value, _)) = SYSTEM_CLASSES
+        .iter()
+        .find(|(system_name, ..)| *system_name == name)
+    else {
         return Err(format!("{name} is not a known system priority class"));
     };
     if int(class, "/value") != i64::from(*value) {
@@ -192,10 +201,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{Given, check_creates, check_updates, created};
+    use crate::testing::{FakeObjects, check_creates, check_updates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let class = json!({"value": 1000});
         check_creates(
             &KIND,
@@ -246,13 +255,13 @@ mod tests {
     }
 
     #[test]
-    fn one_class_is_the_default_and_the_systems_own_stay() {
+    fn second_default_and_deleting_system_classes_are_denied() {
         let default = json!({"metadata": {"name": "a"}, "value": 1, "globalDefault": true});
-        let objects = Given::new(vec![(RESOURCE, vec![default.clone()])]);
+        let objects = FakeObjects::new(vec![(PRIORITY_CLASSES, vec![default.clone()])]);
         let mut second = json!({"metadata": {"name": "b"}, "value": 2, "globalDefault": true});
-        let why = "PriorityClass a is already marked as default. Only one default can exist";
+        let message = "PriorityClass a is already marked as default. Only one default can exist";
         let denied = admit(&mut second, None, &objects.admission());
-        assert_eq!(denied, Err(Denied(why.to_owned())));
+        assert_eq!(denied, Err(Denied(message.to_owned())));
         let mut same = default.clone();
         assert!(admit(&mut same, Some(&default), &objects.admission()).is_ok());
         assert!(admit_delete(&default).is_ok());
@@ -261,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_and_generations() {
+    fn new_class_has_generation_and_row() {
         let class = created(&KIND, &json!({"value": 7}));
         assert_eq!(class["metadata"]["generation"], 1);
         let cells = row(&class, 0);

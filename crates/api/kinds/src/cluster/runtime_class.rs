@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{text, typed};
+use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::names::labels;
 use kontiki_apimachinery::pod::resources;
@@ -16,8 +16,8 @@ use serde_json::Value;
 
 use crate::deprecated_labels;
 use crate::pod_spec::placement;
+use crate::validation::decode_new;
 
-/// RuntimeClass.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "runtimeclass",
     namespaced: false,
@@ -42,9 +42,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let class: RuntimeClass = typed(Some(new));
-    let at = Path::root("handler");
-    errors.invalid_each(at, &class.handler, names::dns1123_label(&class.handler));
+    let Some(class) = decode_new::<RuntimeClass>(&mut errors, new, old, "") else {
+        return errors.0;
+    };
+    let path = Path::root("handler");
+    errors.invalid_each(path, &class.handler, names::dns1123_label(&class.handler));
     if let Some(overhead) = class.overhead {
         let requirements = ResourceRequirements {
             limits: overhead.pod_fixed,
@@ -58,28 +60,31 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         );
     }
     if let Some(scheduling) = class.scheduling {
-        let scheduling_at = Path::root("scheduling");
+        let scheduling_path = Path::root("scheduling");
         labels(
             &mut errors,
-            &scheduling_at.child("nodeSelector"),
+            &scheduling_path.child("nodeSelector"),
             scheduling.node_selector.as_ref(),
         );
-        placement::tolerations(
+        placement::validate_tolerations(
             &mut errors,
-            &scheduling_at.child("tolerations"),
+            &scheduling_path.child("tolerations"),
             scheduling.tolerations.given(),
         );
     }
     if let Some(old) = old {
-        errors.immutable(at, &text(new, "/handler"), &text(old, "/handler"));
+        errors.immutable(path, &text(new, "/handler"), &text(old, "/handler"));
     }
     errors.0
 }
 
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
     let selector = new.pointer("/scheduling/nodeSelector");
-    let keys = selector.and_then(Value::as_object).into_iter().flatten();
-    keys.filter_map(|(key, _)| deprecated_labels::warning("scheduling.nodeSelector", key))
+    selector
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+        .filter_map(|(key, _)| deprecated_labels::warning("scheduling.nodeSelector", key))
         .collect()
 }
 
@@ -99,7 +104,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let class = json!({"handler": "runsc", "overhead": {"podFixed": {"cpu": "10m"}}});
         check_creates(
             &KIND,

@@ -6,7 +6,6 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-/// ComponentStatus.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "componentstatus",
     short_names: &["cs"],
@@ -23,7 +22,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<ComponentStatus>()
 });
 
-/// The object of a component: healthy with what it says of itself, or why nobody knows.
+/// Builds the ComponentStatus of a component from the message or error of its health check.
+#[deprecated = "of=>from_health later 592900016"]
 pub fn of(name: &str, health: &Result<String, String>) -> Value {
     let condition = match health {
         Ok(message) => json!({"type": "Healthy", "status": "True", "message": message}),
@@ -36,21 +36,27 @@ pub fn of(name: &str, health: &Result<String, String>) -> Value {
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    let conditions = object["conditions"].as_array().into_iter().flatten();
-    let mut cells = [const { Value::Null }; 3];
-    for condition in conditions.filter(|condition| condition["type"] == "Healthy") {
-        let text = |field: &str| condition[field].as_str().unwrap_or_default();
-        let status = match text("status") {
-            "True" => "Healthy",
-            _ => "Unhealthy",
-        };
-        cells = [status, text("message"), text("error")].map(Value::from);
-    }
-    let [status, message, error] = cells.map(|cell| match cell {
-        Value::Null => "".into(),
-        cell => cell,
-    });
-    vec![table::name(object), status, message, error]
+    let healthy = object["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .rfind(|condition| condition["type"] == "Healthy");
+    let text = |field: &str| {
+        healthy
+            .and_then(|condition| condition[field].as_str())
+            .unwrap_or_default()
+    };
+    let status = match healthy {
+        None => "",
+        Some(_) if text("status") == "True" => "Healthy",
+        Some(_) => "Unhealthy",
+    };
+    vec![
+        table::name(object),
+        status.into(),
+        text("message").into(),
+        text("error").into(),
+    ]
 }
 
 #[cfg(test)]
@@ -58,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_is_told_in_a_row() {
+    fn row_shows_health() {
         let cells = |health| KIND.row(&of("scheduler", &health), 0);
         assert_eq!(cells(Ok("ok".into())), ["scheduler", "Healthy", "ok", ""]);
         assert_eq!(

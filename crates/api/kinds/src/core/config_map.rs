@@ -9,10 +9,9 @@ use serde_json::Value;
 
 use super::secret::{entries, immutable_errors};
 
-/// Data of one ConfigMap or Secret, in bytes (upstream's `MaxSecretSize`).
+/// The maximum size of the data of a ConfigMap or Secret (upstream's `MaxSecretSize`).
 pub(crate) const MAX_DATA_BYTES: usize = 1 << 20;
 
-/// ConfigMap.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "configmap",
     short_names: &["cm"],
@@ -34,12 +33,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         immutable_errors(new, old, &["data", "binaryData"])
     });
     let mut size_bytes = 0;
-    for (bag, other) in [("data", "binaryData"), ("binaryData", "data")] {
-        for (key, value) in entries(new, bag) {
+    for (field, other) in [("data", "binaryData"), ("binaryData", "data")] {
+        for (key, value) in entries(new, field) {
             if errors.len() >= MAX_ERRORS {
                 break;
             }
-            let path = format!("{bag}[{key}]");
+            let path = format!("{field}[{key}]");
             errors.extend(FieldError::invalid_each(
                 &path,
                 key,
@@ -49,7 +48,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 let detail = format!("duplicate of key present in {other}");
                 errors.push(FieldError::invalid(path, key, detail));
             }
-            size_bytes += match bag {
+            size_bytes += match field {
                 "data" => value.len(),
                 _ => decoded_len(value),
             };
@@ -61,7 +60,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// Bytes of a base64 text.
+/// The number of bytes that a base64 string decodes to.
 pub(crate) fn decoded_len(base64: &str) -> usize {
     let padding = base64
         .bytes()
@@ -72,10 +71,10 @@ pub(crate) fn decoded_len(base64: &str) -> usize {
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let n_keys = table::count(object, "/data") + table::count(object, "/binaryData");
+    let key_count = table::count(object, "/data") + table::count(object, "/binaryData");
     vec![
         table::name(object),
-        n_keys.into(),
+        key_count.into(),
         table::age(object, now_unix_ms),
     ]
 }
@@ -85,14 +84,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn keys_are_checked_and_unique_over_both_bags() {
+    fn keys_must_be_valid_and_unique_across_data_and_binary_data() {
         let map = json!({"data": {"a b": "x", "k": ""}, "binaryData": {"k": "AA=="}});
-        let errors: Vec<String> = validate(&map, None)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate(&map, None));
         assert_eq!(errors.len(), 3, "{errors:?}");
         assert!(errors[0].starts_with("data[a b]: Invalid value: \"a b\": a valid config key"));
         assert_eq!(
@@ -102,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_bounded() {
+    fn oversized_data_is_rejected() {
         let map = json!({"data": {"k": "x".repeat(MAX_DATA_BYTES + 1)}});
         assert_eq!(
             validate(&map, None)[0].to_string(),
@@ -111,13 +108,10 @@ mod tests {
     }
 
     #[test]
-    fn immutable_maps_stay() {
+    fn immutable_config_map_rejects_changes() {
         let old = json!({"immutable": true, "data": {"a": "1"}});
         let new = json!({"data": {"a": "2"}});
-        let errors: Vec<String> = validate(&new, Some(&old))
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate(&new, Some(&old)));
         assert_eq!(
             errors,
             [

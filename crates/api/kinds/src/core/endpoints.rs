@@ -1,6 +1,6 @@
 //! Endpoints (upstream `pkg/registry/core/endpoint`, `ValidateEndpoints`).
 //!
-//! The rules of addresses and ports are shared with EndpointSlice.
+//! The validation of addresses and ports is shared with EndpointSlice.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,6 @@ const MAX_SHOWN: usize = 3;
 const DEPRECATED: &str =
     "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice";
 
-/// Endpoints.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "endpoints",
     short_names: &["ep"],
@@ -41,17 +40,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 /// The array at `field`.
 pub(crate) fn items<'a>(object: &'a Value, field: &str) -> &'a [Value] {
-    object
-        .get(field)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
+    object[field].as_array().map_or(&[], Vec::as_slice)
 }
 
 pub(crate) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object
-        .get(field)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+    object[field].as_str().unwrap_or_default()
 }
 
 fn default(object: &mut Value) {
@@ -84,19 +77,15 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
         for (idx, port) in ports.iter().enumerate() {
             let path = format!("{path}.ports[{idx}]");
             let name = text(port, "name");
-            match name.is_empty() {
-                true if ports.len() > 1 => {
-                    errors.push(FieldError::required(format!("{path}.name"), ""));
-                }
-                true => {}
-                false => {
-                    let messages = names::dns1123_label(name);
-                    errors.extend(FieldError::invalid_each(
-                        &format!("{path}.name"),
-                        name,
-                        messages,
-                    ));
-                }
+            if !name.is_empty() {
+                let messages = names::dns1123_label(name);
+                errors.extend(FieldError::invalid_each(
+                    &format!("{path}.name"),
+                    name,
+                    messages,
+                ));
+            } else if ports.len() > 1 {
+                errors.push(FieldError::required(format!("{path}.name"), ""));
             }
             let number = port.get("port").and_then(Value::as_i64).unwrap_or_default();
             for message in names::port_number(number) {
@@ -133,7 +122,7 @@ fn validate_address(address: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// An address that traffic can be sent to.
+/// Validates an endpoint's IP, which may not be unspecified, loopback or link-local.
 pub(crate) fn validate_ip(text: &str, path: &str) -> Vec<FieldError> {
     let Ok(address) = text.parse::<IpAddr>() else {
         let detail = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
@@ -167,13 +156,14 @@ pub(crate) fn validate_ip(text: &str, path: &str) -> Vec<FieldError> {
             "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)",
         ),
     ];
-    let broken = rules.into_iter().filter(|(broken, _)| *broken);
-    broken
+    rules
+        .into_iter()
+        .filter(|(is_violated, _)| *is_violated)
         .map(|(_, detail)| FieldError::invalid(path, text, detail))
         .collect()
 }
 
-/// `protocol` and `appProtocol` of a port.
+/// Validates a port's `protocol` and `appProtocol`.
 pub(crate) fn validate_protocol(port: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let protocol = text(port, "protocol");
@@ -198,12 +188,12 @@ pub(crate) fn validate_protocol(port: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// At most three items and how many more there are; shared with EndpointSlice.
-pub(crate) fn shown(items: &[String], otherwise: &str) -> String {
+/// Joins up to three items for a table cell and counts the rest, or returns `otherwise` if there are none.
+pub(crate) fn truncated_list(items: &[String], otherwise: &str) -> String {
     let list = items[..items.len().min(MAX_SHOWN)].join(",");
     match items.len() {
         0 => otherwise.to_owned(),
-        n_items if n_items > MAX_SHOWN => format!("{list} + {} more...", n_items - MAX_SHOWN),
+        count if count > MAX_SHOWN => format!("{list} + {} more...", count - MAX_SHOWN),
         _ => list,
     }
 }
@@ -233,7 +223,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     }
     vec![
         table::name(object),
-        shown(&endpoints, "<none>").into(),
+        truncated_list(&endpoints, "<none>").into(),
         table::age(object, now_unix_ms),
     ]
 }
@@ -243,9 +233,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn rows_show_three_and_count_the_rest() {
+    fn row_shows_three_endpoints_and_counts_the_rest() {
         let addresses: Vec<Value> = (1..=5)
             .map(|n| json!({"ip": format!("10.0.0.{n}")}))
             .collect();
@@ -258,14 +249,11 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_ports_are_checked() {
+    fn invalid_addresses_and_ports_are_rejected() {
         let mut object = json!({"subsets": [{}, {"addresses": [{"ip": "127.0.0.1"}, {"ip": "x"}],
             "ports": [{"port": 0}, {"name": "a", "port": 80, "protocol": "X"}]}]});
         default(&mut object);
-        let errors: Vec<String> = validate(&object, None)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate(&object, None));
         assert_eq!(
             errors,
             [

@@ -1,5 +1,4 @@
-//! Event (upstream `pkg/registry/core/event`). The version of the core group is stored; `event/events_v1.rs` converts it to
-//! that of `events.k8s.io`.
+//! Event (upstream `pkg/registry/core/event`). The core version is stored; `events_v1` converts to and from `events.k8s.io/v1`.
 
 pub mod events_v1;
 
@@ -12,11 +11,10 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-const REPORTER_BYTES: usize = 128;
-const REASON_BYTES: usize = 128;
-const NOTE_BYTES: usize = 1024;
+const MAX_REPORTER_BYTES: usize = 128;
+const MAX_REASON_BYTES: usize = 128;
+const MAX_NOTE_BYTES: usize = 1024;
 
-/// Event.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "event",
     short_names: &["ev"],
@@ -77,38 +75,38 @@ const COLUMNS: &[Column] = &[
     Column::NAME.wide(),
 ];
 
-/// What all events must say, whatever version they come in (upstream's `legacyValidateEvent`).
+/// Validation shared by both API versions (upstream's `legacyValidateEvent`).
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let namespace = Meta::of(new).namespace();
-    let about = text(new, "/involvedObject/namespace");
+    let involved_namespace = text(new, "/involvedObject/namespace");
     let has_time = !text(new, "/eventTime").is_empty();
-    let agrees = match (about, has_time) {
+    let namespaces_match = match (involved_namespace, has_time) {
         ("", false) => matches!(namespace, "" | "default"),
         ("", true) => matches!(namespace, "default" | "kube-system"),
-        (about, false) => namespace == about,
+        (involved_namespace, false) => namespace == involved_namespace,
         (_, true) => true,
     };
-    if !agrees {
+    if !namespaces_match {
         let detail = "does not match event.namespace";
         errors.push(FieldError::invalid(
             "involvedObject.namespace",
-            about,
+            involved_namespace,
             detail,
         ));
     }
     if has_time {
-        errors.extend(validate_reported(new));
+        errors.extend(validate_new_style(new));
     }
     let messages = names::dns1123_subdomain(namespace);
     errors.extend(FieldError::invalid_each("namespace", namespace, messages));
     errors
 }
 
-/// What events of the newer style (with `eventTime`) must say.
-fn validate_reported(event: &Value) -> Vec<FieldError> {
+/// Additional validation of new-style events, which have an `eventTime`.
+fn validate_new_style(event: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    // Upstream prints the newer field of the reporter.
+    // Upstream reports errors under the field's name in `events.k8s.io`.
     let reporter = text(event, "/reportingComponent");
     if reporter.is_empty() {
         errors.push(FieldError::required("reportingController", ""));
@@ -120,10 +118,10 @@ fn validate_reported(event: &Value) -> Vec<FieldError> {
         messages,
     ));
     for (field, max_bytes) in [
-        ("reportingInstance", REPORTER_BYTES),
-        ("action", REASON_BYTES),
-        ("reason", REASON_BYTES),
-        ("message", NOTE_BYTES),
+        ("reportingInstance", MAX_REPORTER_BYTES),
+        ("action", MAX_REASON_BYTES),
+        ("reason", MAX_REASON_BYTES),
+        ("message", MAX_NOTE_BYTES),
     ] {
         let text = event[field].as_str().unwrap_or_default();
         if text.is_empty() && field != "message" {
@@ -139,11 +137,11 @@ fn validate_reported(event: &Value) -> Vec<FieldError> {
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let age = |pointers: &[&str]| {
-        let mut set = pointers
+        let first_set = pointers
             .iter()
-            .filter_map(|pointer| object.pointer(pointer));
-        let set = set.find(|time| !time.is_null());
-        time::age(set, now_unix_ms)
+            .filter_map(|pointer| object.pointer(pointer))
+            .find(|time| !time.is_null());
+        time::age(first_set, now_unix_ms)
     };
     let first = ["/firstTimestamp", "/eventTime"];
     let last = [
@@ -199,8 +197,8 @@ fn fields(object: &Value) -> Vec<(&'static str, String)> {
             },
             field => {
                 let mut names = field.split('.');
-                let found = names.try_fold(object, |value, name| value.get(name));
-                found.and_then(Value::as_str).unwrap_or_default()
+                let item = names.try_fold(object, |value, name| value.get(name));
+                item.and_then(Value::as_str).unwrap_or_default()
             }
         };
         (*field, text.to_owned())
@@ -215,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_read_old_and_new_events() {
+    fn row_handles_legacy_and_new_style_events() {
         let old = json!({"metadata": {"name": "e"}, "type": "Normal", "reason": "Started",
             "message": " ok ", "count": 3, "lastTimestamp": "1970-01-01T00:00:30Z",
             "firstTimestamp": "1970-01-01T00:00:00Z", "source": {"component": "a", "host": "h"},
@@ -245,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_agree() {
+    fn involved_object_must_be_in_the_event_namespace() {
         let event = json!({"metadata": {"namespace": "a"}, "involvedObject": {"namespace": "b"}});
         assert_eq!(
             validate(&event, None)[0].to_string(),

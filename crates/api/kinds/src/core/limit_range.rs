@@ -1,14 +1,14 @@
-//! LimitRange: defaults, rules and columns (upstream `ValidateLimitRange`).
+//! LimitRange: defaults, validation and table columns (upstream `ValidateLimitRange`).
 //!
-//! Not here: what it does to pods and claims, which is admission's.
+//! The LimitRanger admission plugin in `kontiki_policy` applies the ranges to pods and claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, LimitRangeSpec};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{each, ensure, into_object, typed};
+use kontiki_apimachinery::json::{each, ensure, into_object};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
@@ -18,11 +18,10 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
-type Amounts = BTreeMap<String, Text>;
+type ResourceList = BTreeMap<String, RawQuantity>;
 
-/// LimitRange.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "limitrange",
     short_names: &["limits"],
@@ -40,7 +39,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<LimitRange>()
 });
 
-/// Containers' default limits come from the maxima, default requests from those or from the minima.
+/// For containers, `default` falls back to `max`, and `defaultRequest` to `default` and then to `min`.
 fn default(object: &mut Value) {
     let spec = ensure(into_object(object), "spec");
     for item in each(spec, "limits") {
@@ -66,37 +65,39 @@ fn default(object: &mut Value) {
     }
 }
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: LimitRangeSpec = typed(new.get("spec"));
-    let list = SPEC.child("limits");
+    let Some(spec) = decode_new::<LimitRangeSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    let list_path = SPEC.child("limits");
     let mut seen = BTreeSet::new();
     for (i, item) in spec.limits.iter().enumerate() {
-        let at = list.index(i);
-        type_name(&mut errors, at.child("type"), &item.type_);
+        let path = list_path.index(i);
+        validate_limit_type(&mut errors, path.child("type"), &item.type_);
         if !seen.insert(item.type_.as_str()) {
-            errors.duplicate(at.child("type"), item.type_.as_str());
+            errors.duplicate(path.child("type"), item.type_.as_str());
         }
-        names_of(&mut errors, &at, item);
-        amounts(&mut errors, &at, item);
+        validate_resource_names(&mut errors, &path, item);
+        validate_amounts(&mut errors, &path, item);
     }
     errors.0
 }
 
-fn type_name(errors: &mut Errors, at: Path<'_>, name: &str) {
+fn validate_limit_type(errors: &mut Errors, path: Path<'_>, name: &str) {
     let malformed = names::qualified_name(name);
     if !malformed.is_empty() {
-        errors.invalid_each(at, name, malformed);
+        errors.invalid_each(path, name, malformed);
     } else if !name.contains('/') && !matches!(name, "Pod" | "Container" | "PersistentVolumeClaim")
     {
         let detail = "must be a standard limit type or fully qualified";
-        errors.invalid(at, name, detail);
+        errors.invalid(path, name, detail);
     }
 }
 
-fn names_of(errors: &mut Errors, at: &Path<'_>, item: &LimitRangeItem) {
+fn validate_resource_names(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem) {
     let is_pod = item.type_ == "Pod";
-    let of_containers = matches!(item.type_.as_str(), "Pod" | "Container");
+    let is_for_containers = matches!(item.type_.as_str(), "Pod" | "Container");
     for (field, amounts) in [
         ("max", &item.max),
         ("min", &item.min),
@@ -104,24 +105,26 @@ fn names_of(errors: &mut Errors, at: &Path<'_>, item: &LimitRangeItem) {
         ("defaultRequest", &item.default_request),
         ("maxLimitRequestRatio", &item.max_limit_request_ratio),
     ] {
-        let at = at.child(field);
+        let path = path.child(field);
         let names = amounts.iter().flatten().map(|(name, _)| name);
         if is_pod && field.starts_with("default") {
             if names.count() > 0 {
-                errors.forbidden(at, "may not be specified when `type` is 'Pod'");
+                errors.forbidden(path, "may not be specified when `type` is 'Pod'");
             }
             continue;
         }
         for name in names {
-            if of_containers {
-                resources::container_name(errors, at.key(name), name);
+            if is_for_containers {
+                resources::container_name(errors, path.key(name), name);
             } else {
-                resources::name(errors, at.key(name), name);
+                resources::name(errors, path.key(name), name);
             }
         }
     }
-    let limits_storage = |amounts: &Option<Amounts>| {
-        (amounts.as_ref()).is_some_and(|amounts| amounts.contains_key("storage"))
+    let limits_storage = |amounts: &Option<ResourceList>| {
+        amounts
+            .as_ref()
+            .is_some_and(|amounts| amounts.contains_key("storage"))
     };
     if item.type_ == "PersistentVolumeClaim"
         && !limits_storage(&item.min)
@@ -129,20 +132,20 @@ fn names_of(errors: &mut Errors, at: &Path<'_>, item: &LimitRangeItem) {
     {
         let detail =
             "either minimum or maximum storage value is required, but neither was provided";
-        errors.required(at.child("limits"), detail);
+        errors.required(path.child("limits"), detail);
     }
 }
 
-/// One resource's amounts in an item.
+/// The quantities that a `LimitRangeItem` has for one resource.
 struct Bounds {
     min: Option<Quantity>,
     max: Option<Quantity>,
     limit: Option<Quantity>,
     request: Option<Quantity>,
-    ratio: Option<Quantity>,
+    validate_ratio: Option<Quantity>,
 }
 
-fn amounts(errors: &mut Errors, at: &Path<'_>, item: &LimitRangeItem) {
+fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem) {
     let lists = [
         &item.max,
         &item.min,
@@ -157,16 +160,16 @@ fn amounts(errors: &mut Errors, at: &Path<'_>, item: &LimitRangeItem) {
         .collect();
     let is_pod = item.type_ == "Pod";
     for name in names {
-        let get = |amounts: &Option<Amounts>| parse(amounts.as_ref()?.get(name)?);
+        let get = |amounts: &Option<ResourceList>| parse(amounts.as_ref()?.get(name)?);
         let bounds = Bounds {
             min: get(&item.min),
             max: get(&item.max),
             limit: get(&item.default).filter(|_| !is_pod),
             request: get(&item.default_request).filter(|_| !is_pod),
-            ratio: get(&item.max_limit_request_ratio),
+            validate_ratio: get(&item.max_limit_request_ratio),
         };
-        in_order(errors, at, name, &bounds);
-        ratio(errors, at, name, &bounds);
+        validate_order(errors, path, name, &bounds);
+        validate_ratio(errors, path, name, &bounds);
         if !resources::may_overcommit(name)
             && let (Some(limit), Some(request)) = (&bounds.limit, &bounds.request)
             && limit != request
@@ -174,14 +177,14 @@ fn amounts(errors: &mut Errors, at: &Path<'_>, item: &LimitRangeItem) {
             let detail = format!(
                 "default value {limit} must equal to defaultRequest value {request} in {name}"
             );
-            let at = at.child("defaultRequest");
-            errors.invalid(at.key(name), request.to_string(), detail);
+            let path = path.child("defaultRequest");
+            errors.invalid(path.key(name), request.to_string(), detail);
         }
     }
 }
 
-/// `min <= defaultRequest <= default <= max`.
-fn in_order(errors: &mut Errors, at: &Path<'_>, name: &str, bounds: &Bounds) {
+/// Requires `min <= defaultRequest <= default <= max`.
+fn validate_order(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bounds) {
     let Bounds {
         min,
         max,
@@ -189,7 +192,7 @@ fn in_order(errors: &mut Errors, at: &Path<'_>, name: &str, bounds: &Bounds) {
         request,
         ..
     } = bounds;
-    // Smaller, larger, which of the two the message shows, where, and their names.
+    // Each row also has the field to report, and whether the error shows the lower or the higher value.
     for (low, high, shows_low, field, low_name, high_name) in [
         (min, max, true, "min", "min", "max"),
         (
@@ -225,29 +228,31 @@ fn in_order(errors: &mut Errors, at: &Path<'_>, name: &str, bounds: &Bounds) {
         if low > high {
             let shown = if shows_low { low } else { high };
             let detail = format!("{low_name} value {low} is greater than {high_name} value {high}");
-            errors.invalid(at.child(field).key(name), shown.to_string(), detail);
+            errors.invalid(path.child(field).key(name), shown.to_string(), detail);
         }
     }
 }
 
-fn ratio(errors: &mut Errors, at: &Path<'_>, name: &str, bounds: &Bounds) {
-    let Some(ratio) = &bounds.ratio else { return };
-    let at = at.child("maxLimitRequestRatio");
-    let at = at.key(name);
-    if number(*ratio) < 1.0 {
+fn validate_ratio(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bounds) {
+    let Some(ratio) = &bounds.validate_ratio else {
+        return;
+    };
+    let path = path.child("maxLimitRequestRatio");
+    let path = path.key(name);
+    if to_f64(*ratio) < 1.0 {
         let detail = format!("ratio {ratio} is less than 1");
-        errors.invalid(at, ratio.to_string(), detail);
+        errors.invalid(path, ratio.to_string(), detail);
     }
     if let (Some(min), Some(max)) = (&bounds.min, &bounds.max) {
-        let most = number(*max) / number(*min);
-        if number(*ratio) > most {
-            let detail = format!("ratio {ratio} is greater than max/min = {most:.6}");
-            errors.invalid(at, ratio.to_string(), detail);
+        let max_ratio = to_f64(*max) / to_f64(*min);
+        if to_f64(*ratio) > max_ratio {
+            let detail = format!("ratio {ratio} is greater than max/min = {max_ratio:.6}");
+            errors.invalid(path, ratio.to_string(), detail);
         }
     }
 }
 
-fn number(amount: Quantity) -> f64 {
+fn to_f64(amount: Quantity) -> f64 {
     amount.milli_value() as f64 / 1000.0
 }
 
@@ -279,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         for (item, expected) in [
             (
                 json!({"type": "Node"}),
@@ -330,15 +335,15 @@ mod tests {
             let errors = validate(&json!({"spec": {"limits": [item]}}), None);
             assert_eq!(errors[0].to_string(), expected);
         }
-        let twice = json!({"spec": {"limits": [{"type": "Pod"}, {"type": "Pod"}]}});
+        let duplicated = json!({"spec": {"limits": [{"type": "Pod"}, {"type": "Pod"}]}});
         assert_eq!(
-            validate(&twice, None)[0].to_string(),
+            validate(&duplicated, None)[0].to_string(),
             "spec.limits[1].type: Duplicate value: \"Pod\""
         );
     }
 
     #[test]
-    fn rows_tell_when_it_was_made() {
+    fn row_shows_creation_time() {
         let object =
             json!({"metadata": {"name": "l", "creationTimestamp": "2026-01-01T00:00:00Z"}});
         assert_eq!(row(&object, 0), [json!("l"), json!("2026-01-01T00:00:00Z")]);

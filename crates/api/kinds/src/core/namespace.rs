@@ -2,19 +2,19 @@
 
 use k8s_openapi::api::core::v1::Namespace;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::{Meta, metadata_mut, names, object_mut};
 use kontiki_scheme::admission::Denied;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-/// The finalizer that holds a namespace until its content is gone.
+/// The finalizer that keeps a namespace until its contents are deleted.
 pub const FINALIZER: &str = "kubernetes";
-/// Namespaces that a cluster is never without (upstream plugin `NamespaceLifecycle`).
-const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
+/// Namespaces that cannot be deleted (upstream plugin `NamespaceLifecycle`).
+const IMMORTAL_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
-/// Namespace.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "namespace",
     short_names: &["ns"],
@@ -58,7 +58,7 @@ fn default(object: &mut Value) {
 }
 
 fn admit_delete(namespace: &Value) -> Result<(), Denied> {
-    if IMMORTAL.contains(&Meta::of(namespace).name()) {
+    if IMMORTAL_NAMESPACES.contains(&Meta::of(namespace).name()) {
         return Err(Denied("this namespace may not be deleted".to_owned()));
     }
     Ok(())
@@ -81,9 +81,13 @@ fn prepare_update(new: &mut Value, old: &Value) {
 }
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
-    let finalizers = new.pointer("/spec/finalizers").and_then(Value::as_array);
-    let finalizers = finalizers.into_iter().flatten().filter_map(Value::as_str);
-    finalizers.flat_map(finalizer_errors).collect()
+    new.pointer("/spec/finalizers")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .flat_map(finalizer_errors)
+        .collect()
 }
 
 fn finalizer_errors(finalizer: &str) -> Vec<FieldError> {
@@ -97,11 +101,8 @@ fn finalizer_errors(finalizer: &str) -> Vec<FieldError> {
 }
 
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
-    let phase = new
-        .pointer("/status/phase")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    let (wanted, detail) = if !Meta::of(new).is_deleting() {
+    let phase = text(new, "/status/phase");
+    let (expected, detail) = if !Meta::of(new).is_deleting() {
         (
             "Active",
             "may only be 'Active' if `deletionTimestamp` is empty",
@@ -112,11 +113,10 @@ fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
             "may only be 'Terminating' if `deletionTimestamp` is not empty",
         )
     };
-    let wrong = phase != wanted;
-    wrong
-        .then(|| FieldError::invalid("status.Phase", phase, detail))
-        .into_iter()
-        .collect()
+    if phase == expected {
+        return Vec::new();
+    }
+    vec![FieldError::invalid("status.Phase", phase, detail)]
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
@@ -128,11 +128,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
 }
 
 fn fields(object: &Value) -> Vec<(&'static str, String)> {
-    let phase = object
-        .pointer("/status/phase")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    vec![("status.phase", phase.to_owned())]
+    vec![("status.phase", text(object, "/status/phase").to_owned())]
 }
 
 #[cfg(test)]
@@ -140,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_namespaces_are_active_held_and_labelled() {
+    fn new_namespace_gets_phase_finalizer_and_name_label() {
         let mut object = json!({"metadata": {"name": "a"}, "status": {"phase": "Terminating"}});
         KIND.default(&mut object);
         KIND.prepare_create(&mut object);
@@ -167,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn phase_follows_deletion() {
+    fn terminating_phase_requires_deletion_timestamp() {
         let new = json!({"metadata": {"name": "a"}, "status": {"phase": "Terminating"}});
         assert_eq!(validate_status(&new, &new).len(), 1);
     }

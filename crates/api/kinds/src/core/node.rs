@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{text, typed};
+use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::{Meta, names, object_mut};
 use kontiki_apimachinery::pod::resources;
 use kontiki_scheme::admission::{Admission, Denied};
@@ -13,9 +13,11 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
+use crate::validation::decode_new;
+
 const STATUS: Path<'static> = Path::root("status");
 const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
-/// Labels of a node that its pods get too (upstream plugin `PodTopologyLabels`).
+/// Node labels that are copied to pods when they are bound (upstream plugin `PodTopologyLabels`).
 pub const TOPOLOGY_LABELS: [&str; 2] = [
     "topology.kubernetes.io/zone",
     "topology.kubernetes.io/region",
@@ -24,7 +26,6 @@ const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
-/// Node.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "node",
     short_names: &["no"],
@@ -52,7 +53,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         default,
         admit,
         validate,
-        validate_status: |new, old| validate_reported(new, Some(old)),
+        validate_status: |new, old| validate_status(new, Some(old)),
         row,
         fields,
         ..Hooks::NONE
@@ -64,7 +65,7 @@ fn default(object: &mut Value) {
     if let Some(Value::Object(spec)) = object.get_mut("spec") {
         let first = spec.get("podCIDRs").and_then(|list| list.get(0)).cloned();
         match (spec.get("podCIDR").cloned(), first) {
-            // Where they differ, the older field counts: its clients know no other.
+            // If they differ, the legacy `podCIDR` wins, because old clients only know that field.
             (Some(cidr), first) if first.as_ref() != Some(&cidr) => {
                 spec.insert("podCIDRs".to_owned(), json!([cidr]));
             }
@@ -82,7 +83,7 @@ fn default(object: &mut Value) {
     }
 }
 
-/// Nothing is scheduled to a new node before its conditions are looked at (upstream plugin `TaintNodesByCondition`).
+/// Taints a new node as not ready until its conditions are known (upstream plugin `TaintNodesByCondition`).
 fn admit(node: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
     if old.is_some() || admission.subresource.is_some() {
         return Ok(());
@@ -93,8 +94,9 @@ fn admit(node: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Re
         *taints = json!([]);
     }
     if let Some(taints) = taints.as_array_mut() {
-        let is_ours = |taint: &Value| taint["key"] == NOT_READY && taint["effect"] == "NoSchedule";
-        if !taints.iter().any(is_ours) {
+        let is_not_ready =
+            |taint: &Value| taint["key"] == NOT_READY && taint["effect"] == "NoSchedule";
+        if !taints.iter().any(is_not_ready) {
             taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));
         }
     }
@@ -103,17 +105,18 @@ fn admit(node: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Re
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = validate_taints(new);
-    errors.extend(validate_reported(new, old));
+    errors.extend(validate_status(new, old));
     errors.extend(validate_pod_cidrs(new));
     let Some(old) = old else { return errors };
-    for (field, known) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
+    for (field, supported) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
         let value = |node: &Value| node.get("spec").and_then(|spec| spec.get(field)).cloned();
-        let before = value(old);
-        let is_set = before
+        let old_value = value(old);
+        let is_set = old_value
             .as_ref()
             .is_some_and(|value| *value != json!([]) && *value != json!(""));
-        if is_set && before != value(new) {
-            let detail = format!("node updates may not change {known} except from \"\" to valid");
+        if is_set && old_value != value(new) {
+            let detail =
+                format!("node updates may not change {supported} except from \"\" to valid");
             errors.push(FieldError::forbidden(format!("spec.{field}"), detail));
         }
     }
@@ -126,34 +129,36 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// What a node says of itself, whichever way it says it.
-fn validate_reported(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+/// Validates the status, which can be set both on create and through the subresource.
+fn validate_status(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let status: NodeStatus = typed(new.get("status"));
+    let Some(status) = decode_new::<NodeStatus>(&mut errors, new, old, "/status") else {
+        return errors.0;
+    };
     for (list, amounts) in [
         ("capacity", &status.capacity),
         ("allocatable", &status.allocatable),
     ] {
-        let at = STATUS.child(list);
+        let path = STATUS.child(list);
         for (name, amount) in amounts.iter().flatten() {
-            resources::amount(&mut errors, at.child(name), name, amount);
+            resources::amount(&mut errors, path.child(name), name, amount);
         }
     }
-    let at = STATUS.child("addresses");
-    let mut known = HashSet::new();
+    let path = STATUS.child("addresses");
+    let mut seen = HashSet::new();
     for (i, address) in status.addresses.given().iter().enumerate() {
-        if old.is_some() && !known.insert((&address.type_, &address.address)) {
-            errors.duplicate(at.index(i), to_value(address));
+        if old.is_some() && !seen.insert((&address.type_, &address.address)) {
+            errors.duplicate(path.index(i), to_value(address));
         }
     }
     errors.0
 }
 
-/// Upstream reports taints under `metadata`, and clients have learned that.
+/// Upstream reports taint errors under `metadata`, and clients rely on that.
 fn validate_taints(node: &Value) -> Vec<FieldError> {
     let taints = node.pointer("/spec/taints").and_then(Value::as_array);
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for (idx, taint) in taints.into_iter().flatten().enumerate() {
         let path = format!("metadata.taints[{idx}]");
         let text = |field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default();
@@ -181,7 +186,7 @@ fn validate_taints(node: &Value) -> Vec<FieldError> {
                 EFFECTS,
             ));
         }
-        if !known.insert((key, effect)) {
+        if !seen.insert((key, effect)) {
             let mut error = FieldError::duplicate(path, taint);
             error.detail = "taints must be unique by key and effect pair".to_owned();
             errors.push(error);
@@ -191,10 +196,8 @@ fn validate_taints(node: &Value) -> Vec<FieldError> {
 }
 
 fn validate_pod_cidrs(node: &Value) -> Vec<FieldError> {
-    let cidrs = node.pointer("/spec/podCIDRs").and_then(Value::as_array);
-    let cidrs: Vec<&str> = cidrs
-        .into_iter()
-        .flatten()
+    let cidrs: Vec<&str> = list(node, "/spec/podCIDRs")
+        .iter()
         .filter_map(Value::as_str)
         .collect();
     let mut errors = Vec::new();
@@ -248,35 +251,35 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
 }
 
 fn status(node: &Value) -> String {
-    let conditions = node.pointer("/status/conditions").and_then(Value::as_array);
-    let mut conditions = conditions.into_iter().flatten();
-    let ready = conditions.find(|condition| condition.get("type") == Some(&json!("Ready")));
-    let word = match ready.and_then(|condition| condition.get("status")?.as_str()) {
+    let ready = list(node, "/status/conditions")
+        .iter()
+        .find(|condition| condition["type"] == "Ready");
+    let readiness = match ready.and_then(|condition| condition.get("status")?.as_str()) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",
     };
     if is_unschedulable(node) {
-        format!("{word},SchedulingDisabled")
+        format!("{readiness},SchedulingDisabled")
     } else {
-        word.to_owned()
+        readiness.to_owned()
     }
 }
 
 fn is_unschedulable(node: &Value) -> bool {
-    node.pointer("/spec/unschedulable")
-        .and_then(Value::as_bool)
-        .unwrap_or_default()
+    node["spec"]["unschedulable"] == true
 }
 
 fn roles(node: &Value) -> String {
-    let labels = Meta::of(node).labels();
-    let roles = labels.filter_map(|(key, value)| match key.strip_prefix(ROLE_PREFIX) {
-        Some(role) => Some(role),
-        None if key == ROLE_LABEL => Some(value),
-        None => None,
-    });
-    let roles: BTreeSet<&str> = roles.filter(|role| !role.is_empty()).collect();
+    let roles: BTreeSet<&str> = Meta::of(node)
+        .labels()
+        .filter_map(|(key, value)| match key.strip_prefix(ROLE_PREFIX) {
+            Some(role) => Some(role),
+            None if key == ROLE_LABEL => Some(value),
+            None => None,
+        })
+        .filter(|role| !role.is_empty())
+        .collect();
     if roles.is_empty() {
         "<none>".to_owned()
     } else {
@@ -285,11 +288,12 @@ fn roles(node: &Value) -> String {
 }
 
 fn address(node: &Value, kind: &str) -> String {
-    let addresses = node.pointer("/status/addresses").and_then(Value::as_array);
-    let mut addresses = addresses.into_iter().flatten();
-    let found = addresses.find(|address| address.get("type").and_then(Value::as_str) == Some(kind));
-    let address = found.and_then(|address| address.get("address")?.as_str());
-    address.unwrap_or("<none>").to_owned()
+    list(node, "/status/addresses")
+        .iter()
+        .find(|address| address["type"] == kind)
+        .and_then(|address| address["address"].as_str())
+        .unwrap_or("<none>")
+        .to_owned()
 }
 
 fn fields(object: &Value) -> Vec<(&'static str, String)> {
@@ -299,9 +303,10 @@ fn fields(object: &Value) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn rows_show_status_roles_and_addresses() {
+    fn row_shows_status_roles_and_addresses() {
         let node = json!({"metadata": {"name": "n", "labels": {
                 "node-role.kubernetes.io/worker": "", "kubernetes.io/role": "edge"}},
             "spec": {"unschedulable": true},
@@ -318,13 +323,10 @@ mod tests {
     }
 
     #[test]
-    fn taints_are_checked() {
+    fn invalid_taints_are_rejected() {
         let node = json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"},
             {"key": "a", "effect": "NoSchedule"}, {"key": "b", "effect": "Never"}]}});
-        let errors: Vec<String> = validate(&node, None)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate(&node, None));
         assert_eq!(
             errors,
             [
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn an_external_id_stays_as_it_is() {
+    fn external_id_is_immutable() {
         let (old, new) = (json!({}), json!({"spec": {"externalID": "x"}}));
         assert_eq!(
             validate(&new, Some(&old))[0].to_string(),

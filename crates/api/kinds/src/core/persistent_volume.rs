@@ -1,4 +1,4 @@
-//! PersistentVolume: defaults, strategy and columns. Rules are in `persistent_volume/validate.rs`.
+//! PersistentVolume: defaults, create strategy, warnings and table columns.
 
 mod sources;
 mod validate;
@@ -14,9 +14,8 @@ use super::persistent_volume_claim::{
     capacity_cell, class_cell, class_warning, modes_cell, phase_cell,
 };
 use crate::pod_spec::default_volumes;
-use crate::pod_spec::warnings::FORMER_SOURCES;
+use crate::pod_spec::warnings::REMOVED_SOURCES;
 
-/// PersistentVolume.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "persistentvolume",
     short_names: &["pv"],
@@ -38,18 +37,18 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::text("Capacity", "What the volume holds."),
+    Column::text("Capacity", "The size of the volume."),
     Column::text("Access Modes", "How the volume can be mounted."),
     Column::text(
         "Reclaim Policy",
-        "What becomes of the volume when its claim is gone.",
+        "What happens to the volume when its claim is deleted.",
     ),
     Column::text("Status", "The phase of the volume."),
     Column::text("Claim", "The claim that the volume is bound to."),
-    Column::text("StorageClass", "The class of storage of the volume."),
+    Column::text("StorageClass", "The volume's StorageClass."),
     Column::text(
         "VolumeAttributesClass",
-        "The class of attributes of the volume.",
+        "The volume's VolumeAttributesClass.",
     ),
     Column::text("Reason", "Why the volume is in its phase."),
     Column::AGE,
@@ -60,7 +59,7 @@ const COLUMNS: &[Column] = &[
     .wide(),
 ];
 
-/// The annotation that named mount options before `spec.mountOptions` did.
+/// The deprecated predecessor of `spec.mountOptions`.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
 fn default(object: &mut Value) {
@@ -69,14 +68,14 @@ fn default(object: &mut Value) {
     let spec = ensure(fields, "spec");
     or(spec, "persistentVolumeReclaimPolicy", "Retain");
     or_pointer(spec, "volumeMode", "Filesystem");
-    default_volumes::network_storage(spec);
+    default_volumes::default_network_storage(spec);
     if let Some(host_path) = child(spec, "hostPath") {
         or_pointer(host_path, "type", "");
     }
 }
 
 fn prepare_create(object: &mut Value) {
-    // The time of creation is set already, and is when the first phase began.
+    // The first phase begins at the creation timestamp, which is already set.
     let created = Meta::of(object).get("creationTimestamp").cloned();
     let mut status = json!({"phase": "Pending"});
     if let Some(created) = created {
@@ -98,15 +97,15 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
                        Instead, the recommended approach is to use dynamic provisioning.";
         warnings.push(warning.to_owned());
     }
-    for (source, said) in FORMER_SOURCES {
+    for (source, warning) in REMOVED_SOURCES {
         if new["spec"][source].is_object() {
-            warnings.push(format!("spec.{source}: {said}"));
+            warnings.push(format!("spec.{source}: {warning}"));
         }
     }
     warnings
 }
 
-/// A node's directories are found by its name, as its pods are.
+/// Makes local volumes selectable by `spec.nodeName`, like pods, so that a node can watch its own.
 fn fields(volume: &Value) -> Vec<(&'static str, String)> {
     let node = kontiki_apimachinery::volumes::local_node(volume);
     node.map(|node| ("spec.nodeName", node.to_owned()))
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_the_claim() {
+    fn row_shows_the_claim() {
         let volume = json!({
             "metadata": {"name": "pv1", "deletionTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_is_warned_of() {
+    fn deprecated_features_produce_warnings() {
         let volume = json!({"spec": {"persistentVolumeReclaimPolicy": "Recycle", "rbd": {}}});
         let warnings = warnings(&volume, None);
         assert_eq!(warnings.len(), 2);

@@ -1,26 +1,26 @@
-//! PersistentVolumeClaim: defaults, strategy and columns. Rules are in `persistent_volume_claim/validate.rs`.
+//! PersistentVolumeClaim: defaults, admission, create and update strategy, and table columns.
 
 mod validate;
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec};
-use kontiki_apimachinery::json::{Fields, ensure, into_object, list, or, or_pointer, text, typed};
+use kontiki_apimachinery::json::{Fields, ensure, into_object, list, or, or_pointer, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_scheme::admission::{Admission, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
-pub(crate) use validate::{VOLUME_MODES, access_modes, validate_spec};
+pub(crate) use validate::{VOLUME_MODES, validate_access_modes, validate_spec};
 
+use crate::decode;
 use crate::pod_spec::warnings;
 use crate::storage::storage_class;
 
-/// The annotation that named a claim's class before `spec.storageClassName` did.
+/// The deprecated predecessor of `spec.storageClassName`.
 pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// PersistentVolumeClaim.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "persistentvolumeclaim",
     short_names: &["pvc"],
@@ -28,10 +28,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     returns_deleted: true,
     hooks: Hooks {
-        default: |object| fill_in(into_object(object)),
+        default: |object| set_defaults(into_object(object)),
         admit,
         prepare_create,
-        prepare_update: |new, old| keep_data_source(new, Some(old)),
+        prepare_update: |new, old| sync_data_sources(new, Some(old)),
         validate: validate::validate,
         validate_status: validate::validate_status,
         warnings,
@@ -45,12 +45,12 @@ const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::text("Status", "The phase of the claim."),
     Column::text("Volume", "The volume that the claim is bound to."),
-    Column::text("Capacity", "What the bound volume holds."),
+    Column::text("Capacity", "The size of the bound volume."),
     Column::text("Access Modes", "How the bound volume can be mounted."),
-    Column::text("StorageClass", "The class of storage asked for."),
+    Column::text("StorageClass", "The requested StorageClass."),
     Column::text(
         "VolumeAttributesClass",
-        "The class of attributes asked for.",
+        "The requested VolumeAttributesClass.",
     ),
     Column::AGE,
     Column::text(
@@ -60,19 +60,19 @@ const COLUMNS: &[Column] = &[
     .wide(),
 ];
 
-/// Fills in the defaults of a claim, its own or in a StatefulSet's template.
-pub fn fill_in(claim: &mut Fields) {
+/// Sets the defaults of a claim, or of a StatefulSet's claim template.
+pub fn set_defaults(claim: &mut Fields) {
     or(ensure(claim, "status"), "phase", "Pending");
     or_pointer(ensure(claim, "spec"), "volumeMode", "Filesystem");
 }
 
-/// A new claim that leaves its class open gets the default one (upstream plugin `DefaultStorageClass`).
+/// Assigns the default StorageClass to a new claim that specifies none (upstream plugin `DefaultStorageClass`).
 fn admit(claim: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
-    let is_open = claim
+    let has_no_class = claim
         .pointer("/spec/storageClassName")
         .is_none_or(Value::is_null)
         && Meta::of(claim).annotation(CLASS_ANNOTATION).is_none();
-    if old.is_some() || admission.subresource.is_some() || !is_open {
+    if old.is_some() || admission.subresource.is_some() || !has_no_class {
         return Ok(());
     }
     if let Some(class) = storage_class::default_class(admission.objects) {
@@ -82,30 +82,33 @@ fn admit(claim: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> R
     Ok(())
 }
 
-/// Whether a claim may grow: it must be bound, and its class must allow expansion (upstream plugin
-/// `PersistentVolumeClaimResize`).
+/// Denies an expansion unless the claim is bound and its class allows it (upstream plugin `PersistentVolumeClaimResize`).
+#[deprecated = "check_growth=>admit_resize later 592900019"]
 pub fn check_growth(
     claim: &Value,
     old: &Value,
-    class_named: impl FnOnce(&str) -> Option<Arc<Value>>,
+    get_class: impl FnOnce(&str) -> Option<Arc<Value>>,
 ) -> Result<(), Denied> {
-    let size = |claim: &Value| -> Quantity {
-        let size = text(claim, "/spec/resources/requests/storage");
-        size.parse().unwrap_or_default()
+    let size = |claim: &Value| {
+        text(claim, "/spec/resources/requests/storage")
+            .parse::<Quantity>()
+            .ok()
     };
+    // Validation rejects a missing or malformed size. An old one counts as smaller than any other.
     if size(claim) <= size(old) {
         return Ok(());
     }
     if text(old, "/status/phase") != "Bound" {
-        let why = "Only bound persistent volume claims can be expanded";
-        return Err(Denied(why.to_owned()));
+        let message = "Only bound persistent volume claims can be expanded";
+        return Err(Denied(message.to_owned()));
     }
     let class = class_of(claim);
-    let grows = class_named(class).is_some_and(|class| class["allowVolumeExpansion"] == true);
-    if class != class_of(old) || !grows {
-        let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must \
+    let allows_expansion =
+        get_class(class).is_some_and(|class| class["allowVolumeExpansion"] == true);
+    if class != class_of(old) || !allows_expansion {
+        let message = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must \
                    support resize";
-        return Err(Denied(why.to_owned()));
+        return Err(Denied(message.to_owned()));
     }
     Ok(())
 }
@@ -118,31 +121,31 @@ fn class_of(claim: &Value) -> &str {
 fn prepare_create(object: &mut Value) {
     into_object(object).insert("status".to_owned(), json!({"phase": "Pending"}));
     let source = object.pointer("/spec/dataSource");
-    let is_known = source.is_none_or(|source| {
+    let is_legacy_source = source.is_none_or(|source| {
         let (group, kind) = (text(source, "/apiGroup"), text(source, "/kind"));
         (group.is_empty() && kind == "PersistentVolumeClaim")
             || (group == "snapshot.storage.k8s.io" && kind == "VolumeSnapshot")
     });
-    // Older clients expect that a source of another kind is dropped; `dataSourceRef` is there for those.
-    if !is_known {
+    // Old clients expect a `dataSource` of any other kind to be dropped. Such sources belong in `dataSourceRef`.
+    if !is_legacy_source {
         ensure(into_object(object), "spec").remove("dataSource");
     }
-    keep_data_source(object, None);
+    sync_data_sources(object, None);
 }
 
-/// The two fields for a claim's source say the same.
-fn keep_data_source(new: &mut Value, old: Option<&Value>) {
+/// Keeps `dataSource` and `dataSourceRef` in sync.
+fn sync_data_sources(new: &mut Value, old: Option<&Value>) {
     let is_set = |value: Option<&Value>| value.is_some_and(|value| !value.is_null());
     let had_namespace = |object: &Value| !text(object, "/spec/dataSourceRef/namespace").is_empty();
     let spec = ensure(into_object(new), "spec");
-    let across = spec
+    let is_cross_namespace = spec
         .get("dataSourceRef")
         .is_some_and(|source| !text(source, "/namespace").is_empty());
-    // Sources in other namespaces are behind a gate that is off by default.
-    if across && !old.is_some_and(had_namespace) {
+    // Cross-namespace sources are behind a feature gate that is off by default.
+    if is_cross_namespace && !old.is_some_and(had_namespace) {
         spec.remove("dataSourceRef");
     }
-    // Updates of what was stored without the second field leave it so.
+    // An update does not add `dataSourceRef` to a claim that was stored without it.
     if old.is_some_and(|old| !is_set(old.pointer("/spec/dataSourceRef"))) {
         return;
     }
@@ -154,7 +157,7 @@ fn keep_data_source(new: &mut Value, old: Option<&Value>) {
             let source = spec["dataSource"].clone();
             spec.insert("dataSourceRef".to_owned(), source);
         }
-        (false, true) if !across => {
+        (false, true) if !is_cross_namespace => {
             let source = spec["dataSourceRef"].clone();
             spec.insert("dataSource".to_owned(), source);
         }
@@ -163,15 +166,14 @@ fn keep_data_source(new: &mut Value, old: Option<&Value>) {
 }
 
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
-    let spec: PersistentVolumeClaimSpec = typed(new.get("spec"));
-    let annotation = class_warning(new);
-    annotation
-        .into_iter()
-        .chain(warnings::fractional_storage("spec", Some(&spec)))
-        .collect()
+    let mut messages: Vec<String> = class_warning(new).into_iter().collect();
+    if let Ok(spec) = decode::<PersistentVolumeClaimSpec>(new.get("spec")) {
+        messages.extend(warnings::fractional_storage("spec", Some(&spec)));
+    }
+    messages
 }
 
-/// A warning of the annotation that `storageClassName` replaced.
+/// Warns about the deprecated storage class annotation.
 pub(crate) fn class_warning(object: &Value) -> Option<String> {
     Meta::of(object).annotation(CLASS_ANNOTATION)?;
     Some(format!(
@@ -200,7 +202,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     ]
 }
 
-/// The phase, or that the object is on its way out.
+/// The phase, or `Terminating` while the object is being deleted.
 pub(crate) fn phase_cell(object: &Value) -> Value {
     if Meta::of(object).is_deleting() {
         "Terminating".into()
@@ -209,13 +211,12 @@ pub(crate) fn phase_cell(object: &Value) -> Value {
     }
 }
 
-/// An amount of storage.
 pub(crate) fn capacity_cell(object: &Value, pointer: &str) -> String {
     let amount = text(object, pointer);
     if amount.is_empty() { "0" } else { amount }.to_owned()
 }
 
-/// The class of a claim or volume: the annotation comes first.
+/// The storage class of a claim or volume. The annotation takes precedence.
 pub(crate) fn class_cell(object: &Value) -> Value {
     match Meta::of(object).annotation(CLASS_ANNOTATION) {
         Some(class) => class.into(),
@@ -231,11 +232,12 @@ pub(crate) fn modes_cell(modes: &[Value]) -> String {
         ("ReadWriteMany", "RWX"),
         ("ReadWriteOncePod", "RWOP"),
     ];
-    let named = short
+    short
         .iter()
-        .filter(|(mode, _)| modes.iter().any(|given| given == mode));
-    let named: Vec<&str> = named.map(|(_, short)| *short).collect();
-    named.join(",")
+        .filter(|(mode, _)| modes.iter().any(|specified| specified == mode))
+        .map(|(_, short)| *short)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[cfg(test)]
@@ -243,8 +245,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_grow_where_their_class_lets_them() {
-        let named = |name: &str| match name {
+    fn expansion_requires_a_bound_claim_and_an_expandable_class() {
+        let get_class = |name: &str| match name {
             "grows" => Some(Arc::new(json!({"allowVolumeExpansion": true}))),
             "stays" => Some(Arc::new(json!({"allowVolumeExpansion": false}))),
             _ => None,
@@ -270,14 +272,14 @@ mod tests {
             ("", "2Gi", "Bound", unsupported),
         ] {
             let (old, new) = (claim(class, "1Gi", phase), claim(class, size, phase));
-            let told = check_growth(&new, &old, named);
-            let told = told.map_or_else(|denied| denied.0, |()| String::new());
-            assert_eq!(told, expected, "{class} {size} {phase}");
+            let message = check_growth(&new, &old, get_class)
+                .map_or_else(|denied| denied.0, |()| String::new());
+            assert_eq!(message, expected, "{class} {size} {phase}");
         }
     }
 
     #[test]
-    fn new_claims_are_pending_and_their_sources_agree() {
+    fn new_claim_is_pending_and_data_sources_are_synced() {
         let mut claim = json!({
             "metadata": {"name": "data"},
             "spec": {"dataSource": {"kind": "PersistentVolumeClaim", "name": "other"}},
@@ -294,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_the_bound_volume() {
+    fn row_shows_the_bound_volume() {
         let mut claim = json!({
             "metadata": {"name": "data"},
             "spec": {"storageClassName": "fast", "volumeMode": "Block"},
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_bytes_are_warned_of() {
+    fn fractional_bytes_and_class_annotation_produce_warnings() {
         let claim = json!({"metadata": {"annotations": {CLASS_ANNOTATION: "x"}},
             "spec": {"resources": {"requests": {"storage": "500m"}}}});
         assert_eq!(

@@ -1,6 +1,6 @@
 //! Pod: the kind, its columns and its selectable fields.
 //!
-//! The rules of a pod spec, which templates share, are in `podspec`; here and below is what only pods have.
+//! Defaults and validation of the pod spec, which templates share, are in `pod_spec`. The submodules hold what is specific to Pods.
 
 mod admission;
 mod ephemeral;
@@ -22,7 +22,6 @@ pub use self::strategy::qos_class;
 pub use self::update::validate_binding;
 use crate::pod_spec::warnings;
 
-/// Pod.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "pod",
     short_names: &["po"],
@@ -66,10 +65,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         prepare_status: strategy::prepare_status,
         prepare_part,
         validate,
-        examine: Some(update::examine),
+        examine: Some(update::validate_create_with_warnings),
         validate_status: status::validate,
         validate_part,
-        warnings: warnings::unprepared_pod,
+        warnings: warnings::pod_app_armor,
         row: row::cells,
         fields,
         ..Hooks::NONE
@@ -110,7 +109,7 @@ const COLUMNS: &[Column] = &[
     .wide(),
     Column::text(
         "Readiness Gates",
-        "How many of the pod's readiness gates are open.",
+        "The number of the pod's readiness gates that are satisfied.",
     )
     .wide(),
 ];
@@ -119,7 +118,7 @@ fn admit(pod: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Res
     if old.is_none() && admission.subresource.is_none() {
         runtime_class::admit(pod, admission.objects)?;
     }
-    admission::priority(pod, old, admission)
+    admission::admit_priority(pod, old, admission)
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -129,10 +128,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 }
 
-fn prepare_part(part: Subresource, kept: &mut Value, sent: &mut Value) {
+fn prepare_part(part: Subresource, stored: &mut Value, requested: &mut Value) {
     match part {
-        Subresource::EphemeralContainers => ephemeral::take(kept, sent),
-        Subresource::Resize => resize::take(kept, sent),
+        Subresource::EphemeralContainers => ephemeral::apply(stored, requested),
+        Subresource::Resize => resize::apply(stored, requested),
         _ => {}
     }
 }
@@ -148,7 +147,7 @@ fn validate_part(part: Subresource, new: &Value, old: &Value) -> Vec<FieldError>
 fn fields(pod: &Value) -> Vec<(&'static str, String)> {
     let (spec, status) = (&pod["spec"], &pod["status"]);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    // Lists of all addresses came after the field, which wins when only it is set.
+    // `podIPs` takes precedence over the legacy `podIP`.
     let address = match &status["podIPs"][0]["ip"] {
         Value::String(address) if !address.is_empty() => address.clone(),
         _ => text(&status["podIP"]),

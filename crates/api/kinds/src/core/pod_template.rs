@@ -3,21 +3,24 @@
 use k8s_openapi::api::core::v1::{PodTemplate, PodTemplateSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{ensure, into_object, typed};
+use kontiki_apimachinery::json::{ensure, into_object};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::{defaults, print, validate as podspec, warnings};
+use crate::pod_spec::{defaults, print, validate as pod_validation, warnings};
+use crate::validation::decode_new;
 
-/// PodTemplate.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "podtemplate",
     columns: &[
         Column::NAME,
         Column::text("Containers", print::CONTAINERS.description),
         Column::text("Images", print::IMAGES.description),
-        Column::text("Pod Labels", "The labels of pods made of the template."),
+        Column::text(
+            "Pod Labels",
+            "The labels of pods created from the template.",
+        ),
     ],
     counts_generation: true,
     returns_deleted: true,
@@ -31,10 +34,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<PodTemplate>()
 });
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let template: PodTemplateSpec = typed(new.get("template"));
-    podspec::template(&mut errors, &Path::root("template"), &template);
+    let Some(template) = decode_new::<PodTemplateSpec>(&mut errors, new, old, "/template") else {
+        return errors.0;
+    };
+    pod_validation::template(&mut errors, &Path::root("template"), &template);
     errors.0
 }
 
@@ -51,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_are_filled_in_and_checked() {
+    fn template_is_defaulted_and_validated() {
         let mut object = json!({"metadata": {"name": "t"}, "template": {
             "metadata": {"labels": {"a": "b"}},
             "spec": {"containers": [{"name": "c", "image": "nginx:1"}]},

@@ -1,17 +1,17 @@
-//! ReplicationController: defaults, rules and columns (upstream `pkg/apis/core`). Its selector is a map of labels.
+//! ReplicationController: defaults, validation and table columns (upstream `pkg/apis/core`). Its selector is a map of labels.
 
 use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{child, ensure, into_object, or_pointer, typed};
+use kontiki_apimachinery::json::{child, ensure, into_object, or_pointer};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
-use crate::pod_spec::scaled::{SPEC, always_running};
-use crate::pod_spec::{defaults, print, scaled, validate as podspec, warnings};
+use crate::pod_spec::workload::validate_always_running;
+use crate::pod_spec::{defaults, print, validate as pod_validation, warnings, workload};
+use crate::validation::{SPEC, decode_new};
 
-/// ReplicationController.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "replicationcontroller",
     short_names: &["rc"],
@@ -20,7 +20,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     selectable: &["status.replicas"],
     counts_generation: true,
-    // From before there was a policy to name.
+    // Upstream's default, which predates `propagationPolicy`.
     orphans_dependents: true,
     hooks: Hooks {
         default,
@@ -28,13 +28,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         validate_status,
         warnings: |new, old| warnings::workload(new, old, "spec.template"),
         row,
-        fields: scaled::fields,
+        fields: workload::fields,
         ..Hooks::NONE
     },
     ..BuiltIn::of::<ReplicationController>()
 });
 
-const COLUMNS: &[Column] = &scaled::columns("The labels of the pods that count.");
+const COLUMNS: &[Column] = &workload::columns("Label selector for pods.");
 
 fn default(object: &mut Value) {
     let labels = object.pointer("/spec/template/metadata/labels").cloned();
@@ -56,18 +56,20 @@ fn default(object: &mut Value) {
     }
 }
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: ReplicationControllerSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<ReplicationControllerSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     let selector = spec.selector.clone().unwrap_or_default();
     if selector.is_empty() {
         errors.required(SPEC.child("selector"), "");
     }
     errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
-    let at = SPEC.child("template");
+    let path = SPEC.child("template");
     let Some(template) = &spec.template else {
-        errors.required(at, "");
+        errors.required(path, "");
         return errors.0;
     };
     if !selector.is_empty() {
@@ -75,22 +77,22 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
             match_labels: Some(selector),
             ..LabelSelector::default()
         };
-        scaled::template_matches(&mut errors, &at, template, Some(&selector));
+        workload::validate_template_matches(&mut errors, &path, template, Some(&selector));
     }
-    podspec::template(&mut errors, &at, template);
+    pod_validation::template(&mut errors, &path, template);
     if spec.replicas.unwrap_or_default() > 1 {
-        scaled::read_only_disks(&mut errors, &at, template);
+        workload::validate_read_only_disks(&mut errors, &path, template);
     }
-    always_running(&mut errors, &at, template, "ReplicationController");
+    validate_always_running(&mut errors, &path, template, "ReplicationController");
     errors.0
 }
 
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
-    scaled::validate_status(new, &["observedGeneration"])
+    workload::validate_status(new, &["observedGeneration"])
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    scaled::row(
+    workload::row(
         object,
         now_unix_ms,
         print::labels(object.pointer("/spec/selector")),
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         for (pointer, value, expected) in [
             ("/selector", json!({}), "spec.selector: Required value"),
             (

@@ -1,23 +1,22 @@
-//! ResourceQuota: rules and columns (upstream `ValidateResourceQuota`).
+//! ResourceQuota: validation and table columns (upstream `ValidateResourceQuota`).
 //!
-//! Not here: the counting (a controller's) and the refusing (admission's).
+//! Usage is counted by the quota controller and enforced by admission (`kontiki_policy::quota`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec, ResourceQuotaStatus};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::typed;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
+use crate::decode;
+use crate::validation::{SPEC, decode_new, decode_old, invalid_row};
 
-/// ResourceQuota.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "resourcequota",
     short_names: &["quota"],
@@ -26,9 +25,9 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::NAME,
         Column::text(
             "Request",
-            "What is used of requests, and of all else but limits.",
+            "Used and hard amounts of all resources except limits.",
         ),
-        Column::text("Limit", "What is used of limits."),
+        Column::text("Limit", "Used and hard amounts of limits."),
         Column::AGE,
     ],
     returns_deleted: true,
@@ -51,51 +50,63 @@ const VOLUME_ATTRIBUTES: &str = "VolumeAttributesClass";
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: ResourceQuotaSpec = typed(new.get("spec"));
-    amounts(&mut errors, &SPEC.child("hard"), spec.hard.as_ref());
-    scopes(&mut errors, &spec);
-    scope_selector(&mut errors, &spec);
-    if let Some(old) = old {
-        let before: ResourceQuotaSpec = typed(old.get("spec"));
+    let Some(spec) = decode_new::<ResourceQuotaSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    validate_amounts(&mut errors, &SPEC.child("hard"), spec.hard.as_ref());
+    validate_scopes(&mut errors, &spec);
+    validate_scope_selector(&mut errors, &spec);
+    if let Some(old_spec) = old.and_then(|old| decode_old::<ResourceQuotaSpec>(old, "/spec")) {
         let set = |scopes: &Option<Vec<String>>| -> BTreeSet<String> {
             scopes.given().iter().cloned().collect()
         };
-        if set(&spec.scopes) != set(&before.scopes) {
-            let at = SPEC.child("scopes");
-            errors.invalid(at, spec.scopes.given(), "field is immutable");
+        if set(&spec.scopes) != set(&old_spec.scopes) {
+            let path = SPEC.child("scopes");
+            errors.invalid(path, spec.scopes.given(), "field is immutable");
         }
     }
     errors.0
 }
 
-fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
+fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let status: ResourceQuotaStatus = typed(new.get("status"));
-    let at = Path::root("status");
-    amounts(&mut errors, &at.child("hard"), status.hard.as_ref());
-    amounts(&mut errors, &at.child("used"), status.used.as_ref());
+    let Some(status) = decode_new::<ResourceQuotaStatus>(&mut errors, new, Some(old), "/status")
+    else {
+        return errors.0;
+    };
+    let path = Path::root("status");
+    validate_amounts(&mut errors, &path.child("hard"), status.hard.as_ref());
+    validate_amounts(&mut errors, &path.child("used"), status.used.as_ref());
     errors.0
 }
 
-fn amounts(errors: &mut Errors, at: &Path<'_>, amounts: Option<&BTreeMap<String, Text>>) {
+fn validate_amounts(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    amounts: Option<&BTreeMap<String, RawQuantity>>,
+) {
     for (name, amount) in amounts.into_iter().flatten() {
-        let at = at.key(name);
-        if resources::name(errors, at, name) && !name.contains('/') && !is_standard(name) {
-            errors.invalid(at, name.as_str(), "must be a standard resource for quotas");
+        let path = path.key(name);
+        if resources::name(errors, path, name) && !name.contains('/') && !is_standard(name) {
+            errors.invalid(
+                path,
+                name.as_str(),
+                "must be a standard resource for quotas",
+            );
         }
-        resources::amount(errors, at, name, amount);
+        resources::amount(errors, path, name, amount);
     }
 }
 
-/// Resources without a domain that quotas count.
+/// Whether `name` is a standard quota resource, which needs no domain prefix.
 fn is_standard(name: &str) -> bool {
     let plain = name.strip_prefix("requests.").unwrap_or(name);
     let storage = matches!(name, "requests.storage");
-    let computed = matches!(
+    let is_compute = matches!(
         name.strip_prefix("limits.").unwrap_or(plain),
         "cpu" | "memory" | "ephemeral-storage"
     );
-    storage || computed || resources::is_counted(name) || resources::is_hugepages(plain)
+    storage || is_compute || resources::is_counted(name) || resources::is_hugepages(plain)
 }
 
 fn is_scope(scope: &str) -> bool {
@@ -132,8 +143,8 @@ fn applies(scope: &str, resource: &str) -> bool {
     }
 }
 
-/// Counts the resources of a quota that a scope cannot be applied to. Each scope is counted once, however often it is listed.
-fn unscoped_counter<'a>(spec: &'a ResourceQuotaSpec) -> impl FnMut(&'a str) -> usize {
+/// Returns a function that counts the quota's resources that a scope does not apply to. Results are cached per scope.
+fn unsupported_resource_counter<'a>(spec: &'a ResourceQuotaSpec) -> impl FnMut(&'a str) -> usize {
     let mut counts = BTreeMap::new();
     move |scope| {
         if !is_scope(scope) {
@@ -148,7 +159,7 @@ fn unscoped_counter<'a>(spec: &'a ResourceQuotaSpec) -> impl FnMut(&'a str) -> u
     }
 }
 
-fn conflict(scopes: &BTreeSet<&str>) -> bool {
+fn has_conflict(scopes: &BTreeSet<&str>) -> bool {
     [
         (BEST_EFFORT, NOT_BEST_EFFORT),
         (TERMINATING, NOT_TERMINATING),
@@ -157,44 +168,44 @@ fn conflict(scopes: &BTreeSet<&str>) -> bool {
     .any(|(one, other)| scopes.contains(one) && scopes.contains(other))
 }
 
-fn scopes(errors: &mut Errors, spec: &ResourceQuotaSpec) {
-    let at = SPEC.child("scopes");
+fn validate_scopes(errors: &mut Errors, spec: &ResourceQuotaSpec) {
+    let path = SPEC.child("scopes");
     let scopes = spec.scopes.given();
-    let mut n_unscoped = unscoped_counter(spec);
+    let mut count_unsupported = unsupported_resource_counter(spec);
     for scope in scopes {
         if errors.is_full() {
             return;
         }
         if !is_scope(scope) {
-            errors.invalid(at, scopes, "unsupported scope");
+            errors.invalid(path, scopes, "unsupported scope");
         }
-        for _ in 0..n_unscoped(scope) {
-            errors.invalid(at, scopes, "unsupported scope applied to resource");
+        for _ in 0..count_unsupported(scope) {
+            errors.invalid(path, scopes, "unsupported scope applied to resource");
         }
     }
-    if conflict(&scopes.iter().map(String::as_str).collect()) {
-        errors.invalid(at, scopes, "conflicting scopes");
+    if has_conflict(&scopes.iter().map(String::as_str).collect()) {
+        errors.invalid(path, scopes, "conflicting scopes");
     }
 }
 
-fn scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
+fn validate_scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
     let Some(selector) = &spec.scope_selector else {
         return;
     };
-    let at = SPEC.child("scopeSelector.matchExpressions");
+    let path = SPEC.child("scopeSelector.matchExpressions");
     let requirements = selector.match_expressions.given();
-    let mut n_unscoped = unscoped_counter(spec);
+    let mut count_unsupported = unsupported_resource_counter(spec);
     for requirement in requirements {
         let scope = requirement.scope_name.as_str();
         if !is_scope(scope) {
-            errors.invalid(at.child("scopeName"), scope, "unsupported scope");
+            errors.invalid(path.child("scopeName"), scope, "unsupported scope");
         }
-        for _ in 0..n_unscoped(scope) {
+        for _ in 0..count_unsupported(scope) {
             if errors.is_full() {
                 return;
             }
             let detail = "unsupported scope applied to resource";
-            errors.invalid(at, to_value(selector), detail);
+            errors.invalid(path, to_value(selector), detail);
         }
         let operator = requirement.operator.as_str();
         let has_no_values = !matches!(scope, PRIORITY_CLASS | VOLUME_ATTRIBUTES) && is_scope(scope);
@@ -203,23 +214,23 @@ fn scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
                           ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
                           ResourceQuotaScopeNotBestEffort or \
                           ResourceQuotaScopeCrossNamespacePodAffinity";
-            errors.invalid(at.child("operator"), operator, detail);
+            errors.invalid(path.child("operator"), operator, detail);
         }
         let values = requirement.values.given();
         match operator {
             "In" | "NotIn" if values.is_empty() => {
                 let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope \
                               selector";
-                errors.required(at.child("values"), detail);
+                errors.required(path.child("values"), detail);
             }
             "Exists" | "DoesNotExist" if !values.is_empty() => {
                 let detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope \
                               selector";
-                errors.invalid(at.child("values"), values, detail);
+                errors.invalid(path.child("values"), values, detail);
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             _ => errors.invalid(
-                at.child("operator"),
+                path.child("operator"),
                 operator,
                 "not a valid selector operator",
             ),
@@ -228,16 +239,18 @@ fn scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
     let scopes = requirements
         .iter()
         .map(|requirement| requirement.scope_name.as_str());
-    if conflict(&scopes.collect()) {
-        errors.invalid(at, spec.scopes.given(), "conflicting scopes");
+    if has_conflict(&scopes.collect()) {
+        errors.invalid(path, spec.scopes.given(), "conflicting scopes");
     }
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let status: ResourceQuotaStatus = typed(object.get("status"));
+    let Ok(status) = decode::<ResourceQuotaStatus>(object.get("status")) else {
+        return invalid_row(&KIND, object, now_unix_ms);
+    };
     let used = status.used.unwrap_or_default();
     let (mut requests, mut limits) = (Vec::new(), Vec::new());
-    let text = |amount: Option<&Text>| {
+    let text = |amount: Option<&RawQuantity>| {
         amount
             .and_then(parse)
             .map_or("0".to_owned(), |amount| amount.to_string())
@@ -265,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         for (spec, expected) in [
             (
                 json!({"hard": {"storage": "1"}}),
@@ -318,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_stay() {
+    fn scopes_are_immutable() {
         let old = json!({"spec": {"scopes": ["BestEffort"]}});
         let new = json!({"spec": {"scopes": ["NotBestEffort"]}});
         assert_eq!(
@@ -328,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_part_requests_from_limits() {
+    fn row_separates_requests_from_limits() {
         let quota = json!({"metadata": {"name": "q"}, "status": {
             "hard": {"limits.cpu": "2", "pods": "5", "requests.cpu": "1"},
             "used": {"pods": "3", "limits.cpu": "500m"},

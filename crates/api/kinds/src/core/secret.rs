@@ -8,23 +8,24 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
+use kontiki_apimachinery::json::or;
 use kontiki_apimachinery::meta::{Meta, names, object_mut};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::{Map, Value};
 
 use super::config_map::{MAX_DATA_BYTES, decoded_len};
+use super::endpoints::text;
 
 const OPAQUE: &str = "Opaque";
 const TLS: &str = "kubernetes.io/tls";
 /// Type of the Secrets that hold a token of a ServiceAccount.
 pub const SERVICE_ACCOUNT_TOKEN: &str = "kubernetes.io/service-account-token";
-/// Annotation with the name of the ServiceAccount that such a token is for.
+/// Annotation of a token Secret with the name of its ServiceAccount.
 pub const SERVICE_ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
-/// Annotation with its uid.
+/// Annotation of a token Secret with the UID of its ServiceAccount.
 pub const SERVICE_ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-/// Secret.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "secret",
     columns: &[
@@ -51,15 +52,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn default(object: &mut Value) {
     let fields = object_mut(object);
-    if fields
-        .get("type")
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-        .is_empty()
-    {
-        fields.insert("type".to_owned(), OPAQUE.into());
-    }
-    // `stringData` is write-only: it lands in `data`.
+    or(fields, "type", OPAQUE);
+    // `stringData` is write-only and is merged into `data`.
     let Some(Value::Object(texts)) = fields.remove("stringData") else {
         return;
     };
@@ -102,13 +96,15 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// What each well-known type must hold.
+/// Checks the keys that each well-known Secret type requires.
 fn validate_type(secret: &Value, kind: &str) -> Vec<FieldError> {
     let data = |key: &str| secret.get("data").and_then(|data| data.get(key)?.as_str());
     let required = |key: &str| FieldError::required(format!("data[{key}]"), "");
     let absent = |keys: &[&str]| -> Vec<FieldError> {
-        let absent = keys.iter().filter(|key| data(key).is_none());
-        absent.map(|key| required(key)).collect()
+        keys.iter()
+            .filter(|key| data(key).is_none())
+            .map(|key| required(key))
+            .collect()
     };
     match kind {
         SERVICE_ACCOUNT_TOKEN => {
@@ -143,35 +139,37 @@ fn json_errors(base64: Option<&str>, key: &str) -> Vec<FieldError> {
     let Some(base64) = base64 else {
         return vec![FieldError::required(path, "")];
     };
-    let bytes = STANDARD.decode(base64).unwrap_or_default();
-    match serde_json::from_slice::<Map<String, Value>>(&bytes) {
+    let parsed = STANDARD
+        .decode(base64)
+        .map_err(|error| error.to_string())
+        .and_then(|bytes| {
+            serde_json::from_slice::<Map<String, Value>>(&bytes).map_err(|error| error.to_string())
+        });
+    match parsed {
         Ok(_) => Vec::new(),
-        Err(error) => {
-            let redacted = "<secret contents redacted>";
-            vec![FieldError::invalid(path, redacted, error.to_string())]
-        }
+        Err(detail) => vec![FieldError::invalid(
+            path,
+            "<secret contents redacted>",
+            detail,
+        )],
     }
 }
 
-/// What may not change once `immutable` is set; shared with ConfigMap.
-pub(crate) fn immutable_errors(new: &Value, old: &Value, bags: &[&str]) -> Vec<FieldError> {
+/// Rejects changes to `data_fields` and to `immutable` itself once it is set. Shared with ConfigMap.
+pub(crate) fn immutable_errors(new: &Value, old: &Value, data_fields: &[&str]) -> Vec<FieldError> {
     let is_immutable =
         |object: &Value| object.get("immutable").and_then(Value::as_bool) == Some(true);
     if !is_immutable(old) {
         return Vec::new();
     }
-    let bag = |object: &Value, name: &str| -> Map<String, Value> {
-        object
-            .get(name)
-            .and_then(Value::as_object)
-            .cloned()
-            .unwrap_or_default()
+    let data_field = |object: &Value, name: &str| -> Map<String, Value> {
+        object[name].as_object().cloned().unwrap_or_default()
     };
     let immutable = (!is_immutable(new)).then_some("immutable").into_iter();
-    let changed = bags
+    let changed = data_fields
         .iter()
         .copied()
-        .filter(|name| bag(new, name) != bag(old, name));
+        .filter(|name| data_field(new, name) != data_field(old, name));
     let fields = immutable.chain(changed);
     let detail = "field is immutable when `immutable` is set";
     fields
@@ -179,24 +177,17 @@ pub(crate) fn immutable_errors(new: &Value, old: &Value, bags: &[&str]) -> Vec<F
         .collect()
 }
 
-/// The entries of a map of texts; shared with ConfigMap.
+/// The entries of the string map at `data_field`. Shared with ConfigMap.
 pub(crate) fn entries<'a>(
     object: &'a Value,
-    bag: &str,
+    data_field: &str,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
-    let entries = object
-        .get(bag)
+    object
+        .get(data_field)
         .and_then(Value::as_object)
         .into_iter()
-        .flatten();
-    entries.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
-}
-
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object
-        .get(field)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
@@ -212,30 +203,34 @@ fn fields(object: &Value) -> Vec<(&'static str, String)> {
     vec![("type", text(object, "type").to_owned())]
 }
 
-/// Shorter values are not secret, and occur in many texts by chance.
-const CONTENT_BYTES: usize = 4;
+/// Shorter values are not redacted: they are hardly secret and would match many messages by chance.
+const MIN_REDACTED_BYTES: usize = 4;
 
-/// Bytes that are searched for the values of a Secret. Beyond that, errors show no value at all.
-const SEARCHED_BYTES: usize = 64 << 20;
-/// What one search counts as at least.
-const SEARCH_BASE_BYTES: usize = 256;
+/// The budget for searching errors for a Secret's values. Once it is spent, every value is redacted.
+const MAX_SEARCHED_BYTES: usize = 64 << 20;
+/// The minimum cost of one search.
+const MIN_SEARCH_COST_BYTES: usize = 256;
 
-/// Errors of a Secret without its content: a JSON patch may copy a value to where it is wrong, and a refusal goes into
-/// audit logs.
+/// Removes a Secret's content from its errors. A JSON patch can copy a value into a field where it is invalid, and the error ends
+/// up in audit logs.
 fn redact_errors<'a>(object: &Value, errors: &'a [FieldError]) -> Cow<'a, [FieldError]> {
-    let values = object["data"].as_object().into_iter().flatten();
-    let encoded = values.filter_map(|(_, value)| value.as_str());
-    let encoded: Vec<&str> = encoded.filter(|text| text.len() >= CONTENT_BYTES).collect();
+    let encoded: Vec<&str> = object["data"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(_, value)| value.as_str())
+        .filter(|text| text.len() >= MIN_REDACTED_BYTES)
+        .collect();
     let mut searched_bytes = 0;
-    let shows = |error: &&mut FieldError| {
+    let reveals_content = |error: &&mut FieldError| {
         let text = error.bad_value.as_ref().map(Value::to_string);
         text.is_some_and(|text| {
-            searched_bytes += text.len().max(SEARCH_BASE_BYTES) * encoded.len();
-            searched_bytes > SEARCHED_BYTES || encoded.iter().any(|value| text.contains(value))
+            searched_bytes += text.len().max(MIN_SEARCH_COST_BYTES) * encoded.len();
+            searched_bytes > MAX_SEARCHED_BYTES || encoded.iter().any(|value| text.contains(value))
         })
     };
     let mut errors = errors.to_vec();
-    for error in errors.iter_mut().filter(shows) {
+    for error in errors.iter_mut().filter(reveals_content) {
         error.bad_value = Some("(content of the Secret)".into());
     }
     Cow::Owned(errors)
@@ -246,6 +241,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
     fn string_data_overwrites_data() {
@@ -258,8 +254,8 @@ mod tests {
     }
 
     #[test]
-    fn types_demand_their_keys_and_stay() {
-        for (secret, texts) in [
+    fn type_requires_its_keys_and_is_immutable() {
+        for (secret, expected) in [
             (
                 json!({"type": "kubernetes.io/tls", "data": {"tls.crt": ""}}),
                 vec!["data[tls.key]: Required value"],
@@ -277,9 +273,8 @@ mod tests {
                 vec!["metadata.annotations[kubernetes.io/service-account.name]: Required value"],
             ),
         ] {
-            let errors = validate(&secret, None);
-            let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            assert_eq!(errors, texts);
+            let errors = texts(&validate(&secret, None));
+            assert_eq!(errors, expected);
         }
         let errors = validate(&json!({"type": "a"}), Some(&json!({"type": "b"})));
         assert_eq!(
@@ -289,21 +284,21 @@ mod tests {
     }
 
     #[test]
-    fn refusals_do_not_show_content() {
+    fn errors_do_not_reveal_content() {
         let object = json!({"data": {"k": "c2VjcmV0"}, "type": "c2VjcmV0"});
-        let wrong = |value: &str| FieldError::invalid("type", value, "field is immutable");
-        let told = |kind: &Kind, value: &str| {
-            let errors = [wrong(value)];
+        let invalid = |value: &str| FieldError::invalid("type", value, "field is immutable");
+        let reported_value = |kind: &Kind, value: &str| {
+            let errors = [invalid(value)];
             (kind.hooks().redact_errors)(&object, &errors)[0]
                 .bad_value
                 .clone()
         };
         assert_eq!(
-            told(&KIND, "c2VjcmV0"),
+            reported_value(&KIND, "c2VjcmV0"),
             Some(json!("(content of the Secret)"))
         );
-        assert_eq!(told(&KIND, "Opaque"), Some(json!("Opaque")));
+        assert_eq!(reported_value(&KIND, "Opaque"), Some(json!("Opaque")));
         let other = &crate::core::config_map::KIND;
-        assert_eq!(told(other, "c2VjcmV0"), Some(json!("c2VjcmV0")));
+        assert_eq!(reported_value(other, "c2VjcmV0"), Some(json!("c2VjcmV0")));
     }
 }

@@ -1,6 +1,6 @@
-//! Service: the kind, its columns, and the fields that the allocation of addresses and ports depends on.
+//! Service: table columns, and the predicates that the allocation of cluster IPs and node ports depends on.
 //!
-//! Allocation itself is the apiserver's: it claims addresses and ports and puts them in with the functions here.
+//! The API server does the allocation and stores the result with the functions here.
 
 mod addresses;
 mod status;
@@ -12,16 +12,17 @@ mod warnings;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Given;
-use kontiki_apimachinery::json::{text, typed};
+use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
 pub use self::strategy::{other_family, set_cluster_ip};
+use crate::decode;
 use crate::pod_spec::print;
+use crate::validation::invalid_row;
 
-/// Service.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "service",
     short_names: &["svc"],
@@ -38,7 +39,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         prepare_update: strategy::prepare_update,
         validate,
         validate_status: status::validate,
-        warnings: warnings::of,
+        warnings: warnings::warnings,
         row,
         fields: |service| {
             vec![
@@ -74,7 +75,7 @@ const COLUMNS: &[Column] = &[
     .wide(),
 ];
 
-/// Whether a Service has an address of the cluster: all but ExternalName; a headless one has `None`.
+/// Whether a Service has a `clusterIP`, which is `None` if it is headless. All types but ExternalName do.
 pub fn needs_cluster_ip(service: &Value) -> bool {
     matches!(
         text(service, "/spec/type"),
@@ -87,7 +88,7 @@ pub fn is_headless(service: &Value) -> bool {
     text(service, "/spec/clusterIP") == "None"
 }
 
-/// Whether the ports of a Service are open on each node.
+/// Whether the ports of a Service get node ports.
 pub fn needs_node_port(service: &Value) -> bool {
     match text(service, "/spec/type") {
         "NodePort" => true,
@@ -98,29 +99,31 @@ pub fn needs_node_port(service: &Value) -> bool {
     }
 }
 
-/// Whether a node answers health checks of a balancer for this Service at a port of its own.
+/// Whether a Service needs a node port for the health checks of its load balancer.
 pub fn needs_health_check_node_port(service: &Value) -> bool {
     text(service, "/spec/type") == "LoadBalancer"
         && text(service, "/spec/externalTrafficPolicy") == "Local"
 }
 
-/// Whether a Service takes traffic from outside.
+/// Whether a Service accepts traffic from outside the cluster.
 pub fn is_externally_accessible(service: &Value) -> bool {
     match text(service, "/spec/type") {
         "NodePort" | "LoadBalancer" => true,
-        "ClusterIP" => !kontiki_apimachinery::json::list(service, "/spec/externalIPs").is_empty(),
+        "ClusterIP" => !list(service, "/spec/externalIPs").is_empty(),
         _ => false,
     }
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = old.map_or_else(Vec::new, |old| update::validate(new, old));
-    errors.extend(validate::validate(new));
+    errors.extend(validate::validate(new, old));
     errors
 }
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let spec: ServiceSpec = typed(object.get("spec"));
+    let Ok(spec) = decode::<ServiceSpec>(object.get("spec")) else {
+        return invalid_row(&KIND, object, now_unix_ms);
+    };
     let cluster_ip = spec
         .cluster_ips
         .given()
@@ -143,8 +146,9 @@ fn external_ip(object: &Value, spec: &ServiceSpec) -> String {
         "ClusterIP" | "NodePort" if external.is_empty() => "<none>".to_owned(),
         "ClusterIP" | "NodePort" => external.join(","),
         "LoadBalancer" => {
-            let ingress = kontiki_apimachinery::json::list(object, "/status/loadBalancer/ingress");
-            let mut addresses: Vec<String> = (ingress.iter())
+            let ingress = list(object, "/status/loadBalancer/ingress");
+            let mut addresses: Vec<String> = ingress
+                .iter()
                 .map(|ingress| match text(ingress, "/ip") {
                     "" => text(ingress, "/hostname").to_owned(),
                     ip => ip.to_owned(),
@@ -166,7 +170,8 @@ fn external_ip(object: &Value, spec: &ServiceSpec) -> String {
 }
 
 fn ports(ports: &[ServicePort]) -> String {
-    let pieces: Vec<String> = (ports.iter())
+    let pieces: Vec<String> = ports
+        .iter()
         .map(|port| match port.node_port.unwrap_or_default() {
             0 => format!("{}/{}", port.port, port.protocol.given()),
             node_port => format!("{}:{node_port}/{}", port.port, port.protocol.given()),
@@ -186,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_show_where_a_service_is_reached() {
+    fn row_shows_addresses_and_ports() {
         for (spec, status, expected) in [
             (
                 json!({"type": "ClusterIP", "clusterIPs": ["10.96.0.7"],

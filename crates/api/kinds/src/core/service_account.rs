@@ -6,7 +6,6 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-/// ServiceAccount.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "serviceaccount",
     short_names: &["sa"],
@@ -31,7 +30,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<ServiceAccount>()
 });
 
-/// References name secrets of the same namespace, so all but the name goes.
+/// Reduces each secret reference to its name, since it always refers to the ServiceAccount's namespace.
 fn keep_secret_names(object: &mut Value) {
     let secrets = object.get_mut("secrets").and_then(Value::as_array_mut);
     for secret in secrets.into_iter().flatten() {
@@ -42,7 +41,7 @@ fn keep_secret_names(object: &mut Value) {
     }
 }
 
-/// Only returned when the annotation is added.
+/// Warns only when the deprecated annotation is added.
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
     let has = |object: &Value| Meta::of(object).annotation(ENFORCE).is_some();
@@ -68,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_of_secrets_is_out_of_fashion() {
+    fn enforce_mountable_secrets_annotation_warns_once() {
         let annotations = json!({"kubernetes.io/enforce-mountable-secrets": "true"});
         let object = json!({"metadata": {"annotations": annotations}});
         assert_eq!(warnings(&object, None).len(), 1);

@@ -1,25 +1,23 @@
-//! APIService (upstream `ValidateAPIService`): which server provides a group version, this one or another one behind a Service.
+//! APIService (upstream `ValidateAPIService`): registers a group version as served locally or by an aggregated API server.
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{APIService, APIServiceSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{into_object, list, text, typed};
+use kontiki_apimachinery::json::{into_object, list, text};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata, names};
 use kontiki_apimachinery::names::port_number;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
-/// The resource of these objects.
-pub const RESOURCE: &str = "apiservices.apiregistration.k8s.io";
+pub const RESOURCE: &str = kontiki_base::resources::API_SERVICES;
 /// Upstream's default of `spec.service.port`.
 const DEFAULT_PORT: i64 = 443;
 const MAX_GROUP_PRIORITY: i32 = 20_000;
 const MAX_VERSION_PRIORITY: i32 = 1_000;
 
-/// APIService.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "apiservice",
     categories: &["api-extensions"],
@@ -53,9 +51,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<APIService>()
 });
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: APIServiceSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<APIServiceSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     let (group, version) = (spec.group.given(), spec.version.given());
     let (name, required) = (Meta::of(new).name(), format!("{version}.{group}"));
     if name != required {
@@ -87,53 +87,53 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
         ),
     ] {
         if value <= 0 || value > max {
-            let max = if field == "versionPriority" {
-                "1000"
-            } else {
-                "20000"
-            };
             let detail = format!("must be positive and less than {max}");
             errors.invalid(SPEC.child(field), value, detail);
         }
     }
-    trust(&mut errors, &spec);
+    validate_service_and_tls(&mut errors, &spec);
     errors.0
 }
 
-/// Validates the reference to a Service and the settings of TLS.
-fn trust(errors: &mut Errors, spec: &APIServiceSpec) {
-    let skips = spec.insecure_skip_tls_verify.unwrap_or_default();
-    let n_bytes = spec.ca_bundle.as_ref().map_or(0, |bundle| bundle.0.len());
+/// Validates the Service reference and the TLS settings.
+fn validate_service_and_tls(errors: &mut Errors, spec: &APIServiceSpec) {
+    let skips_verification = spec.insecure_skip_tls_verify.unwrap_or_default();
+    let bundle_len = spec.ca_bundle.as_ref().map_or(0, |bundle| bundle.0.len());
     let Some(service) = &spec.service else {
-        if n_bytes > 0 {
+        if bundle_len > 0 {
             let detail = "local APIServices may not have a caBundle";
-            errors.invalid(SPEC.child("caBundle"), format!("{n_bytes} bytes"), detail);
+            errors.invalid(
+                SPEC.child("caBundle"),
+                format!("{bundle_len} bytes"),
+                detail,
+            );
         }
-        if skips {
+        if skips_verification {
             let detail = "local APIServices may not have insecureSkipTLSVerify";
             errors.invalid(SPEC.child("insecureSkipTLSVerify"), true, detail);
         }
         return;
     };
-    let at = SPEC.child("service");
+    let path = SPEC.child("service");
     for (field, value) in [("namespace", &service.namespace), ("name", &service.name)] {
         if value.given().is_empty() {
-            errors.required(at.child(field), "");
+            errors.required(path.child(field), "");
         }
     }
     let port = service.port.unwrap_or_default();
     let messages = port_number(port);
     if !messages.is_empty() {
         let detail = format!("port is not valid: {}", messages.join(", "));
-        errors.invalid(at.child("port"), port, detail);
+        errors.invalid(path.child("port"), port, detail);
     }
-    if skips && n_bytes > 0 {
+    if skips_verification && bundle_len > 0 {
         let detail = "may not be true if caBundle is present";
         errors.invalid(SPEC.child("insecureSkipTLSVerify"), true, detail);
     }
 }
 
-/// The condition that tells whether the version is served.
+/// The `Available` condition.
+#[deprecated = "available=>available_condition later 592900050"]
 pub fn available(service: &Value) -> Option<&Value> {
     list(service, "/status/conditions")
         .iter()
@@ -141,7 +141,7 @@ pub fn available(service: &Value) -> Option<&Value> {
 }
 
 fn row(service: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let place = match &service["spec"]["service"] {
+    let backend = match &service["spec"]["service"] {
         Value::Null => "Local".to_owned(),
         reference => format!(
             "{}/{}",
@@ -160,7 +160,7 @@ fn row(service: &Value, now_unix_ms: u64) -> Vec<Value> {
     };
     vec![
         table::name(service),
-        place.into(),
+        backend.into(),
         available.into(),
         table::age(service, now_unix_ms),
     ]
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         assert_eq!(created(&KIND, &service())["spec"]["service"]["port"], 443);
         check_creates(
             &KIND,
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_who_serves() {
+    fn row_shows_backend_and_availability() {
         let mut service = service();
         assert_eq!(
             KIND.row(&service, 0)[1..3],

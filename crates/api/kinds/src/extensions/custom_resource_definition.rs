@@ -1,7 +1,6 @@
-//! CustomResourceDefinition: a kind that a user defines (upstream's
-//! `apiextensions-apiserver/pkg/registry/customresourcedefinition`).
+//! CustomResourceDefinition (upstream `apiextensions-apiserver/pkg/registry/customresourcedefinition`).
 //!
-//! What becomes of a definition is in `custom`; who sets its conditions is a controller.
+//! `kontiki_scheme::custom` turns a definition into a served kind, and a controller sets its conditions.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kontiki_apimachinery::field_error::FieldError;
@@ -21,7 +20,6 @@ mod versions;
 
 use kontiki_scheme::custom::structure::{text, versions_of};
 
-/// CustomResourceDefinition.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "customresourcedefinition",
     short_names: &["crd", "crds"],
@@ -55,10 +53,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<CustomResourceDefinition>()
 });
 
-/// The name of the version that is stored.
 fn storage_version(definition: &Value) -> Option<&str> {
-    let mut versions = versions_of(definition).iter();
-    let stored = versions.find(|version| version["storage"] == true);
+    let stored = versions_of(definition)
+        .iter()
+        .find(|version| version["storage"] == true);
     stored?["name"].as_str()
 }
 
@@ -68,8 +66,8 @@ fn default(object: &mut Value) {
         let (singular, list) = (kind.to_lowercase(), format!("{kind}List"));
         let names = object_mut(names);
         for (field, value) in [("singular", singular), ("listKind", list)] {
-            let given = names.get(field).and_then(Value::as_str);
-            if given.is_none_or(str::is_empty) {
+            let specified = names.get(field).and_then(Value::as_str);
+            if specified.is_none_or(str::is_empty) {
                 names.insert(field.to_owned(), value.into());
             }
         }
@@ -107,7 +105,7 @@ fn prepare_create(object: &mut Value) {
 }
 
 fn prepare_update(new: &mut Value, old: &Value) {
-    // Objects may be stored in that version after this write.
+    // After this write, objects may be stored in the new storage version, so it joins `storedVersions`.
     copy_field(new, old, "status");
     let storage = storage_version(new).map(str::to_owned);
     if new["status"].is_object()
@@ -131,10 +129,15 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
     vec![table::name(object), created.into()]
 }
 
-/// One error for each broken rule of a name, joined as upstream does.
-fn joined(path: String, value: &str, broken: &[String], prefix: &str) -> Option<FieldError> {
-    let detail = || format!("{prefix}{}", broken.join(","));
-    (!broken.is_empty()).then(|| FieldError::invalid(path, value, detail()))
+/// Joins the messages about an invalid name into one error, as upstream does.
+fn joined_error(
+    path: String,
+    value: &str,
+    messages: &[String],
+    prefix: &str,
+) -> Option<FieldError> {
+    let detail = || format!("{prefix}{}", messages.join(","));
+    (!messages.is_empty()).then(|| FieldError::invalid(path, value, detail()))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! The flow schemas and priority levels that a cluster has from the start (upstream `flowcontrol/bootstrap`).
+//! The default FlowSchemas and priority levels of a cluster (upstream `flowcontrol/bootstrap`).
 //!
-//! Two of each are mandatory: they can be neither changed nor done without. The others are suggested.
+//! Two of each are mandatory and cannot be changed. The others are only suggested.
 
 pub mod classify;
 
@@ -10,18 +10,19 @@ use serde_json::{Value, json};
 pub const EXEMPT: &str = "exempt";
 const CATCH_ALL: &str = "catch-all";
 /// The annotation of objects whose spec the server resets to the one defined here.
+#[deprecated = "AUTO_UPDATE=>AUTO_UPDATE_ANNOTATION later 592900047"]
 pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
 const MANAGER: &str = "system:kube-controller-manager";
 const SCHEDULER: &str = "system:kube-scheduler";
 const NODES: &str = "system:nodes";
-const AUTHENTICATED: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
+const ALL_USER_GROUPS: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
 
-/// An object of either kind: its name and spec.
-pub type Named = (&'static str, Value);
+/// The name and spec of a FlowSchema or PriorityLevelConfiguration.
+pub type NamedSpec = (&'static str, Value);
 
 /// All priority levels, the mandatory ones first.
-pub fn priority_levels() -> Vec<Named> {
+pub fn priority_levels() -> Vec<NamedSpec> {
     let exempt = json!({
         "type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0},
     });
@@ -51,30 +52,30 @@ fn queuing(shares: i32, lendable_percent: i32, queues: i32, hand_size: i32) -> V
 }
 
 /// All flow schemas, the mandatory ones first.
-pub fn flow_schemas() -> Vec<Named> {
+pub fn flow_schemas() -> Vec<NamedSpec> {
     let mut schemas = vec![
         schema(
             EXEMPT,
             EXEMPT,
             1,
             "",
-            everything(groups(&["system:masters"])),
+            match_all(groups(&["system:masters"])),
         ),
         schema(
             CATCH_ALL,
             CATCH_ALL,
             10_000,
             "ByUser",
-            everything(groups(&AUTHENTICATED)),
+            match_all(groups(&ALL_USER_GROUPS)),
         ),
     ];
-    schemas.extend(of_nodes_and_probes());
-    schemas.extend(of_elections());
-    schemas.extend(of_workloads());
+    schemas.extend(node_and_probe_schemas());
+    schemas.extend(leader_election_schemas());
+    schemas.extend(workload_schemas());
     schemas
 }
 
-fn of_nodes_and_probes() -> [Named; 3] {
+fn node_and_probe_schemas() -> [NamedSpec; 3] {
     let leases = rule(&["*"], "coordination.k8s.io", &["leases"], false);
     let nodes = rule(&["*"], "", &["nodes", "nodes/status"], true);
     let probes = json!([{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}]);
@@ -84,7 +85,7 @@ fn of_nodes_and_probes() -> [Named; 3] {
             "system",
             500,
             "ByUser",
-            everything(groups(&[NODES])),
+            match_all(groups(&[NODES])),
         ),
         schema(
             "system-node-high",
@@ -98,16 +99,16 @@ fn of_nodes_and_probes() -> [Named; 3] {
             EXEMPT,
             2,
             "",
-            json!({"subjects": groups(&AUTHENTICATED), "nonResourceRules": probes}),
+            json!({"subjects": groups(&ALL_USER_GROUPS), "nonResourceRules": probes}),
         ),
     ]
 }
 
-fn of_elections() -> [Named; 3] {
+fn leader_election_schemas() -> [NamedSpec; 3] {
     const VERBS: [&str; 3] = ["get", "create", "update"];
     let leases = rule(&VERBS, "coordination.k8s.io", &["leases"], false);
-    let leaders = both(users(&[MANAGER, SCHEDULER]), accounts(&["*"]));
-    let endpoints = both(
+    let leaders = concat(users(&[MANAGER, SCHEDULER]), accounts(&["*"]));
+    let endpoints = concat(
         users(&[MANAGER]),
         accounts(&["endpoint-controller", "endpointslicemirroring-controller"]),
     );
@@ -140,9 +141,9 @@ fn of_elections() -> [Named; 3] {
     ]
 }
 
-fn of_workloads() -> [Named; 5] {
+fn workload_schemas() -> [NamedSpec; 5] {
     let high = |name, precedence, subjects| {
-        let rules = everything(subjects);
+        let rules = match_all(subjects);
         schema(name, "workload-high", precedence, "ByNamespace", rules)
     };
     [
@@ -154,14 +155,14 @@ fn of_workloads() -> [Named; 5] {
             "workload-low",
             9000,
             "ByUser",
-            everything(groups(&["system:serviceaccounts"])),
+            match_all(groups(&["system:serviceaccounts"])),
         ),
         schema(
             "global-default",
             "global-default",
             9900,
             "ByUser",
-            everything(groups(&AUTHENTICATED)),
+            match_all(groups(&ALL_USER_GROUPS)),
         ),
     ]
 }
@@ -172,7 +173,7 @@ fn schema(
     precedence: i32,
     distinguisher: &str,
     rules: Value,
-) -> Named {
+) -> NamedSpec {
     let mut spec = json!({
         "priorityLevelConfiguration": {"name": level},
         "matchingPrecedence": precedence,
@@ -203,7 +204,7 @@ fn accounts(names: &[&str]) -> Value {
     names.iter().map(one).collect()
 }
 
-fn both(one: Value, other: Value) -> Value {
+fn concat(one: Value, other: Value) -> Value {
     let lists = [one, other].into_iter();
     lists
         .flat_map(|list| list.as_array().cloned().unwrap_or_default())
@@ -220,8 +221,8 @@ fn rule(verbs: &[&str], group: &str, resources: &[&str], cluster_scope: bool) ->
     rule
 }
 
-/// All requests of these subjects.
-fn everything(subjects: Value) -> Value {
+/// A rule that matches every request of `subjects`.
+fn match_all(subjects: Value) -> Value {
     json!({
         "subjects": subjects,
         "resourceRules": [rule(&["*"], "*", &["*"], true)],
@@ -229,20 +230,22 @@ fn everything(subjects: Value) -> Value {
     })
 }
 
-fn mandatory(name: &str, all: fn() -> Vec<Named>) -> Option<Value> {
+fn mandatory(name: &str, all: fn() -> Vec<NamedSpec>) -> Option<Value> {
     if !matches!(name, EXEMPT | CATCH_ALL) {
         return None;
     }
-    let mut all = all().into_iter();
-    all.find(|(known, _)| *known == name).map(|(_, spec)| spec)
+    all()
+        .into_iter()
+        .find(|(candidate, _)| *candidate == name)
+        .map(|(_, spec)| spec)
 }
 
-/// The spec that the mandatory flow schema of that name has.
+/// The fixed spec of a mandatory FlowSchema.
 pub fn mandatory_flow_schema(name: &str) -> Option<Value> {
     mandatory(name, flow_schemas)
 }
 
-/// The spec that the mandatory priority level of that name has.
+/// The fixed spec of a mandatory priority level.
 pub fn mandatory_priority_level(name: &str) -> Option<Value> {
     mandatory(name, priority_levels)
 }
@@ -254,7 +257,7 @@ mod tests {
     use crate::testing::created;
 
     #[test]
-    fn all_of_them_are_valid_as_they_are() {
+    fn bootstrap_objects_are_valid_and_need_no_defaults() {
         for (kind, objects) in [
             (&flow_schema::KIND, flow_schemas()),
             (&priority_level_configuration::KIND, priority_levels()),

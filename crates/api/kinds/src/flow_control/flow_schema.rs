@@ -1,4 +1,4 @@
-//! FlowSchema (upstream `ValidateFlowSchema`), and the rules of conditions that PriorityLevelConfiguration shares.
+//! FlowSchema (upstream `ValidateFlowSchema`), and the status validation that it shares with PriorityLevelConfiguration.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use k8s_openapi::api::flowcontrol::v1::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{ensure, int, into_object, list, or_zero, same, text, typed};
+use kontiki_apimachinery::json::{ensure, int, into_object, list, or_zero, same, text};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::flow_control::bootstrap;
 use crate::flow_control::bootstrap::EXEMPT;
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
 const DEFAULT_PRECEDENCE: i64 = 1000;
 const MAX_PRECEDENCE: i32 = 10_000;
@@ -32,7 +32,6 @@ const VERBS: &[&str] = &[
     "watch",
 ];
 
-/// FlowSchema.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "flowschema",
     namespaced: false,
@@ -72,79 +71,81 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<FlowSchema>()
 });
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let name = Meta::of(new).name();
-    validate_spec(&mut errors, name, &typed(new.get("spec")));
+    if let Some(spec) = decode_new(&mut errors, new, old, "/spec") {
+        validate_spec(&mut errors, name, &spec);
+    }
     if let Some(fixed) = bootstrap::mandatory_flow_schema(name)
         && !same(&fixed, &new["spec"])
     {
         let detail = format!("spec of '{name}' must equal the fixed value");
         errors.invalid(SPEC, new["spec"].clone(), detail);
     }
-    conditions(&mut errors, new);
+    validate_conditions(&mut errors, new);
     errors.0
 }
 
 fn validate_spec(errors: &mut Errors, name: &str, spec: &FlowSchemaSpec) {
     let precedence = spec.matching_precedence.unwrap_or_default();
-    let at = SPEC.child("matchingPrecedence");
+    let path = SPEC.child("matchingPrecedence");
     if precedence <= 0 {
-        errors.invalid(at, precedence, "must be a positive value");
+        errors.invalid(path, precedence, "must be a positive value");
     }
     if precedence > MAX_PRECEDENCE {
         let detail = format!("must not be greater than {MAX_PRECEDENCE}");
-        errors.invalid(at, precedence, detail);
+        errors.invalid(path, precedence, detail);
     }
     if precedence == 1 && name != EXEMPT {
         let detail = "only the schema named 'exempt' may have matchingPrecedence 1";
-        errors.invalid(at, precedence, detail);
+        errors.invalid(path, precedence, detail);
     }
     if let Some(method) = &spec.distinguisher_method {
         let supported = &["ByNamespace", "ByUser"];
         if !supported.contains(&method.type_.as_str()) {
-            let at = SPEC.child("distinguisherMethod.type");
-            errors.not_supported(at, to_value(method), supported);
+            let path = SPEC.child("distinguisherMethod.type");
+            errors.not_supported(path, to_value(method), supported);
         }
     }
     let level = spec.priority_level_configuration.name.as_str();
-    let at = SPEC.child("priorityLevelConfiguration.name");
+    let path = SPEC.child("priorityLevelConfiguration.name");
     if level.is_empty() {
-        errors.required(at, "must reference a priority level");
+        errors.required(path, "must reference a priority level");
     } else {
-        errors.invalid_each(at, level, names::dns1123_subdomain(level));
+        errors.invalid_each(path, level, names::dns1123_subdomain(level));
     }
-    let list_at = SPEC.child("rules");
+    let list_path = SPEC.child("rules");
     for (i, rule) in spec.rules.given().iter().enumerate() {
-        policy_rule(errors, &list_at.index(i), rule);
+        validate_policy_rule(errors, &list_path.index(i), rule);
     }
 }
 
-fn policy_rule(errors: &mut Errors, at: &Path<'_>, rule: &PolicyRulesWithSubjects) {
-    let subjects_at = at.child("subjects");
+fn validate_policy_rule(errors: &mut Errors, path: &Path<'_>, rule: &PolicyRulesWithSubjects) {
+    let subjects_path = path.child("subjects");
     if rule.subjects.is_empty() {
-        errors.required(subjects_at, "subjects must contain at least one value");
+        errors.required(subjects_path, "subjects must contain at least one value");
     }
-    for (i, found) in rule.subjects.iter().enumerate() {
-        subject(errors, &subjects_at.index(i), found);
+    for (i, item) in rule.subjects.iter().enumerate() {
+        validate_subject(errors, &subjects_path.index(i), item);
     }
-    let (resources, others) = (rule.resource_rules.given(), rule.non_resource_rules.given());
-    if resources.is_empty() && others.is_empty() {
+    let (resources, non_resources) = (rule.resource_rules.given(), rule.non_resource_rules.given());
+    if resources.is_empty() && non_resources.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
-        errors.required(*at, detail);
+        errors.required(*path, detail);
     }
-    let list_at = at.child("resourceRules");
+    let list_path = path.child("resourceRules");
     for (i, rule) in resources.iter().enumerate() {
-        resource_rule(errors, &list_at.index(i), rule);
+        validate_resource_rule(errors, &list_path.index(i), rule);
     }
-    let list_at = at.child("nonResourceRules");
-    for (i, rule) in others.iter().enumerate() {
-        non_resource_rule(errors, &list_at.index(i), rule);
+    let list_path = path.child("nonResourceRules");
+    for (i, rule) in non_resources.iter().enumerate() {
+        validate_non_resource_rule(errors, &list_path.index(i), rule);
     }
 }
 
-fn subject(errors: &mut Errors, at: &Path<'_>, subject: &Subject) {
-    let given = [
+fn validate_subject(errors: &mut Errors, path: &Path<'_>, subject: &Subject) {
+    let specified = [
         (
             "ServiceAccount",
             "serviceAccount",
@@ -154,21 +155,22 @@ fn subject(errors: &mut Errors, at: &Path<'_>, subject: &Subject) {
         ("Group", "group", subject.group.is_some()),
     ];
     let kind = subject.kind.as_str();
-    let Some((_, own, is_set)) = given.iter().find(|(known, ..)| *known == kind) else {
+    let Some((_, kind_field, is_set)) = specified.iter().find(|(candidate, ..)| *candidate == kind)
+    else {
         let supported = &["Group", "ServiceAccount", "User"];
-        return errors.not_supported(at.child("kind"), kind, supported);
+        return errors.not_supported(path.child("kind"), kind, supported);
     };
-    let own_at = at.child(own);
+    let kind_path = path.child(kind_field);
     if !is_set {
         errors.required(
-            own_at,
-            format!("{own} is required when subject kind is '{kind}'"),
+            kind_path,
+            format!("{kind_field} is required when subject kind is '{kind}'"),
         );
     }
     if kind == "ServiceAccount"
         && let Some(account) = &subject.service_account
     {
-        service_account(errors, &own_at, account);
+        validate_service_account(errors, &kind_path, account);
     }
     let user = subject.user.as_ref().map(|user| &user.name);
     let group = subject.group.as_ref().map(|group| &group.name);
@@ -178,105 +180,105 @@ fn subject(errors: &mut Errors, at: &Path<'_>, subject: &Subject) {
         _ => None,
     };
     if named.is_some_and(String::is_empty) {
-        errors.required(own_at.child("name"), "");
+        errors.required(kind_path.child("name"), "");
     }
-    for (other, field, is_set) in given {
+    for (other, field, is_set) in specified {
         if is_set && other != kind {
             let detail = format!("{field} is forbidden when subject kind is not '{other}'");
-            errors.forbidden(at.child(field), detail);
+            errors.forbidden(path.child(field), detail);
         }
     }
 }
 
-fn service_account(errors: &mut Errors, at: &Path<'_>, account: &ServiceAccountSubject) {
+fn validate_service_account(errors: &mut Errors, path: &Path<'_>, account: &ServiceAccountSubject) {
     let (name, namespace) = (account.name.as_str(), account.namespace.as_str());
     match name {
-        "" => errors.required(at.child("name"), ""),
+        "" => errors.required(path.child("name"), ""),
         "*" => {}
-        name => errors.invalid_each(at.child("name"), name, names::dns1123_subdomain(name)),
+        name => errors.invalid_each(path.child("name"), name, names::dns1123_subdomain(name)),
     }
-    let namespace_at = at.child("namespace");
+    let namespace_path = path.child("namespace");
     if namespace.is_empty() {
-        errors.required(namespace_at, "must specify namespace for service account");
+        errors.required(namespace_path, "must specify namespace for service account");
     } else {
-        errors.invalid_each(namespace_at, namespace, names::dns1123_label(namespace));
+        errors.invalid_each(namespace_path, namespace, names::dns1123_label(namespace));
     }
 }
 
-fn is_all(items: &[String]) -> bool {
+fn has_wildcard(items: &[String]) -> bool {
     items.iter().any(|item| item == "*")
 }
 
-/// `*` stands alone in a list.
-fn alone(errors: &mut Errors, at: Path<'_>, items: &[String], what: &str) {
-    if items.len() > 1 && is_all(items) {
+/// `*` must be the only item of a list that contains it.
+fn validate_wildcard_alone(errors: &mut Errors, path: Path<'_>, items: &[String], plural: &str) {
+    if items.len() > 1 && has_wildcard(items) {
         errors.invalid(
-            at,
+            path,
             items,
-            format!("if '*' is present, must not specify other {what}"),
+            format!("if '*' is present, must not specify other {plural}"),
         );
     }
 }
 
-fn verbs(errors: &mut Errors, at: Path<'_>, verbs: &[String]) {
+fn validate_verbs(errors: &mut Errors, path: Path<'_>, verbs: &[String]) {
     if verbs.is_empty() {
-        errors.required(at, "verbs must contain at least one value");
-    } else if is_all(verbs) {
-        alone(errors, at, verbs, "verbs");
+        errors.required(path, "verbs must contain at least one value");
+    } else if has_wildcard(verbs) {
+        validate_wildcard_alone(errors, path, verbs, "verbs");
     } else if !verbs.iter().all(|verb| VERBS.contains(&verb.as_str())) {
-        errors.not_supported(at, verbs, VERBS);
+        errors.not_supported(path, verbs, VERBS);
     }
 }
 
-fn resource_rule(errors: &mut Errors, at: &Path<'_>, rule: &ResourcePolicyRule) {
-    verbs(errors, at.child("verbs"), &rule.verbs);
-    for (field, items, what, one) in [
+fn validate_resource_rule(errors: &mut Errors, path: &Path<'_>, rule: &ResourcePolicyRule) {
+    validate_verbs(errors, path.child("verbs"), &rule.verbs);
+    for (field, items, plural, singular) in [
         ("apiGroups", &rule.api_groups, "api groups", "api group"),
         ("resources", &rule.resources, "resources", "resource"),
     ] {
         if items.is_empty() {
-            let detail = format!("resource rules must supply at least one {one}");
-            errors.required(at.child(field), detail);
+            let detail = format!("resource rules must supply at least one {singular}");
+            errors.required(path.child(field), detail);
         }
-        alone(errors, at.child(field), items, what);
+        validate_wildcard_alone(errors, path.child(field), items, plural);
     }
-    let namespaces_at = at.child("namespaces");
+    let namespaces_path = path.child("namespaces");
     let namespaces = rule.namespaces.given();
     if namespaces.is_empty() && rule.cluster_scope != Some(true) {
         let detail =
             "resource rules that are not cluster scoped must supply at least one namespace";
-        errors.required(namespaces_at, detail);
-    } else if is_all(namespaces) {
-        alone(errors, namespaces_at, namespaces, "namespaces");
+        errors.required(namespaces_path, detail);
+    } else if has_wildcard(namespaces) {
+        validate_wildcard_alone(errors, namespaces_path, namespaces, "namespaces");
     } else {
         for (i, namespace) in namespaces.iter().enumerate() {
             for message in names::dns1123_label(namespace) {
                 let detail =
                     format!("each member of this list must be '*' or a DNS-1123 label; {message}");
-                errors.invalid(namespaces_at.index(i), namespace.as_str(), detail);
+                errors.invalid(namespaces_path.index(i), namespace.as_str(), detail);
             }
         }
     }
 }
 
-fn non_resource_rule(errors: &mut Errors, at: &Path<'_>, rule: &NonResourcePolicyRule) {
-    verbs(errors, at.child("verbs"), &rule.verbs);
+fn validate_non_resource_rule(errors: &mut Errors, path: &Path<'_>, rule: &NonResourcePolicyRule) {
+    validate_verbs(errors, path.child("verbs"), &rule.verbs);
     let urls = rule.non_resource_urls.as_slice();
-    let urls_at = at.child("nonResourceURLs");
+    let urls_path = path.child("nonResourceURLs");
     if urls.is_empty() {
-        errors.required(urls_at, "nonResourceURLs must contain at least one value");
-    } else if is_all(urls) {
-        alone(errors, urls_at, urls, "non-resource URLs");
+        errors.required(urls_path, "nonResourceURLs must contain at least one value");
+    } else if has_wildcard(urls) {
+        validate_wildcard_alone(errors, urls_path, urls, "non-resource URLs");
     } else {
         for (i, url) in urls.iter().enumerate() {
-            if let Some(why) = bad_url(url) {
-                errors.invalid(urls_at.index(i), url.as_str(), why);
+            if let Some(message) = url_error(url) {
+                errors.invalid(urls_path.index(i), url.as_str(), message);
             }
         }
     }
 }
 
-fn bad_url(path: &str) -> Option<&'static str> {
+fn url_error(path: &str) -> Option<&'static str> {
     let wildcards = path.matches('*').count();
     match path {
         "" => Some("must not be empty"),
@@ -291,33 +293,33 @@ fn bad_url(path: &str) -> Option<&'static str> {
     }
 }
 
-/// Rules of a status, of either kind.
 pub(crate) fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    conditions(&mut errors, new);
+    validate_conditions(&mut errors, new);
     errors.0
 }
 
-/// Rules of the conditions of a status.
-pub(crate) fn conditions(errors: &mut Errors, object: &Value) {
-    let list_at = Path::root("status.conditions");
+pub(crate) fn validate_conditions(errors: &mut Errors, object: &Value) {
+    let list_path = Path::root("status.conditions");
     let mut seen = BTreeSet::new();
     for (i, condition) in list(object, "/status/conditions").iter().enumerate() {
-        let at = list_at.index(i);
+        let path = list_path.index(i);
         let kind = text(condition, "/type");
         if !seen.insert(kind) {
-            errors.duplicate(at.child("type"), kind);
+            errors.duplicate(path.child("type"), kind);
         }
         if kind.is_empty() {
-            errors.required(at.child("type"), "must not be empty");
+            errors.required(path.child("type"), "must not be empty");
         }
     }
 }
 
 fn row(schema: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let conditions = list(schema, "/status/conditions").iter();
-    let mut dangling = conditions.filter(|condition| text(condition, "/type") == "Dangling");
-    let missing = dangling.next().map_or("?", |found| text(found, "/status"));
+    let missing = list(schema, "/status/conditions")
+        .iter()
+        .filter(|condition| text(condition, "/type") == "Dangling")
+        .next()
+        .map_or("?", |value| text(value, "/status"));
     vec![
         table::name(schema),
         text(schema, "/spec/priorityLevelConfiguration/name").into(),
@@ -349,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         const RULE: &str = "/spec/rules/0/resourceRules/0";
         check_creates(
             &KIND,
@@ -423,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_the_level_and_whether_it_is_there() {
+    fn row_shows_the_priority_level_and_whether_it_is_missing() {
         let mut schema = created(&KIND, &schema());
         assert_eq!(
             row(&schema, 0)[1..4],

@@ -6,24 +6,21 @@ use k8s_openapi::api::flowcontrol::v1::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{
-    child, ensure, into_object, or_pointer, or_zero, same, text, typed,
-};
+use kontiki_apimachinery::json::{child, ensure, into_object, or_pointer, or_zero, same, text};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use super::flow_schema::{conditions, validate_status};
+use super::flow_schema::{validate_conditions, validate_status};
 use crate::flow_control::bootstrap;
 use crate::flow_control::bootstrap::EXEMPT;
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
 const MAX_QUEUES: i32 = 10_000_000;
-/// Bits of the hash from which hands are dealt.
+/// The hash bits available to shuffle sharding.
 const MAX_HASH_BITS: f64 = 60.0;
 
-/// PriorityLevelConfiguration.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "prioritylevelconfiguration",
     namespaced: false,
@@ -87,133 +84,140 @@ fn default(level: &mut Value) {
     }
 }
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let name = Meta::of(new).name();
-    let spec: PriorityLevelConfigurationSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<PriorityLevelConfigurationSpec>(&mut errors, new, old, "/spec")
+    else {
+        return errors.0;
+    };
     let kind = spec.type_.as_str();
     if (name == EXEMPT) != (kind == "Exempt") {
         let detail = "type must be 'Exempt' if and only if name is 'exempt'";
         errors.invalid(SPEC.child("type"), kind, detail);
     }
-    let (exempt_at, limited_at) = (SPEC.child("exempt"), SPEC.child("limited"));
+    let (exempt_path, limited_path) = (SPEC.child("exempt"), SPEC.child("limited"));
     match kind {
         "Exempt" => {
             if spec.limited.is_some() {
-                errors.forbidden(limited_at, "must be nil if the type is not Limited");
+                errors.forbidden(limited_path, "must be nil if the type is not Limited");
             }
             match &spec.exempt {
-                None => errors.required(exempt_at, "must not be empty when type is Exempt"),
+                None => errors.required(exempt_path, "must not be empty when type is Exempt"),
                 Some(exempt) => {
-                    shares(&mut errors, &exempt_at, exempt.nominal_concurrency_shares);
-                    percent(&mut errors, &exempt_at, exempt.lendable_percent);
+                    validate_shares(&mut errors, &exempt_path, exempt.nominal_concurrency_shares);
+                    validate_lendable_percent(&mut errors, &exempt_path, exempt.lendable_percent);
                 }
             }
         }
         "Limited" => {
             if spec.exempt.is_some() {
-                errors.forbidden(exempt_at, "must be nil if the type is Limited");
+                errors.forbidden(exempt_path, "must be nil if the type is Limited");
             }
             match &spec.limited {
-                None => errors.required(limited_at, "must not be empty when type is Limited"),
-                Some(found) => limited(&mut errors, &limited_at, found),
+                None => errors.required(limited_path, "must not be empty when type is Limited"),
+                Some(value) => validate_limited(&mut errors, &limited_path, value),
             }
         }
         other => errors.not_supported(SPEC.child("type"), other, &["Exempt", "Limited"]),
     }
-    fixed(&mut errors, name, new);
-    conditions(&mut errors, new);
+    validate_mandatory_spec(&mut errors, name, new);
+    validate_conditions(&mut errors, new);
     errors.0
 }
 
-/// The two levels that always exist are as they are; shares of the exempt one may be chosen.
-fn fixed(errors: &mut Errors, name: &str, new: &Value) {
+/// The spec of a mandatory level is fixed, except for `spec.exempt` of the exempt level.
+fn validate_mandatory_spec(errors: &mut Errors, name: &str, new: &Value) {
     let Some(fixed) = bootstrap::mandatory_priority_level(name) else {
         return;
     };
-    let mut given = new["spec"].clone();
+    let mut specified = new["spec"].clone();
     let mut detail = format!("spec of '{name}' must equal the fixed value");
     if name == EXEMPT {
-        given["exempt"] = fixed["exempt"].clone();
+        specified["exempt"] = fixed["exempt"].clone();
         detail =
             format!("spec of '{name}' except the 'spec.exempt' field must equal the fixed value");
     }
-    if !same(&given, &fixed) {
+    if !same(&specified, &fixed) {
         errors.invalid(SPEC, new["spec"].clone(), detail);
     }
 }
 
-fn shares(errors: &mut Errors, at: &Path<'_>, shares: Option<i32>) {
+fn validate_shares(errors: &mut Errors, path: &Path<'_>, shares: Option<i32>) {
     if let Some(shares) = shares.filter(|shares| *shares < 0) {
-        let at = at.child("nominalConcurrencyShares");
-        errors.invalid(at, shares, "must be a non-negative integer");
+        let path = path.child("nominalConcurrencyShares");
+        errors.invalid(path, shares, "must be a non-negative integer");
     }
 }
 
-fn percent(errors: &mut Errors, at: &Path<'_>, percent: Option<i32>) {
+fn validate_lendable_percent(errors: &mut Errors, path: &Path<'_>, percent: Option<i32>) {
     if let Some(percent) = percent.filter(|percent| !(0..=100).contains(percent)) {
-        let at = at.child("lendablePercent");
-        errors.invalid(at, percent, "must be between 0 and 100, inclusive");
+        let path = path.child("lendablePercent");
+        errors.invalid(path, percent, "must be between 0 and 100, inclusive");
     }
 }
 
-fn limited(errors: &mut Errors, at: &Path<'_>, limited: &LimitedPriorityLevelConfiguration) {
-    shares(errors, at, limited.nominal_concurrency_shares);
+fn validate_limited(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    limited: &LimitedPriorityLevelConfiguration,
+) {
+    validate_shares(errors, path, limited.nominal_concurrency_shares);
     let response = limited.limit_response.clone().unwrap_or_default();
-    limit_response(errors, &at.child("limitResponse"), &response);
-    percent(errors, at, limited.lendable_percent);
+    validate_limit_response(errors, &path.child("limitResponse"), &response);
+    validate_lendable_percent(errors, path, limited.lendable_percent);
     if let Some(percent) = limited
         .borrowing_limit_percent
         .filter(|percent| *percent < 0)
     {
         let detail = "if specified, must be a non-negative integer";
-        errors.invalid(at.child("borrowingLimitPercent"), percent, detail);
+        errors.invalid(path.child("borrowingLimitPercent"), percent, detail);
     }
 }
 
-fn limit_response(errors: &mut Errors, at: &Path<'_>, response: &LimitResponse) {
-    let queuing_at = at.child("queuing");
+fn validate_limit_response(errors: &mut Errors, path: &Path<'_>, response: &LimitResponse) {
+    let queuing_path = path.child("queuing");
     match (response.type_.as_str(), &response.queuing) {
         ("Reject", Some(_)) => {
             let detail = "must be nil if limited.limitResponse.type is not Limited";
-            errors.forbidden(queuing_at, detail);
+            errors.forbidden(queuing_path, detail);
         }
         ("Reject", None) => {}
         ("Queue", None) => {
             let detail = "must not be empty if limited.limitResponse.type is Limited";
-            errors.required(queuing_at, detail);
+            errors.required(queuing_path, detail);
         }
-        ("Queue", Some(found)) => queuing(errors, &queuing_at, found),
-        (other, _) => errors.not_supported(at.child("type"), other, &["Queue", "Reject"]),
+        ("Queue", Some(value)) => validate_queuing(errors, &queuing_path, value),
+        (other, _) => errors.not_supported(path.child("type"), other, &["Queue", "Reject"]),
     }
 }
 
-fn queuing(errors: &mut Errors, at: &Path<'_>, queuing: &QueuingConfiguration) {
+fn validate_queuing(errors: &mut Errors, path: &Path<'_>, queuing: &QueuingConfiguration) {
     const POSITIVE: &str = "must be positive";
     let length = queuing.queue_length_limit.unwrap_or_default();
     if length <= 0 {
-        errors.invalid(at.child("queueLengthLimit"), length, POSITIVE);
+        errors.invalid(path.child("queueLengthLimit"), length, POSITIVE);
     }
     let queues = queuing.queues.unwrap_or_default();
     if queues <= 0 {
-        errors.invalid(at.child("queues"), queues, POSITIVE);
+        errors.invalid(path.child("queues"), queues, POSITIVE);
     } else if queues > MAX_QUEUES {
         let detail = format!("must not be greater than {MAX_QUEUES}");
-        errors.invalid(at.child("queues"), queues, detail);
+        errors.invalid(path.child("queues"), queues, detail);
     }
     let hand = queuing.hand_size.unwrap_or_default();
-    let hand_at = at.child("handSize");
+    let hand_path = path.child("handSize");
     let entropy_bits = (f64::from(queues.max(1)).log2() * f64::from(hand)).ceil();
     if hand <= 0 {
-        errors.invalid(hand_at, hand, POSITIVE);
+        errors.invalid(hand_path, hand, POSITIVE);
     } else if hand > queues {
         let detail = format!("should not be greater than queues ({queues})");
-        errors.invalid(hand_at, hand, detail);
+        errors.invalid(hand_path, hand, detail);
     } else if entropy_bits > MAX_HASH_BITS {
         let detail = format!(
             "required entropy bits of deckSize {queues} and handSize {hand} should not be greater than {MAX_HASH_BITS}"
         );
-        errors.invalid(hand_at, hand, detail);
+        errors.invalid(hand_path, hand, detail);
     }
 }
 
@@ -249,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         const QUEUING: &str = "/spec/limited/limitResponse/queuing";
         check_creates(
             &KIND,
@@ -322,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_limits() {
+    fn row_shows_limits() {
         let level = created(&KIND, &level());
         assert_eq!(
             row(&level, 0)[1..6],

@@ -10,25 +10,25 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// What a node uses.
+/// The resource usage of a node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1beta1.NodeMetrics")]
 pub struct NodeMetrics {
-    /// The version of the kind.
+    /// The API group and version of this object.
     #[schemars(with = "String")]
     pub api_version: Option<String>,
-    /// The kind.
+    /// The kind of this object.
     #[schemars(with = "String")]
     pub kind: Option<String>,
     /// The node's name and labels.
     pub metadata: ObjectMeta,
-    /// The end of the time that was looked at.
+    /// The end of the measurement window.
     #[schemars(with = "Time")]
     pub timestamp: Option<Time>,
-    /// How long that was.
+    /// The length of the measurement window.
     pub window: String,
-    /// Processor and memory.
+    /// CPU and memory usage.
     pub usage: BTreeMap<String, Quantity>,
 }
 
@@ -41,7 +41,6 @@ impl Resource for NodeMetrics {
     type Scope = ClusterResourceScope;
 }
 
-/// NodeMetrics.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     singular: "nodemetrics",
@@ -49,7 +48,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<NodeMetrics>()
 });
 
-/// Use of a processor in nanocores and of memory in bytes, as upstream writes it.
+/// Formats CPU and memory usage as upstream does.
 pub fn usage(cpu_nano_cores: u64, memory_bytes: u64) -> Value {
     json!({
         "cpu": format!("{cpu_nano_cores}n"),

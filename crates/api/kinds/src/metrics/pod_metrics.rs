@@ -10,35 +10,35 @@ use kontiki_scheme::kind::{BuiltIn, Kind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a pod uses.
+/// The resource usage of a pod.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1beta1.PodMetrics")]
 pub struct PodMetrics {
-    /// The version of the kind.
+    /// The API group and version of this object.
     #[schemars(with = "String")]
     pub api_version: Option<String>,
-    /// The kind.
+    /// The kind of this object.
     #[schemars(with = "String")]
     pub kind: Option<String>,
     /// The pod's name and labels.
     pub metadata: ObjectMeta,
-    /// The end of the time that was looked at.
+    /// The end of the measurement window.
     #[schemars(with = "Time")]
     pub timestamp: Option<Time>,
-    /// How long that was.
+    /// The length of the measurement window.
     pub window: String,
-    /// Its running containers.
+    /// The usage of each running container.
     pub containers: Vec<ContainerMetrics>,
 }
 
-/// What a container uses.
+/// The resource usage of a container.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1beta1.ContainerMetrics")]
 pub struct ContainerMetrics {
-    /// Its name.
+    /// The name of the container.
     pub name: String,
-    /// Processor and memory.
+    /// CPU and memory usage.
     pub usage: BTreeMap<String, Quantity>,
 }
 
@@ -51,7 +51,6 @@ impl Resource for PodMetrics {
     type Scope = NamespaceResourceScope;
 }
 
-/// PodMetrics.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "podmetrics",
     observed: true,

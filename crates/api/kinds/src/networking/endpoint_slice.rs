@@ -10,7 +10,7 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::core::endpoints::{items, shown, text, validate_ip, validate_protocol};
+use crate::core::endpoints::{items, text, truncated_list, validate_ip, validate_protocol};
 
 const ADDRESS_TYPES: &[&str] = &["FQDN", "IPv4", "IPv6"];
 const MAX_ENDPOINTS: usize = 1000;
@@ -18,7 +18,6 @@ const MAX_ADDRESSES: usize = 100;
 const MAX_PORTS: usize = 20_000;
 const MAX_HINTS: usize = 8;
 
-/// EndpointSlice.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "endpointslice",
     columns: &[
@@ -117,7 +116,7 @@ fn validate_endpoints(endpoints: &[Value], address_type: &str) -> Vec<FieldError
 }
 
 fn validate_address(address: &str, address_type: &str, path: &str) -> Vec<FieldError> {
-    let of_family = |is_family: fn(&IpAddr) -> bool, detail: &str| {
+    let validate_family = |is_family: fn(&IpAddr) -> bool, detail: &str| {
         let mut errors = validate_ip(address, path);
         if address.parse().is_ok_and(|address| !is_family(&address)) {
             errors.push(FieldError::invalid(path, address, detail));
@@ -125,8 +124,8 @@ fn validate_address(address: &str, address_type: &str, path: &str) -> Vec<FieldE
         errors
     };
     match address_type {
-        "IPv4" => of_family(IpAddr::is_ipv4, "must be an IPv4 address"),
-        "IPv6" => of_family(IpAddr::is_ipv6, "must be an IPv6 address"),
+        "IPv4" => validate_family(IpAddr::is_ipv4, "must be an IPv4 address"),
+        "IPv6" => validate_family(IpAddr::is_ipv6, "must be an IPv6 address"),
         "FQDN" => {
             let messages = names::dns1123_subdomain(address.trim_end_matches('.'));
             FieldError::invalid_each(path, address, messages)
@@ -152,17 +151,17 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
     for hints in ["forZones", "forNodes"] {
         let list = endpoint
             .get("hints")
-            .map_or(&[][..], |found| items(found, hints));
+            .map_or(&[][..], |item| items(item, hints));
         let path = format!("{path}.hints.{hints}");
         if list.len() > MAX_HINTS {
             errors.push(FieldError::too_many(path, list.len(), MAX_HINTS));
             continue;
         }
-        let mut known = HashSet::new();
+        let mut seen = HashSet::new();
         for (idx, hint) in list.iter().enumerate() {
             let name = text(hint, "name");
             let path = format!("{path}[{idx}].name");
-            if !known.insert(name) {
+            if !seen.insert(name) {
                 errors.push(FieldError::duplicate(&path, name));
             }
             errors.extend(FieldError::invalid_each(
@@ -180,7 +179,7 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
         return vec![FieldError::too_many("ports", ports.len(), MAX_PORTS)];
     }
     let mut errors = Vec::new();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for (idx, port) in ports.iter().enumerate() {
         let path = format!("ports[{idx}]");
         let name = text(port, "name");
@@ -189,7 +188,7 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
             let messages = names::dns1123_label(name);
             errors.extend(FieldError::invalid_each(&name_path, name, messages));
         }
-        if !known.insert(name) {
+        if !seen.insert(name) {
             errors.push(FieldError::duplicate(name_path, name));
         }
         errors.extend(validate_protocol(port, &path));
@@ -202,14 +201,16 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         let number = port.get("port").and_then(Value::as_i64);
         number.map_or_else(|| "*".to_owned(), |number| number.to_string())
     });
-    let addresses = items(object, "endpoints").iter();
-    let addresses = addresses.flat_map(|endpoint| items(endpoint, "addresses"));
-    let addresses = addresses.filter_map(Value::as_str).map(str::to_owned);
+    let addresses = items(object, "endpoints")
+        .iter()
+        .flat_map(|endpoint| items(endpoint, "addresses"))
+        .filter_map(Value::as_str)
+        .map(str::to_owned);
     vec![
         table::name(object),
         text(object, "addressType").into(),
-        shown(&ports.collect::<Vec<_>>(), "<unset>").into(),
-        shown(&addresses.collect::<Vec<_>>(), "<unset>").into(),
+        truncated_list(&ports.collect::<Vec<_>>(), "<unset>").into(),
+        truncated_list(&addresses.collect::<Vec<_>>(), "<unset>").into(),
         table::age(object, now_unix_ms),
     ]
 }
@@ -219,17 +220,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn slices_are_checked() {
+    fn invalid_slices_are_rejected() {
         let mut slice = json!({"addressType": "IPv4",
             "endpoints": [{"addresses": []}, {"addresses": ["fd00::1"]}],
             "ports": [{"port": 80}, {"port": 81}]});
         default(&mut slice);
-        let errors: Vec<String> = validate(&slice, None)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate(&slice, None));
         assert_eq!(
             errors,
             [

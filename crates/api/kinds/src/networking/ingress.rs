@@ -1,25 +1,28 @@
-//! Ingress: the kind, its columns, the class that is the default. Rules are in `ingress/validate.rs`.
+//! Ingress: admission of the default class, warnings and table columns.
 
 mod validate;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerStatus};
 use kontiki_apimachinery::field_path::Given;
 use kontiki_apimachinery::ip;
-use kontiki_apimachinery::json::{ensure, into_object, list, same, text, typed};
+use kontiki_apimachinery::json::{ensure, into_object, list, same, text};
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources::INGRESS_CLASSES;
 use kontiki_scheme::admission::{Admission, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-/// The annotation that named a class before the field did.
+use crate::decode;
+use crate::validation::invalid_row;
+
+/// The deprecated predecessor of `spec.ingressClassName`.
 pub(crate) const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// The annotation of an IngressClass that marks the default one.
 const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
-/// Hosts that a cell lists.
-const HOSTS_SHOWN: usize = 3;
+/// The number of hosts shown in a table cell.
+const MAX_HOSTS_SHOWN: usize = 3;
 
-/// Ingress.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "ingress",
     short_names: &["ing"],
@@ -56,25 +59,25 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<Ingress>()
 });
 
-/// An Ingress without a class gets the default one: of several the newest, of equally old ones the first by name.
+/// Assigns the default IngressClass to a new Ingress without a class. Of several defaults the newest wins, then the first by name.
 fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
-    let named = Meta::of(new).annotation(CLASS_ANNOTATION).is_some()
+    let has_class = Meta::of(new).annotation(CLASS_ANNOTATION).is_some()
         || new
             .pointer("/spec/ingressClassName")
             .is_some_and(|class| !class.is_null());
-    if old.is_some() || named {
+    if old.is_some() || has_class {
         return Ok(());
     }
-    let classes = admission.objects.list("ingressclasses.networking.k8s.io");
+    let classes = admission.objects.list(INGRESS_CLASSES);
     let defaults = classes.iter().filter(|class| is_default(class));
-    let oldest_first = |class: &&std::sync::Arc<Value>| {
+    let recency = |class: &&std::sync::Arc<Value>| {
         let meta = Meta::of(class);
         (
             meta.creation_timestamp().to_owned(),
             std::cmp::Reverse(meta.name().to_owned()),
         )
     };
-    if let Some(class) = defaults.max_by_key(oldest_first) {
+    if let Some(class) = defaults.max_by_key(recency) {
         let spec = ensure(into_object(new), "spec");
         spec.insert("ingressClassName".to_owned(), Meta::of(class).name().into());
     }
@@ -101,8 +104,9 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     if same(&new["status"], &old["status"]) {
         return Vec::new();
     }
-    let points = list(new, "/status/loadBalancer/ingress").iter().enumerate();
-    points
+    list(new, "/status/loadBalancer/ingress")
+        .iter()
+        .enumerate()
         .flat_map(|(idx, point)| {
             let path = format!("status.loadBalancer.ingress[{idx}].ip");
             ip::warnings(&path, text(point, "/ip"))
@@ -111,12 +115,15 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn row(ingress: &Value, now_unix_ms: u64) -> Vec<Value> {
+    let Ok(load_balancer) = decode(ingress.pointer("/status/loadBalancer")) else {
+        return invalid_row(&KIND, ingress, now_unix_ms);
+    };
     let has_tls = !list(ingress, "/spec/tls").is_empty();
     vec![
         table::name(ingress),
         table::text(ingress, "/spec/ingressClassName", "<none>"),
         hosts(list(ingress, "/spec/rules")).into(),
-        addresses(&typed(ingress.pointer("/status/loadBalancer"))).into(),
+        addresses(&load_balancer).into(),
         if has_tls { "80, 443" } else { "80" }.into(),
         table::age(ingress, now_unix_ms),
     ]
@@ -126,22 +133,24 @@ fn hosts(rules: &[Value]) -> String {
     let mut shown = Vec::new();
     let mut more = false;
     for rule in rules {
-        more |= shown.len() == HOSTS_SHOWN;
+        more |= shown.len() == MAX_HOSTS_SHOWN;
         let host = text(rule, "/host");
         if !more && !host.is_empty() {
             shown.push(host);
         }
     }
     match shown.join(",") {
-        none if none.is_empty() => "*".to_owned(),
-        some if more => format!("{some} + {} more...", rules.len() - HOSTS_SHOWN),
+        empty if empty.is_empty() => "*".to_owned(),
+        some if more => format!("{some} + {} more...", rules.len() - MAX_HOSTS_SHOWN),
         some => some,
     }
 }
 
 fn addresses(status: &IngressLoadBalancerStatus) -> String {
-    let points = status.ingress.given().iter();
-    let mut shown: Vec<&str> = points
+    let mut shown: Vec<&str> = status
+        .ingress
+        .given()
+        .iter()
         .map(|point| match point.ip.given() {
             "" => point.hostname.given(),
             ip => ip,
@@ -156,7 +165,7 @@ fn addresses(status: &IngressLoadBalancerStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Given, created};
+    use crate::testing::{FakeObjects, created};
 
     fn class(name: &str, created: &str, default: &str) -> Value {
         json!({"metadata": {"name": name, "creationTimestamp": created,
@@ -164,8 +173,8 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_default_class_is_taken() {
-        let objects = Given::new(vec![(
+    fn newest_default_class_is_assigned() {
+        let objects = FakeObjects::new(vec![(
             "ingressclasses.networking.k8s.io",
             vec![
                 class("old", "2026-01-01T00:00:00Z", "true"),
@@ -174,7 +183,7 @@ mod tests {
                 class("newest", "2026-01-03T00:00:00Z", "false"),
             ],
         )]);
-        for (given, expected) in [
+        for (input, expected) in [
             (json!({"spec": {}}), json!("a")),
             (json!({"spec": {"ingressClassName": "own"}}), json!("own")),
             (
@@ -182,14 +191,14 @@ mod tests {
                 Value::Null,
             ),
         ] {
-            let mut ingress = given;
+            let mut ingress = input;
             admit(&mut ingress, None, &objects.admission()).unwrap();
             assert_eq!(ingress["spec"]["ingressClassName"], expected);
         }
     }
 
     #[test]
-    fn old_annotations_and_odd_addresses_are_warned_of() {
+    fn class_annotation_and_non_standard_ips_produce_warnings() {
         let old = json!({"metadata": {"annotations": {CLASS_ANNOTATION: "x"}}});
         assert_eq!(
             warnings(&old, None),
@@ -206,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_hosts_and_addresses() {
+    fn row_shows_hosts_and_addresses() {
         let mut ingress = created(
             &KIND,
             &json!({"spec": {"ingressClassName": "nginx", "tls": [{}], "rules": [

@@ -3,18 +3,18 @@
 use k8s_openapi::api::networking::v1::{IngressClass, IngressClassParametersReference};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, into_object, or_pointer, text, typed};
+use kontiki_apimachinery::json::{child, into_object, or_pointer, text};
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::names::{domain_prefixed_path, required_segment};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
+use crate::decode;
+use crate::validation::{SPEC, decode_new, invalid_row};
 
 const MAX_CONTROLLER_BYTES: usize = 250;
 
-/// IngressClass.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "ingressclass",
     namespaced: false,
@@ -50,67 +50,69 @@ fn default(class: &mut Value) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let controller = text(new, "/spec/controller");
-    let at = SPEC.child("controller");
+    let path = SPEC.child("controller");
     if let Some(old) = old {
-        errors.immutable(at, &controller, &text(old, "/spec/controller"));
+        errors.immutable(path, &controller, &text(old, "/spec/controller"));
     }
     if controller.is_empty() {
-        errors.required(at, "");
+        errors.required(path, "");
     } else {
         if controller.len() > MAX_CONTROLLER_BYTES {
-            errors.too_long(at, MAX_CONTROLLER_BYTES);
+            errors.too_long(path, MAX_CONTROLLER_BYTES);
         }
-        domain_prefixed_path(&mut errors, at, controller);
+        domain_prefixed_path(&mut errors, path, controller);
     }
-    if let Some(found) = new
-        .pointer("/spec/parameters")
-        .filter(|found| !found.is_null())
-    {
-        parameters(&mut errors, &SPEC.child("parameters"), &typed(Some(found)));
+    if let Some(Some(reference)) = decode_new(&mut errors, new, old, "/spec/parameters") {
+        validate_parameters(&mut errors, &SPEC.child("parameters"), &reference);
     }
     errors.0
 }
 
-fn parameters(errors: &mut Errors, at: &Path<'_>, parameters: &IngressClassParametersReference) {
+fn validate_parameters(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    parameters: &IngressClassParametersReference,
+) {
     if let Some(group) = parameters.api_group.as_deref() {
-        errors.invalid_each(at.child("apiGroup"), group, names::dns1123_subdomain(group));
+        errors.invalid_each(
+            path.child("apiGroup"),
+            group,
+            names::dns1123_subdomain(group),
+        );
     }
     for (field, value) in [("kind", &parameters.kind), ("name", &parameters.name)] {
-        required_segment(errors, at.child(field), value);
+        required_segment(errors, path.child(field), value);
     }
-    let namespace_at = at.child("namespace");
+    let namespace_path = path.child("namespace");
     match (parameters.scope.as_deref(), parameters.namespace.as_deref()) {
-        (None, _) => errors.required(at.child("scope"), ""),
+        (None, _) => errors.required(path.child("scope"), ""),
         (Some("Namespace"), None) => {
-            errors.required(namespace_at, "`parameters.scope` is set to 'Namespace'");
+            errors.required(namespace_path, "`parameters.scope` is set to 'Namespace'");
         }
         (Some("Namespace"), Some(namespace)) => {
-            errors.invalid_each(namespace_at, namespace, names::dns1123_label(namespace));
+            errors.invalid_each(namespace_path, namespace, names::dns1123_label(namespace));
         }
         (Some("Cluster"), Some(_)) => {
-            errors.forbidden(namespace_at, "`parameters.scope` is set to 'Cluster'");
+            errors.forbidden(namespace_path, "`parameters.scope` is set to 'Cluster'");
         }
         (Some("Cluster"), None) => {}
         (Some(other), _) => {
-            errors.not_supported(at.child("scope"), other, &["Cluster", "Namespace"]);
+            errors.not_supported(path.child("scope"), other, &["Cluster", "Namespace"]);
         }
     }
 }
 
 fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let parameters = class
-        .pointer("/spec/parameters")
-        .filter(|found| !found.is_null());
-    let shown = parameters.map_or_else(
-        || "<none>".to_owned(),
-        |found| {
-            let parameters: IngressClassParametersReference = typed(Some(found));
-            match parameters.api_group.given() {
-                "" => format!("{}/{}", parameters.kind, parameters.name),
-                group => format!("{}.{group}/{}", parameters.kind, parameters.name),
-            }
+    let shown = match decode::<Option<IngressClassParametersReference>>(
+        class.pointer("/spec/parameters"),
+    ) {
+        Err(_) => return invalid_row(&KIND, class, now_unix_ms),
+        Ok(None) => "<none>".to_owned(),
+        Ok(Some(parameters)) => match parameters.api_group.given() {
+            "" => format!("{}/{}", parameters.kind, parameters.name),
+            group => format!("{}.{group}/{}", parameters.kind, parameters.name),
         },
-    );
+    };
     vec![
         table::name(class),
         text(class, "/spec/controller").into(),
@@ -133,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &class(),
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_parameters() {
+    fn row_shows_parameters() {
         let class = created(&KIND, &class());
         assert_eq!(class["spec"]["parameters"]["scope"], "Cluster");
         assert_eq!(row(&class, 0)[2], "Parameters.k8s.example.com/lb");

@@ -4,16 +4,15 @@ use k8s_openapi::api::networking::v1::{IPAddress, ParentReference};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::ip;
-use kontiki_apimachinery::json::typed;
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::names::required_segment;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::{SPEC, unchanged};
+use crate::decode;
+use crate::validation::{SPEC, decode_new, invalid_row, validate_immutable};
 
-/// IPAddress.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "ipaddress",
     short_names: &["ip"],
@@ -37,43 +36,45 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let parent = |object: &Value| object.pointer("/spec/parentRef").cloned();
-    let at = SPEC.child("parentRef");
-    let found = parent(new).filter(|found| !found.is_null());
-    match &found {
-        None => errors.required(at, ""),
-        Some(found) => reference(&mut errors, &at, &typed(Some(found))),
+    let path = SPEC.child("parentRef");
+    match decode_new(&mut errors, new, old, "/spec/parentRef") {
+        Some(Some(parent)) => validate_reference(&mut errors, &path, &parent),
+        Some(None) => errors.required(path, ""),
+        None => {}
     }
     if let Some(old) = old {
-        let old = parent(old).unwrap_or_default();
-        unchanged(&mut errors, at, &found.unwrap_or_default(), &old);
+        validate_immutable(
+            &mut errors,
+            path,
+            &new["spec"]["parentRef"],
+            &old["spec"]["parentRef"],
+        );
     }
     errors.0
 }
 
-fn reference(errors: &mut Errors, at: &Path<'_>, parent: &ParentReference) {
+fn validate_reference(errors: &mut Errors, path: &Path<'_>, parent: &ParentReference) {
     let group = parent.group.given();
     if !group.is_empty() {
-        errors.invalid_each(at.child("group"), group, names::dns1123_subdomain(group));
+        errors.invalid_each(path.child("group"), group, names::dns1123_subdomain(group));
     }
-    required_segment(errors, at.child("resource"), &parent.resource);
-    required_segment(errors, at.child("name"), &parent.name);
+    required_segment(errors, path.child("resource"), &parent.resource);
+    required_segment(errors, path.child("name"), &parent.name);
     let namespace = parent.namespace.given();
     errors.invalid_each(
-        at.child("namespace"),
+        path.child("namespace"),
         namespace,
         names::path_segment(namespace, false),
     );
 }
 
-fn row(address: &Value, _: u64) -> Vec<Value> {
-    let found = address
-        .pointer("/spec/parentRef")
-        .filter(|found| !found.is_null());
-    let shown = found.map_or_else(
+fn row(address: &Value, now_unix_ms: u64) -> Vec<Value> {
+    let Ok(parent) = decode::<Option<ParentReference>>(address.pointer("/spec/parentRef")) else {
+        return invalid_row(&KIND, address, now_unix_ms);
+    };
+    let shown = parent.map_or_else(
         || "<none>".to_owned(),
-        |found| {
-            let parent: ParentReference = typed(Some(found));
+        |parent| {
             let mut shown = match parent.group.given() {
                 "" => parent.resource.to_lowercase(),
                 group => format!("{}.{group}", parent.resource).to_lowercase(),
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &address(),
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_the_parent() {
+    fn row_shows_the_parent() {
         let address = created(&KIND, &address());
         assert_eq!(row(&address, 0)[1], "services/kube-system/kube-dns");
     }

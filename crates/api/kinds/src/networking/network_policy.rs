@@ -10,23 +10,21 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::ip::Cidr;
-use kontiki_apimachinery::json::{
-    Fields, each, ensure, into_object, list, or_pointer, text, typed,
-};
+use kontiki_apimachinery::json::{Fields, each, ensure, into_object, list, or_pointer, text};
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::pod_spec::scaled::SPEC;
+use crate::decode;
+use crate::validation::{SPEC, decode_new, invalid_row};
 
 const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
 const TYPES: &[&str] = &["Ingress", "Egress"];
-/// The two directions: the list of rules, and of peers in a rule.
+/// For each direction, the fields with its rules and with a rule's peers.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
-/// NetworkPolicy.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "networkpolicy",
     short_names: &["netpol"],
@@ -77,136 +75,163 @@ fn default(policy: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: NetworkPolicySpec = typed(new.get("spec"));
-    // A network of the old policy is accepted anywhere in the new one.
-    let known: BTreeSet<&str> = old.into_iter().flat_map(networks).collect();
+    let Some(spec) = decode_new::<NetworkPolicySpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    // A CIDR that the old policy already had is accepted anywhere in the new one.
+    let old_cidrs: BTreeSet<&str> = old.into_iter().flat_map(cidrs).collect();
     typed::validate(
         &mut errors,
         &SPEC.child("podSelector"),
         spec.pod_selector.as_ref(),
     );
-    let list = SPEC.child("ingress");
+    let list_path = SPEC.child("ingress");
     for (i, rule) in spec.ingress.given().iter().enumerate() {
-        let at = list.index(i);
-        ports(&mut errors, &at.child("ports"), rule.ports.given());
-        peers(&mut errors, &at.child("from"), rule.from.given(), &known);
+        let path = list_path.index(i);
+        validate_ports(&mut errors, &path.child("ports"), rule.ports.given());
+        validate_peers(
+            &mut errors,
+            &path.child("from"),
+            rule.from.given(),
+            &old_cidrs,
+        );
     }
-    let list = SPEC.child("egress");
+    let list_path = SPEC.child("egress");
     for (i, rule) in spec.egress.given().iter().enumerate() {
-        let at = list.index(i);
-        ports(&mut errors, &at.child("ports"), rule.ports.given());
-        peers(&mut errors, &at.child("to"), rule.to.given(), &known);
+        let path = list_path.index(i);
+        validate_ports(&mut errors, &path.child("ports"), rule.ports.given());
+        validate_peers(&mut errors, &path.child("to"), rule.to.given(), &old_cidrs);
     }
     let types = spec.policy_types.given();
-    let at = SPEC.child("policyTypes");
+    let path = SPEC.child("policyTypes");
     if types.len() > TYPES.len() {
-        errors.invalid(at, types, "may not specify more than two policyTypes");
+        errors.invalid(path, types, "may not specify more than two policyTypes");
         return errors.0;
     }
     for (i, kind) in types.iter().enumerate() {
-        errors.one_of_if(at.index(i), Some(kind), TYPES);
+        errors.one_of_if(path.index(i), Some(kind), TYPES);
     }
     errors.0
 }
 
-/// All networks that a policy names.
-fn networks(policy: &Value) -> impl Iterator<Item = &str> {
-    let blocks = blocks(policy).map(|(_, block)| block);
-    blocks.flat_map(|block| {
-        let except = list(block, "/except").iter().filter_map(Value::as_str);
-        except.chain([text(block, "/cidr")])
+/// All CIDRs in a policy's `ipBlock`s.
+fn cidrs(policy: &Value) -> impl Iterator<Item = &str> {
+    let ip_blocks = ip_blocks(policy).map(|(_, block)| block);
+    ip_blocks.flat_map(|block| {
+        list(block, "/except")
+            .iter()
+            .filter_map(Value::as_str)
+            .chain([text(block, "/cidr")])
     })
 }
 
-/// The blocks of a policy's peers and their paths.
-fn blocks(policy: &Value) -> impl Iterator<Item = (String, &Value)> {
+/// Each `ipBlock` of a policy with its field path.
+fn ip_blocks(policy: &Value) -> impl Iterator<Item = (String, &Value)> {
     DIRECTIONS.into_iter().flat_map(move |(rules, peers)| {
-        let rules_of = list(policy, &format!("/spec/{rules}")).iter().enumerate();
-        rules_of.flat_map(move |(i, rule)| {
-            let peers_of = list(rule, &format!("/{peers}")).iter().enumerate();
-            peers_of.filter_map(move |(j, peer)| {
-                let block = peer.get("ipBlock")?;
-                Some((format!("spec.{rules}[{i}].{peers}[{j}].ipBlock"), block))
+        list(policy, &format!("/spec/{rules}"))
+            .iter()
+            .enumerate()
+            .flat_map(move |(i, rule)| {
+                list(rule, &format!("/{peers}"))
+                    .iter()
+                    .enumerate()
+                    .filter_map(move |(j, peer)| {
+                        let block = peer.get("ipBlock")?;
+                        Some((format!("spec.{rules}[{i}].{peers}[{j}].ipBlock"), block))
+                    })
             })
-        })
     })
 }
 
-fn ports(errors: &mut Errors, at: &Path<'_>, ports: &[NetworkPolicyPort]) {
+fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[NetworkPolicyPort]) {
     for (i, port) in ports.iter().enumerate() {
-        let at = at.index(i);
-        errors.one_of_if(at.child("protocol"), port.protocol.as_deref(), PROTOCOLS);
-        let (port_at, end_at) = (at.child("port"), at.child("endPort"));
+        let path = path.index(i);
+        errors.one_of_if(path.child("protocol"), port.protocol.as_deref(), PROTOCOLS);
+        let (port_path, end_path) = (path.child("port"), path.child("endPort"));
         match (&port.port, port.end_port) {
             (Some(IntOrString::Int(number)), end) => {
                 for message in names::port_number((*number).into()) {
-                    errors.invalid(port_at, *number, message);
+                    errors.invalid(port_path, *number, message);
                 }
                 let Some(end) = end else { continue };
                 if end < *number {
-                    errors.invalid(end_at, end, "must be greater than or equal to `port`");
+                    errors.invalid(end_path, end, "must be greater than or equal to `port`");
                 }
                 for message in names::port_number(end.into()) {
-                    errors.invalid(end_at, end, message);
+                    errors.invalid(end_path, end, message);
                 }
             }
             (Some(IntOrString::String(name)), end) => {
                 if let Some(end) = end {
                     let detail = "may not be specified when `port` is non-numeric";
-                    errors.invalid(end_at, end, detail);
+                    errors.invalid(end_path, end, detail);
                 }
-                errors.invalid_each(port_at, name, names::port_name(name));
+                errors.invalid_each(port_path, name, names::port_name(name));
             }
             (None, Some(end)) => {
                 let detail = "may not be specified when `port` is not specified";
-                errors.invalid(end_at, end, detail);
+                errors.invalid(end_path, end, detail);
             }
             (None, None) => {}
         }
     }
 }
 
-fn peers(errors: &mut Errors, at: &Path<'_>, peers: &[NetworkPolicyPeer], known: &BTreeSet<&str>) {
+fn validate_peers(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    peers: &[NetworkPolicyPeer],
+    old_cidrs: &BTreeSet<&str>,
+) {
     for (i, peer) in peers.iter().enumerate() {
-        let at = at.index(i);
+        let path = path.index(i);
         let (pods, namespaces) = (&peer.pod_selector, &peer.namespace_selector);
-        typed::validate(errors, &at.child("podSelector"), pods.as_ref());
-        typed::validate(errors, &at.child("namespaceSelector"), namespaces.as_ref());
+        typed::validate(errors, &path.child("podSelector"), pods.as_ref());
+        typed::validate(
+            errors,
+            &path.child("namespaceSelector"),
+            namespaces.as_ref(),
+        );
         if let Some(block) = &peer.ip_block {
-            ip_block(errors, &at.child("ipBlock"), block, known);
+            validate_ip_block(errors, &path.child("ipBlock"), block, old_cidrs);
         }
         let selects = pods.is_some() || namespaces.is_some();
         match (selects, peer.ip_block.is_some()) {
-            (false, false) => errors.required(at, "must specify a peer"),
-            (true, true) => errors.forbidden(at, "may not specify both ipBlock and another peer"),
+            (false, false) => errors.required(path, "must specify a peer"),
+            (true, true) => errors.forbidden(path, "may not specify both ipBlock and another peer"),
             _ => {}
         }
     }
 }
 
-fn ip_block(errors: &mut Errors, at: &Path<'_>, block: &IPBlock, known: &BTreeSet<&str>) {
-    let network = |errors: &mut Errors, at: Path<'_>, text: &str| {
-        if known.contains(text) {
+fn validate_ip_block(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    block: &IPBlock,
+    old_cidrs: &BTreeSet<&str>,
+) {
+    let network = |errors: &mut Errors, path: Path<'_>, text: &str| {
+        if old_cidrs.contains(text) {
             Cidr::parse(text)
         } else {
-            ip::legacy_cidr(errors, at, text)
+            ip::legacy_cidr(errors, path, text)
         }
     };
-    let cidr_at = at.child("cidr");
+    let cidr_path = path.child("cidr");
     if block.cidr.is_empty() {
-        return errors.required(cidr_at, "");
+        return errors.required(cidr_path, "");
     }
-    let Some(whole) = network(errors, cidr_at, &block.cidr) else {
+    let Some(cidr) = network(errors, cidr_path, &block.cidr) else {
         return;
     };
-    let list = at.child("except");
+    let list_path = path.child("except");
     for (i, text) in block.except.given().iter().enumerate() {
-        let Some(part) = network(errors, list.index(i), text) else {
+        let Some(except_cidr) = network(errors, list_path.index(i), text) else {
             continue;
         };
-        if !whole.contains(part.network) || whole.prefix >= part.prefix {
+        if !cidr.contains(except_cidr.network) || cidr.prefix >= except_cidr.prefix {
             errors.invalid(
-                list.index(i),
+                list_path.index(i),
                 text.as_str(),
                 "must be a strict subset of `cidr`",
             );
@@ -215,11 +240,11 @@ fn ip_block(errors: &mut Errors, at: &Path<'_>, block: &IPBlock, known: &BTreeSe
 }
 
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known: BTreeSet<&str> = old.into_iter().flat_map(networks).collect();
+    let old_cidrs: BTreeSet<&str> = old.into_iter().flat_map(cidrs).collect();
     let mut warnings = Vec::new();
-    for (path, block) in blocks(new) {
+    for (path, block) in ip_blocks(new) {
         let mut warn = |path: String, network: &str| {
-            if !known.contains(network) {
+            if !old_cidrs.contains(network) {
                 warnings.extend(ip::cidr_warnings(&path, network));
             }
         };
@@ -233,7 +258,9 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn row(policy: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let selector = typed(policy.pointer("/spec/podSelector"));
+    let Ok(selector) = decode(policy.pointer("/spec/podSelector")) else {
+        return invalid_row(&KIND, policy, now_unix_ms);
+    };
     vec![
         table::name(policy),
         typed::cell(Some(&selector)).into(),
@@ -257,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_filled_in() {
+    fn defaults_match_upstream() {
         let mut policy = created(&KIND, &policy());
         let spec = &policy["spec"];
         assert_eq!(spec["policyTypes"], json!(["Ingress"]));
@@ -270,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         const CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
         check_creates(
             &KIND,
@@ -356,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_networks_are_warned_of_once() {
+    fn ambiguous_cidr_warns_only_when_added() {
         let mut policy = policy();
         policy["spec"]["ingress"][0]["from"][0]["ipBlock"]["cidr"] = json!("10.0.0.1/16");
         assert_eq!(
@@ -370,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_count_as_generations() {
+    fn spec_change_bumps_generation() {
         let old = created(&KIND, &policy());
         let mut new = old.clone();
         new["spec"]["podSelector"] = json!({});

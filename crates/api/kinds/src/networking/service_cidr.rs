@@ -5,15 +5,14 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, to_value};
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::ip::Cidr;
-use kontiki_apimachinery::json::typed;
 use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
+use crate::decode;
+use crate::validation::{SPEC, decode_new, decode_old, invalid_row};
 
-/// ServiceCIDR.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "servicecidr",
     namespaced: false,
@@ -40,60 +39,59 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     const IMMUTABLE: &str = "field is immutable";
     let mut errors = Errors::default();
-    let networks = |object: &Value| {
-        let spec: ServiceCIDRSpec = typed(object.get("spec"));
-        spec.cidrs.unwrap_or_default()
-    };
-    let new = networks(new);
-    let at = SPEC.child("cidrs");
-    let Some(old) = old else {
-        check(&mut errors, &new);
+    let Some(new) = decode_new::<Vec<String>>(&mut errors, new, old, "/spec/cidrs") else {
         return errors.0;
     };
-    let old = networks(old);
+    let path = SPEC.child("cidrs");
+    let Some(old) = old.and_then(|old| decode_old::<Vec<String>>(old, "/spec/cidrs")) else {
+        validate_cidrs(&mut errors, &new);
+        return errors.0;
+    };
     match (old.len(), new.len()) {
-        (before, now) if before == now || (before, now) == (1, 2) => {
+        (old_len, new_len) if old_len == new_len || (old_len, new_len) == (1, 2) => {
             for (i, (old, new)) in old.iter().zip(&new).enumerate() {
                 if old != new {
-                    errors.invalid(at.index(i), new.as_str(), IMMUTABLE);
+                    errors.invalid(path.index(i), new.as_str(), IMMUTABLE);
                 }
             }
-            // A second family may join later.
-            if before != now {
-                check(&mut errors, &new);
+            // A CIDR of the other family may be added later.
+            if old_len != new_len {
+                validate_cidrs(&mut errors, &new);
             }
         }
-        _ => errors.invalid(at, new, IMMUTABLE),
+        _ => errors.invalid(path, new, IMMUTABLE),
     }
     errors.0
 }
 
-fn check(errors: &mut Errors, networks: &[String]) {
-    let at = SPEC.child("cidrs");
+fn validate_cidrs(errors: &mut Errors, networks: &[String]) {
+    let path = SPEC.child("cidrs");
     match networks.len() {
-        0 => return errors.required(at, "at least one CIDR required"),
+        0 => return errors.required(path, "at least one CIDR required"),
         1 | 2 => {}
         _ => {
             let spec = ServiceCIDRSpec {
                 cidrs: Some(networks.to_vec()),
             };
-            return errors.invalid(at, to_value(&spec), "may only hold up to 2 values");
+            return errors.invalid(path, to_value(&spec), "may only hold up to 2 values");
         }
     }
     for (i, network) in networks.iter().enumerate() {
-        errors.invalid_each(at.index(i), network, ip::strict_cidr_messages(network));
+        errors.invalid_each(path.index(i), network, ip::strict_cidr_messages(network));
     }
     if let [one, other] = networks
         && let (Some(one), Some(other)) = (Cidr::parse(one), Cidr::parse(other))
         && one.network.is_ipv4() == other.network.is_ipv4()
     {
         let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-        errors.invalid(at, networks, detail);
+        errors.invalid(path, networks, detail);
     }
 }
 
 fn row(cidr: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let spec: ServiceCIDRSpec = typed(cidr.get("spec"));
+    let Ok(spec) = decode::<ServiceCIDRSpec>(cidr.get("spec")) else {
+        return invalid_row(&KIND, cidr, now_unix_ms);
+    };
     vec![
         table::name(cidr),
         spec.cidrs.given().join(",").into(),
@@ -109,7 +107,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let cidr = json!({"spec": {"cidrs": ["10.96.0.0/16"]}});
         check_creates(
             &KIND,

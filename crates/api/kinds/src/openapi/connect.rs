@@ -5,20 +5,28 @@ use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 
 use super::operations::{Operation, Parameter, parameter};
-use super::paths::common;
+use super::paths::common_parameters;
 
 const STREAMS: &[Parameter] = &[
-    ("container", "string", "Container; the only one by default."),
-    ("stderr", "boolean", "Whether standard error is sent."),
-    ("stdin", "boolean", "Whether standard input is taken."),
-    ("stdout", "boolean", "Whether standard output is sent."),
+    (
+        "container",
+        "string",
+        "The container. Defaults to the only one in the pod.",
+    ),
+    ("stderr", "boolean", "Whether to stream standard error."),
+    ("stdin", "boolean", "Whether to stream standard input."),
+    ("stdout", "boolean", "Whether to stream standard output."),
     ("tty", "boolean", "Whether a terminal is allocated."),
 ];
-const COMMAND: Parameter = ("command", "string", "The command, a word each time.");
+const COMMAND: Parameter = (
+    "command",
+    "string",
+    "The command to run. Repeat the parameter for each argument.",
+);
 const PORTS: &[Parameter] = &[("ports", "integer", "Ports to forward, for WebSockets.")];
-const PATH: &[Parameter] = &[("path", "string", "The part of the URL that is passed on.")];
+const PATH: &[Parameter] = &[("path", "string", "The URL path to proxy to.")];
 const UPGRADABLE: &[&str] = &["get", "post"];
-const ALL: &[&str] = &["delete", "get", "head", "options", "patch", "post", "put"];
+const PROXY_METHODS: &[&str] = &["delete", "get", "head", "options", "patch", "post", "put"];
 
 /// Adds the paths of one subresource of `object`.
 pub(super) fn add(
@@ -29,18 +37,30 @@ pub(super) fn add(
 ) {
     let path = format!("{object}/{}", subresource.name());
     let exec = [&[COMMAND], STREAMS].concat();
-    let (methods, takes, word) = match subresource {
+    let (methods, query_parameters, id_suffix) = match subresource {
         Subresource::Exec => (UPGRADABLE, exec.as_slice(), "Exec"),
         Subresource::Attach => (UPGRADABLE, STREAMS, "Attach"),
         Subresource::PortForward => (UPGRADABLE, PORTS, "Portforward"),
-        _ => (ALL, PATH, "Proxy"),
+        _ => (PROXY_METHODS, PATH, "Proxy"),
     };
     paths.insert(
         path.clone(),
-        item(kind, subresource, (methods, takes), word, false),
+        item(
+            kind,
+            subresource,
+            (methods, query_parameters),
+            id_suffix,
+            false,
+        ),
     );
     if subresource == Subresource::Proxy {
-        let below = item(kind, subresource, (methods, takes), "ProxyWithPath", true);
+        let below = item(
+            kind,
+            subresource,
+            (methods, query_parameters),
+            "ProxyWithPath",
+            true,
+        );
         paths.insert(format!("{path}/{{path}}"), below);
     }
 }
@@ -48,11 +68,11 @@ pub(super) fn add(
 fn item(
     kind: &Kind,
     subresource: Subresource,
-    (methods, takes): (&[&str], &[Parameter]),
-    word: &str,
+    (methods, query_parameters): (&[&str], &[Parameter]),
+    id_suffix: &str,
     with_path: bool,
 ) -> Value {
-    let mut item = json!({"parameters": common(kind, true)});
+    let mut item = json!({"parameters": common_parameters(kind, true)});
     if with_path && let Some(parameters) = item["parameters"].as_array_mut() {
         let mut path = parameter("path", "string", "path to the resource");
         path["in"] = "path".into();
@@ -60,8 +80,8 @@ fn item(
         parameters.push(path);
     }
     for method in methods {
-        let operation = Operation::connect(kind, method, word, takes);
-        item[*method] = operation.speaks(subresource).build();
+        let operation = Operation::connect(kind, method, id_suffix, query_parameters);
+        item[*method] = operation.for_subresource(subresource).build();
     }
     item
 }

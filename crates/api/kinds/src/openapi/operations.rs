@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::schemas::{PATCH, component, definition_of};
 use crate::discovery::subresource_kind;
 
-const ANSWERS: &[&str] = &[
+const RESPONSE_TYPES: &[&str] = &[
     "application/json",
     "application/yaml",
     "application/vnd.kubernetes.protobuf",
@@ -48,7 +48,7 @@ const LIST: &[Parameter] = &[
     (
         "allowWatchBookmarks",
         "boolean",
-        "Whether watch events of type BOOKMARK are wanted.",
+        "Whether to send watch events of type BOOKMARK.",
     ),
     (
         "continue",
@@ -83,7 +83,7 @@ const LIST: &[Parameter] = &[
     (
         "sendInitialEvents",
         "boolean",
-        "Whether a watch starts with the present state.",
+        "Whether a watch starts with the current state.",
     ),
     (
         "timeoutSeconds",
@@ -97,7 +97,7 @@ const DELETE: &[Parameter] = &[
     (
         "gracePeriodSeconds",
         "integer",
-        "Seconds before the object is deleted; 0 for at once.",
+        "Seconds before the object is deleted. 0 deletes it immediately.",
     ),
     (
         "orphanDependents",
@@ -126,23 +126,23 @@ pub(super) fn parameter(name: &str, kind: &str, description: &str) -> Value {
     })
 }
 
-/// What a request carries.
+/// The body of a request.
 pub(super) enum Body<'a> {
-    /// An object of that definition.
+    /// An object of the named definition.
     Object(&'a str),
-    /// One of the four patches.
+    /// A patch of any supported type.
     Patch,
 }
 
-/// An operation in the making.
+/// A builder of an OpenAPI operation.
 pub(super) struct Operation<'a> {
     kind: &'a Kind,
     id: String,
     action: &'static str,
-    spoken: (&'a str, &'a str, &'a str),
+    gvk: (&'a str, &'a str, &'a str),
     parameters: Vec<Value>,
     body: Option<Value>,
-    answer: Value,
+    response: Value,
     codes: &'static [(&'static str, &'static str)],
 }
 
@@ -156,66 +156,77 @@ impl<'a> Operation<'a> {
         };
         let name = kind.kind();
         let id = match suffix {
-            "Collection" => format!("{verb}{}Collection{scope}{name}", group_word(kind)),
-            suffix => format!("{verb}{}{scope}{name}{suffix}", group_word(kind)),
+            "Collection" => format!(
+                "{verb}{}Collection{scope}{name}",
+                group_version_camel_case(kind)
+            ),
+            suffix => format!(
+                "{verb}{}{scope}{name}{suffix}",
+                group_version_camel_case(kind)
+            ),
         };
         Self {
             kind,
             id,
             action,
-            spoken: (kind.group(), kind.version(), kind.kind()),
+            gvk: (kind.group(), kind.version(), kind.kind()),
             parameters: Vec::new(),
             body: None,
-            answer: Value::Null,
+            response: Value::Null,
             codes: &[("200", "OK")],
         }
     }
 
-    /// A connection by `method`, of which the document says no more than that a string comes back.
-    pub(super) fn connect(kind: &'a Kind, method: &str, suffix: &str, takes: &[Parameter]) -> Self {
+    /// A `connect` operation for the HTTP `method`. Its response is only documented as a string.
+    pub(super) fn connect(
+        kind: &'a Kind,
+        method: &str,
+        suffix: &str,
+        query_parameters: &[Parameter],
+    ) -> Self {
         let mut operation = Self::new(kind, "connect", "connect", suffix);
-        let word = group_word(kind);
+        let word = group_version_camel_case(kind);
         let with_method = format!("{word}{}{}", method[..1].to_uppercase(), &method[1..]);
         operation.id = operation.id.replacen(&word, &with_method, 1);
-        operation.add(takes);
-        operation.answer = content(&["*/*"], &json!({"type": "string"}));
+        operation.add(query_parameters);
+        operation.response = content(&["*/*"], &json!({"type": "string"}));
         operation
     }
 
-    pub(super) fn answers(mut self, definition: &str) -> Self {
-        // Users' kinds have no protobuf, and nothing to merge strategically by.
+    pub(super) fn returns(mut self, definition: &str) -> Self {
+        // Custom resources support neither protobuf nor strategic merge patches.
         let types = if self.kind.definition().is_some() {
-            &ANSWERS[..2]
+            &RESPONSE_TYPES[..2]
         } else {
-            ANSWERS
+            RESPONSE_TYPES
         };
-        self.answer = content(types, &component(definition));
+        self.response = content(types, &component(definition));
         self
     }
 
-    pub(super) fn status(self) -> Self {
-        self.answers(&definition_of::<Status>())
+    pub(super) fn returns_status(self) -> Self {
+        self.returns(&definition_of::<Status>())
     }
 
-    pub(super) fn text(mut self) -> Self {
-        self.answer = content(&["text/plain"], &json!({"type": "string"}));
+    pub(super) fn returns_text(mut self) -> Self {
+        self.response = content(&["text/plain"], &json!({"type": "string"}));
         self
     }
 
-    pub(super) fn created(mut self) -> Self {
+    pub(super) fn may_create(mut self) -> Self {
         self.codes = &[("200", "OK"), ("201", "Created")];
         self
     }
 
-    pub(super) fn speaks(mut self, subresource: Subresource) -> Self {
-        self.spoken = subresource_kind(self.kind, subresource);
+    pub(super) fn for_subresource(mut self, subresource: Subresource) -> Self {
+        self.gvk = subresource_kind(self.kind, subresource);
         self
     }
 
-    pub(super) fn lists(mut self) -> Self {
+    pub(super) fn with_list_options(mut self) -> Self {
         self.add(LIST);
-        if let Some(schema) = self.answer.pointer("/application~1json/schema").cloned()
-            && let Some(answer) = self.answer.as_object_mut()
+        if let Some(schema) = self.response.pointer("/application~1json/schema").cloned()
+            && let Some(response) = self.response.as_object_mut()
             && self.action == "list"
         {
             let types = if self.kind.definition().is_some() {
@@ -223,7 +234,7 @@ impl<'a> Operation<'a> {
             } else {
                 STREAMS
             };
-            answer.extend(
+            response.extend(
                 types
                     .iter()
                     .map(|kind| ((*kind).to_owned(), json!({"schema": schema}))),
@@ -232,7 +243,7 @@ impl<'a> Operation<'a> {
         self
     }
 
-    pub(super) fn deletes(mut self) -> Self {
+    pub(super) fn with_delete_options(mut self) -> Self {
         self.add(DELETE);
         self.codes = &[("200", "OK"), ("202", "Accepted")];
         self.body = Some(json!({
@@ -241,7 +252,7 @@ impl<'a> Operation<'a> {
         self
     }
 
-    pub(super) fn writes(mut self, body: Body<'_>) -> Self {
+    pub(super) fn with_body(mut self, body: Body<'_>) -> Self {
         self.add(WRITE);
         let content = match body {
             Body::Object(definition) => content(&["*/*"], &component(definition)),
@@ -261,19 +272,26 @@ impl<'a> Operation<'a> {
 
     fn add(&mut self, parameters: &[Parameter]) {
         for (name, kind, description) in parameters {
-            if !self.parameters.iter().any(|known| known["name"] == *name) {
+            if !self
+                .parameters
+                .iter()
+                .any(|candidate| candidate["name"] == *name)
+            {
                 self.parameters.push(parameter(name, kind, description));
             }
         }
     }
 
     pub(super) fn build(self) -> Value {
-        let (group, version, kind) = self.spoken;
-        let answers = self.codes.iter().map(|(code, description)| {
-            let answer = json!({"description": description, "content": self.answer});
-            ((*code).to_owned(), answer)
-        });
-        let mut answers: Map<String, Value> = answers.collect();
+        let (group, version, kind) = self.gvk;
+        let mut answers: Map<String, Value> = self
+            .codes
+            .iter()
+            .map(|(code, description)| {
+                let response = json!({"description": description, "content": self.response});
+                ((*code).to_owned(), response)
+            })
+            .collect();
         answers.insert("401".to_owned(), json!({"description": "Unauthorized"}));
         let mut operation = json!({
             "tags": [tag(self.kind)],
@@ -300,7 +318,7 @@ fn content(types: &[&str], schema: &Value) -> Value {
         .collect()
 }
 
-/// `core_v1`, `apps_v1`, `discovery_v1`.
+/// The operation's tag, such as `core_v1` or `apps_v1`.
 fn tag(kind: &Kind) -> String {
     let group = kind
         .group()
@@ -311,8 +329,8 @@ fn tag(kind: &Kind) -> String {
     format!("{group}_{}", kind.version())
 }
 
-/// `CoreV1`, `AppsV1`.
-fn group_word(kind: &Kind) -> String {
+/// The group version as it appears in operation ids, such as `CoreV1` or `AppsV1`.
+fn group_version_camel_case(kind: &Kind) -> String {
     let capital = |word: &str| format!("{}{}", word[..1].to_uppercase(), &word[1..]);
     tag(kind).split('_').map(capital).collect()
 }

@@ -22,15 +22,15 @@ pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {
     let collection = format!("{root}{scope}/{}", kind.plural());
     let object = format!("{collection}/{{name}}");
     if kind.review().is_some() {
-        let mut item = json!({"parameters": common(kind, false)});
+        let mut item = json!({"parameters": common_parameters(kind, false)});
         item["post"] = create(kind, &definition);
         paths.insert(collection, item);
         return;
     }
     if kind.is_observed() {
-        let read = Operation::new(kind, "read", "get", "").answers(&definition);
+        let read = Operation::new(kind, "read", "get", "").returns(&definition);
         let (list, read) = (list(kind, &definition, "").build(), read.build());
-        let parameters = |with_name| common(kind, with_name);
+        let parameters = |with_name| common_parameters(kind, with_name);
         paths.insert(
             collection,
             json!({"get": list, "parameters": parameters(false)}),
@@ -54,7 +54,7 @@ pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {
     }
 }
 
-pub(super) fn common(kind: &Kind, with_name: bool) -> Value {
+pub(super) fn common_parameters(kind: &Kind, with_name: bool) -> Value {
     let mut parameters = Vec::new();
     if with_name {
         let mut name = parameter("name", "string", &format!("name of the {}", kind.kind()));
@@ -78,79 +78,79 @@ pub(super) fn common(kind: &Kind, with_name: bool) -> Value {
 }
 
 fn list<'a>(kind: &'a Kind, definition: &str, suffix: &str) -> Operation<'a> {
-    let answer = format!("{definition}List");
+    let response = format!("{definition}List");
     Operation::new(kind, "list", "list", suffix)
-        .answers(&answer)
-        .lists()
+        .returns(&response)
+        .with_list_options()
 }
 
 fn create(kind: &Kind, definition: &str) -> Value {
     let create = Operation::new(kind, "create", "post", "")
-        .answers(definition)
-        .created();
-    create.writes(Body::Object(definition)).build()
+        .returns(definition)
+        .may_create();
+    create.with_body(Body::Object(definition)).build()
 }
 
 fn collection_item(kind: &Kind, definition: &str) -> Value {
-    let delete = Operation::new(kind, "delete", "deletecollection", "Collection").status();
+    let delete = Operation::new(kind, "delete", "deletecollection", "Collection").returns_status();
     json!({
         "get": list(kind, definition, "").build(),
         "post": create(kind, definition),
-        "delete": delete.lists().deletes().build(),
-        "parameters": common(kind, false),
+        "delete": delete.with_list_options().with_delete_options().build(),
+        "parameters": common_parameters(kind, false),
     })
 }
 
 fn object_item(kind: &Kind, definition: &str) -> Value {
-    let read = Operation::new(kind, "read", "get", "").answers(definition);
+    let read = Operation::new(kind, "read", "get", "").returns(definition);
     let replace = Operation::new(kind, "replace", "put", "")
-        .answers(definition)
-        .created();
+        .returns(definition)
+        .may_create();
     let patch = Operation::new(kind, "patch", "patch", "")
-        .answers(definition)
-        .created();
-    let delete = Operation::new(kind, "delete", "delete", "").status();
+        .returns(definition)
+        .may_create();
+    let delete = Operation::new(kind, "delete", "delete", "").returns_status();
     json!({
         "get": read.build(),
-        "put": replace.writes(Body::Object(definition)).build(),
-        "patch": patch.writes(Body::Patch).build(),
-        "delete": delete.deletes().build(),
-        "parameters": common(kind, true),
+        "put": replace.with_body(Body::Object(definition)).build(),
+        "patch": patch.with_body(Body::Patch).build(),
+        "delete": delete.with_delete_options().build(),
+        "parameters": common_parameters(kind, true),
     })
 }
 
 fn subresource_item(kind: &Kind, definition: &str, subresource: Subresource) -> Value {
-    let spoken = subresource_definition(kind, definition, subresource);
+    let body_type = subresource_definition(kind, definition, subresource);
     let suffix = {
         let name = subresource.name();
         format!("{}{}", name[..1].to_uppercase(), &name[1..])
     };
-    let mut item = json!({"parameters": common(kind, true)});
+    let mut item = json!({"parameters": common_parameters(kind, true)});
     for verb in subresource.verbs() {
         let (method, operation) = match *verb {
             "get" => ("get", Operation::new(kind, "read", "get", &suffix)),
             "update" => (
                 "put",
-                Operation::new(kind, "replace", "put", &suffix).created(),
+                Operation::new(kind, "replace", "put", &suffix).may_create(),
             ),
             "patch" => (
                 "patch",
-                Operation::new(kind, "patch", "patch", &suffix).created(),
+                Operation::new(kind, "patch", "patch", &suffix).may_create(),
             ),
             _ => (
                 "post",
-                Operation::new(kind, "create", "post", &suffix).created(),
+                Operation::new(kind, "create", "post", &suffix).may_create(),
             ),
         };
-        let operation = operation.speaks(subresource);
+        let operation = operation.for_subresource(subresource);
         let operation = match (*verb, subresource) {
-            ("get", Subresource::Log) => operation.text(),
-            _ => operation.answers(&spoken),
+            ("get", Subresource::Log) => operation.returns_text(),
+            _ => operation.returns(&body_type),
         };
         let operation = match *verb {
             "get" => operation,
-            "patch" => operation.writes(Body::Patch),
-            _ => operation.writes(Body::Object(&spoken)),
+            "patch" => operation.with_body(Body::Patch),
+            _ => operation.with_body(Body::Object(&body_type)),
         };
         item[method] = operation.build();
     }

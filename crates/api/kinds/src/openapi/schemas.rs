@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use super::values::values;
+use super::values::enum_values;
 use crate::built_in::KINDS;
 
 const GROUP_VERSION_KIND: &str = "x-kubernetes-group-version-kind";
@@ -32,7 +32,7 @@ pub(super) fn definition_of<T: JsonSchema>() -> String {
     T::schema_name().into_owned()
 }
 
-/// The definition name of a kind, and of its list.
+/// The definition name of a kind.
 pub(super) fn definition(kind: &Kind) -> String {
     match kind {
         Kind::BuiltIn(kind) => {
@@ -43,7 +43,7 @@ pub(super) fn definition(kind: &Kind) -> String {
     }
 }
 
-/// The definition of what a subresource reads and writes.
+/// The definition name of a subresource's requests and responses.
 pub(super) fn subresource_definition(
     kind: &Kind,
     definition: &str,
@@ -73,7 +73,7 @@ pub(super) fn subresource_definition(
 pub(super) struct Components(BTreeMap<String, Value>);
 
 impl Components {
-    /// Adds a kind, its list, and what its verbs speak of.
+    /// Adds the schemas of a kind, its list, and the other types that its operations use.
     pub(super) fn add(&mut self, kind: &Kind) {
         let definition = match kind {
             Kind::BuiltIn(kind) => {
@@ -162,7 +162,7 @@ impl Components {
 
     pub(super) fn into_schemas(self) -> Value {
         let named = self.0.into_iter().map(|(name, mut schema)| {
-            // A kind of another group that is within one of these: clients look for a kind in any document.
+            // Tag embedded kinds of other groups too, because clients look a kind up in any document.
             if schema.get(GROUP_VERSION_KIND).is_none()
                 && let Some(kind) = kind_of(&name)
             {
@@ -174,17 +174,20 @@ impl Components {
     }
 }
 
-/// The kind that a definition is of, such as `io.k8s.api.core.v1.PersistentVolumeClaim`.
+/// The kind for a definition name such as `io.k8s.api.core.v1.PersistentVolumeClaim`.
 fn kind_of(definition: &str) -> Option<&'static Kind> {
     let parts: Vec<&str> = definition.strip_prefix("io.k8s.api.")?.split('.').collect();
     let [group, version, name] = parts.as_slice() else {
         return None;
     };
-    let mut kinds = KINDS.iter().copied();
-    kinds.find(|kind| {
-        let of_kind = kind.group().split('.').next().unwrap_or_default();
-        let of_kind = if of_kind.is_empty() { "core" } else { of_kind };
-        (of_kind, kind.version(), kind.kind()) == (*group, *version, *name)
+    KINDS.iter().copied().find(|kind| {
+        let kind_group = kind.group().split('.').next().unwrap_or_default();
+        let kind_group = if kind_group.is_empty() {
+            "core"
+        } else {
+            kind_group
+        };
+        (kind_group, kind.version(), kind.kind()) == (*group, *version, *name)
     })
 }
 
@@ -256,7 +259,7 @@ fn convert_definition(definition: &str, mut schema: Value) -> Value {
         schema["x-kubernetes-map-type"] = "atomic".into();
     }
     if let Some(Value::Array(required)) = schema.get_mut("required") {
-        required.retain(|field| !may_be_left_out(definition, field));
+        required.retain(|field| !is_optional(definition, field));
         if required.is_empty()
             && let Some(schema) = schema.as_object_mut()
         {
@@ -266,7 +269,7 @@ fn convert_definition(definition: &str, mut schema: Value) -> Value {
     if let Some(Value::Object(properties)) = schema.get_mut("properties") {
         for (field, property) in properties {
             convert(property);
-            extend(definition, field, property);
+            add_extensions(definition, field, property);
         }
     } else {
         convert(&mut schema);
@@ -274,8 +277,8 @@ fn convert_definition(definition: &str, mut schema: Value) -> Value {
     schema
 }
 
-/// What k8s-openapi's types always have and clients need not send: metadata, and the names in references.
-fn may_be_left_out(definition: &str, field: &Value) -> bool {
+/// Fields that k8s-openapi marks as required although clients may omit them: `metadata`, and `name` in references.
+fn is_optional(definition: &str, field: &Value) -> bool {
     match field.as_str() {
         Some("metadata") => definition != "io.k8s.api.core.v1.Event",
         Some("name") => {
@@ -303,10 +306,10 @@ fn convert(schema: &mut Value) {
     }
 }
 
-/// Adds the list, map and merge rules of a field, and the texts that it takes.
-fn extend(definition: &str, field: &str, property: &mut Value) {
+/// Adds a field's enum values and its list, map and patch strategy extensions.
+fn add_extensions(definition: &str, field: &str, property: &mut Value) {
     let rule = rule(definition, field);
-    if let Some(values) = values(definition, field) {
+    if let Some(values) = enum_values(definition, field) {
         let text = match property.get_mut("items") {
             Some(item) => item,
             None => &mut *property,

@@ -1,9 +1,8 @@
 //! The possible values of enum fields, which k8s-openapi's schemas omit. `kubectl explain` and editors show them.
 //!
-//! Only what people write is here, and no field that gets new values now and then: a client that checks for itself would
-//! refuse them.
+//! Only fields that users write are listed, and none that gains new values over time: client-side validation would reject those.
 
-/// The texts, and the fields that take them, as `package.Type.field` below `io.k8s.api`.
+/// Each set of values with the fields that accept it, as `package.Type.field` below `io.k8s.api`.
 #[rustfmt::skip]
 static VALUES: &[(&[&str], &[&str])] = &[
     (&["Equivalent", "Exact"], &[
@@ -90,15 +89,16 @@ static VALUES: &[(&[&str], &[&str])] = &[
     (&["Immediate", "WaitForFirstConsumer"], &["storage.v1.StorageClass.volumeBindingMode"]),
 ];
 
-/// What a field of a definition, such as `io.k8s.api.core.v1.PodSpec`, takes; none where that is open.
-pub(super) fn values(definition: &str, field: &str) -> Option<&'static [&'static str]> {
+/// The enum values of a field of a definition such as `io.k8s.api.core.v1.PodSpec`, if it has any.
+pub(super) fn enum_values(definition: &str, field: &str) -> Option<&'static [&'static str]> {
     let name = definition.strip_prefix("io.k8s.api.")?;
-    let is_it = |known: &&str| known.rsplit_once('.') == Some((name, field));
-    let row = VALUES.iter().find(|(_, fields)| fields.iter().any(is_it));
+    let is_field = |candidate: &&str| candidate.rsplit_once('.') == Some((name, field));
+    let row = VALUES
+        .iter()
+        .find(|(_, fields)| fields.iter().any(is_field));
     row.map(|(values, _)| *values)
 }
 
-/// All fields that are named.
 #[cfg(test)]
 pub(super) fn fields() -> impl Iterator<Item = &'static str> {
     VALUES.iter().flat_map(|(_, fields)| fields.iter().copied())

@@ -1,97 +1,93 @@
-//! Validation of the lists of containers: regular, init and ephemeral ones.
+//! Validation of a pod's regular, init and ephemeral containers.
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{
-    Container, ContainerPort, ContainerResizePolicy, EphemeralContainer, PodSpec,
-};
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use k8s_openapi::api::core::v1::{Container, ContainerPort, ContainerResizePolicy, PodSpec};
+use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
-use serde_json::Value;
 
 use super::{env, handlers, mounts, security};
 use crate::pod_spec::volumes::Volumes;
+use crate::validation::decode_field;
 
-const MORE_FIELDS_FORBIDDEN: &str = "cannot be set for an Ephemeral Container";
+const FORBIDDEN_FOR_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 
-/// What the rules of one container need to know of its pod.
-pub struct Surroundings<'a> {
-    /// The pod's spec.
+/// The parts of a pod that the validation of its containers needs.
+pub struct PodContext<'a> {
     pub spec: &'a PodSpec,
-    /// Its volumes by name.
     pub volumes: Volumes<'a>,
-    /// The names of its resource claims.
+    /// The names of the pod's resource claims.
     pub claims: BTreeSet<&'a str>,
 }
 
-impl Surroundings<'_> {
+impl PodContext<'_> {
     fn host_users(&self) -> bool {
         self.spec.host_users.unwrap_or(true)
     }
 }
 
-/// Checks all containers of a pod spec at `at`.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, around: &Surroundings<'_>) {
-    regular(errors, &at.child("containers"), around);
-    init(errors, &at.child("initContainers"), around);
-    ephemeral(errors, &at.child("ephemeralContainers"), around);
+/// Validates all containers. `path` is that of the pod spec.
+pub fn validate(errors: &mut Errors, path: &Path<'_>, pod_context: &PodContext<'_>) {
+    validate_regular_containers(errors, &path.child("containers"), pod_context);
+    validate_init_containers(errors, &path.child("initContainers"), pod_context);
+    validate_ephemeral_containers(errors, &path.child("ephemeralContainers"), pod_context);
 }
 
-fn regular(errors: &mut Errors, at: &Path<'_>, around: &Surroundings<'_>) {
-    let containers = &around.spec.containers;
+fn validate_regular_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &PodContext<'_>) {
+    let containers = &pod_context.spec.containers;
     if containers.is_empty() {
-        return errors.required(*at, "");
+        return errors.required(*path, "");
     }
     let mut seen = BTreeSet::new();
     for (i, container) in containers.iter().enumerate() {
-        let at = at.index(i);
-        common(errors, &at, container, around);
+        let path = path.index(i);
+        validate_container(errors, &path, container, pod_context);
         if !seen.insert(container.name.as_str()) {
-            errors.duplicate(at.child("name"), container.name.as_str());
+            errors.duplicate(path.child("name"), container.name.as_str());
         }
-        let grace_seconds = around.spec.termination_grace_period_seconds;
-        handlers::container_handlers(errors, &at, container, grace_seconds);
-        restart_policy(errors, &at, container);
+        let grace_seconds = pod_context.spec.termination_grace_period_seconds;
+        handlers::validate_container_handlers(errors, &path, container, grace_seconds);
+        validate_restart_policy(errors, &path, container);
     }
-    host_port_conflicts(errors, at, containers.iter().enumerate());
+    validate_host_port_conflicts(errors, path, containers.iter().enumerate());
 }
 
-/// Policies of regular containers came with 1.34: any policy, and rules by exit code.
-fn restart_policy(errors: &mut Errors, at: &Path<'_>, container: &Container) {
+/// Validates a container's own `restartPolicy` and its `restartPolicyRules` (since Kubernetes 1.34).
+fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Container) {
     let policy = container.restart_policy.as_deref();
     errors.one_of_if(
-        at.child("restartPolicy"),
+        path.child("restartPolicy"),
         policy,
         &["Always", "Never", "OnFailure"],
     );
     let rules = container.restart_policy_rules.given();
-    let rules_at = at.child("restartPolicyRules");
+    let rules_path = path.child("restartPolicyRules");
     if !rules.is_empty() && policy.is_none() {
         errors.required(
-            at.child("restartPolicy"),
+            path.child("restartPolicy"),
             "must specify restartPolicy when restart rules are used",
         );
     }
     if rules.len() > 20 {
-        errors.too_many(rules_at, rules.len(), 20);
+        errors.too_many(rules_path, rules.len(), 20);
     }
     for (i, rule) in rules.iter().enumerate() {
-        let at = rules_at.index(i);
-        errors.one_of(at.child("action"), &rule.action, &["Restart"]);
+        let path = rules_path.index(i);
+        errors.one_of(path.child("action"), &rule.action, &["Restart"]);
         let Some(codes) = &rule.exit_codes else {
-            errors.required(at.child("exitCodes"), "must be specified");
+            errors.required(path.child("exitCodes"), "must be specified");
             continue;
         };
         errors.one_of(
-            at.child("exitCodes.operator"),
+            path.child("exitCodes.operator"),
             &codes.operator,
             &["In", "NotIn"],
         );
         if codes.values.given().len() > 255 {
             errors.too_many(
-                at.child("exitCodes.values"),
+                path.child("exitCodes.values"),
                 codes.values.given().len(),
                 255,
             );
@@ -99,32 +95,32 @@ fn restart_policy(errors: &mut Errors, at: &Path<'_>, container: &Container) {
     }
 }
 
-fn init(errors: &mut Errors, at: &Path<'_>, around: &Surroundings<'_>) {
-    let mut seen: BTreeSet<&str> = around
+fn validate_init_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &PodContext<'_>) {
+    let mut seen: BTreeSet<&str> = pod_context
         .spec
         .containers
         .iter()
         .map(|container| container.name.as_str())
         .collect();
-    for (i, container) in around.spec.init_containers.given().iter().enumerate() {
-        let at_item = at.index(i);
-        common(errors, &at_item, container, around);
+    for (i, container) in pod_context.spec.init_containers.given().iter().enumerate() {
+        let item_path = path.index(i);
+        validate_container(errors, &item_path, container, pod_context);
         let rules = container.restart_policy_rules.given();
         if is_sidecar(container) && !rules.is_empty() {
             let detail =
                 "restartPolicyRules are not allowed for init containers with restart policy Always";
-            errors.forbidden(at_item.child("restartPolicyRules"), detail);
+            errors.forbidden(item_path.child("restartPolicyRules"), detail);
         } else {
-            restart_policy(errors, &at_item, container);
+            validate_restart_policy(errors, &item_path, container);
         }
         if !container.name.is_empty() && !seen.insert(&container.name) {
-            errors.duplicate(at_item.child("name"), container.name.as_str());
+            errors.duplicate(item_path.child("name"), container.name.as_str());
         }
-        // They run one by one, so that each is looked at alone.
-        host_port_conflicts(errors, at, std::iter::once((0, container)));
+        // Init containers run one at a time, so their host ports cannot conflict with each other.
+        validate_host_port_conflicts(errors, path, std::iter::once((0, container)));
         if is_sidecar(container) {
-            let grace_seconds = around.spec.termination_grace_period_seconds;
-            handlers::container_handlers(errors, &at_item, container, grace_seconds);
+            let grace_seconds = pod_context.spec.termination_grace_period_seconds;
+            handlers::validate_container_handlers(errors, &item_path, container, grace_seconds);
             continue;
         }
         for (name, is_set) in [
@@ -135,39 +131,51 @@ fn init(errors: &mut Errors, at: &Path<'_>, around: &Surroundings<'_>) {
         ] {
             if is_set {
                 let detail = "may not be set for init containers without restartPolicy=Always";
-                errors.forbidden(at_item.child(name), detail);
+                errors.forbidden(item_path.child(name), detail);
             }
         }
     }
 }
 
-fn ephemeral(errors: &mut Errors, at: &Path<'_>, around: &Surroundings<'_>) {
-    let spec = around.spec;
+fn validate_ephemeral_containers(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    pod_context: &PodContext<'_>,
+) {
+    let spec = pod_context.spec;
     if spec.ephemeral_containers.given().is_empty() {
         return;
     }
-    let others: BTreeSet<&str> = (spec.containers.iter())
+    let other_names: BTreeSet<&str> = spec
+        .containers
+        .iter()
         .chain(spec.init_containers.given())
         .map(|container| container.name.as_str())
         .collect();
-    let mut all = others.clone();
+    let mut all_names = other_names.clone();
     for (i, container) in spec.ephemeral_containers.given().iter().enumerate() {
-        let at = at.index(i);
-        let plain = as_container(container);
-        common(errors, &at, &plain, around);
-        image_padding(errors, &at, container.image.given());
-        if !all.insert(&container.name) {
-            errors.duplicate(at.child("name"), container.name.as_str());
+        let path = path.index(i);
+        // An ephemeral container is a container with one more field, which decoding drops.
+        let Some(as_container) = decode_field::<Container>(errors, path, &to_value(container))
+        else {
+            continue;
+        };
+        validate_container(errors, &path, &as_container, pod_context);
+        validate_image_whitespace(errors, &path, container.image.given());
+        if !all_names.insert(&container.name) {
+            errors.duplicate(path.child("name"), container.name.as_str());
         }
         let target = container.target_container_name.given();
-        if !target.is_empty() && !others.contains(target) {
-            errors.not_found(at.child("targetContainerName"), target);
+        if !target.is_empty() && !other_names.contains(target) {
+            errors.not_found(path.child("targetContainerName"), target);
         }
         for (name, is_set) in [
             ("ports", !container.ports.given().is_empty()),
             (
                 "resources",
-                plain.resources.is_some_and(|r| r != Default::default()),
+                as_container
+                    .resources
+                    .is_some_and(|r| r != Default::default()),
             ),
             ("livenessProbe", container.liveness_probe.is_some()),
             ("readinessProbe", container.readiness_probe.is_some()),
@@ -177,106 +185,115 @@ fn ephemeral(errors: &mut Errors, at: &Path<'_>, around: &Surroundings<'_>) {
             ("restartPolicy", container.restart_policy.is_some()),
         ] {
             if is_set {
-                errors.forbidden(at.child(name), MORE_FIELDS_FORBIDDEN);
+                errors.forbidden(path.child(name), FORBIDDEN_FOR_EPHEMERAL);
             }
         }
         for (i, mount) in container.volume_mounts.given().iter().enumerate() {
-            let at = at.child("volumeMounts");
+            let path = path.child("volumeMounts");
             if !mount.sub_path.given().is_empty() {
-                errors.forbidden(at.index(i).child("subPath"), MORE_FIELDS_FORBIDDEN);
+                errors.forbidden(path.index(i).child("subPath"), FORBIDDEN_FOR_EPHEMERAL);
             }
             if !mount.sub_path_expr.given().is_empty() {
-                errors.forbidden(at.index(i).child("subPathExpr"), MORE_FIELDS_FORBIDDEN);
+                errors.forbidden(path.index(i).child("subPathExpr"), FORBIDDEN_FOR_EPHEMERAL);
             }
         }
     }
 }
 
-/// The two types differ by one field, which is dropped here.
-fn as_container(container: &EphemeralContainer) -> Container {
-    let value = serde_json::to_value(container).unwrap_or(Value::Null);
-    kontiki_apimachinery::json::typed(Some(&value))
-}
-
-fn common(errors: &mut Errors, at: &Path<'_>, container: &Container, around: &Surroundings<'_>) {
+fn validate_container(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    container: &Container,
+    pod_context: &PodContext<'_>,
+) {
     if container.name.is_empty() {
-        errors.required(at.child("name"), "");
+        errors.required(path.child("name"), "");
     } else {
         let messages = names::dns1123_label(&container.name);
-        errors.invalid_each(at.child("name"), &container.name, messages);
+        errors.invalid_each(path.child("name"), &container.name, messages);
     }
     if container.image.given().is_empty() {
-        errors.required(at.child("image"), "");
+        errors.required(path.child("image"), "");
     }
     errors.one_of(
-        at.child("terminationMessagePolicy"),
+        path.child("terminationMessagePolicy"),
         container.termination_message_policy.given(),
         &["File", "FallbackToLogsOnError"],
     );
-    ports(errors, &at.child("ports"), container.ports.given());
-    env::validate(errors, at, container, &around.volumes);
-    mounts::validate(errors, at, container, &around.volumes);
+    validate_ports(errors, &path.child("ports"), container.ports.given());
+    env::validate(errors, path, container, &pod_context.volumes);
+    mounts::validate(errors, path, container, &pod_context.volumes);
     errors.one_of(
-        at.child("imagePullPolicy"),
+        path.child("imagePullPolicy"),
         container.image_pull_policy.given(),
         &["Always", "IfNotPresent", "Never"],
     );
     if let Some(requirements) = &container.resources {
-        resources::validate(errors, &at.child("resources"), requirements, &around.claims);
+        resources::validate(
+            errors,
+            &path.child("resources"),
+            requirements,
+            &pod_context.claims,
+        );
     }
     let policies = container.resize_policy.given();
-    resize_policy(errors, &at.child("resizePolicy"), policies, around.spec);
+    validate_resize_policy(
+        errors,
+        &path.child("resizePolicy"),
+        policies,
+        pod_context.spec,
+    );
     if let Some(context) = &container.security_context {
-        let at = at.child("securityContext");
-        security::container(errors, &at, context, around.host_users());
+        let path = path.child("securityContext");
+        security::validate_container(errors, &path, context, pod_context.host_users());
     }
 }
 
-/// Pods refuse blanks around an image; templates have always taken them.
-pub fn image_padding(errors: &mut Errors, at: &Path<'_>, image: &str) {
+/// Rejects whitespace around an image name. As upstream, this applies to pods but not to templates.
+pub fn validate_image_whitespace(errors: &mut Errors, path: &Path<'_>, image: &str) {
     if image.trim().len() != image.len() {
         errors.invalid(
-            at.child("image"),
+            path.child("image"),
             image,
             "must not have leading or trailing whitespace",
         );
     }
 }
 
-fn ports(errors: &mut Errors, at: &Path<'_>, ports: &[ContainerPort]) {
+fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[ContainerPort]) {
     let mut seen = BTreeSet::new();
     for (i, port) in ports.iter().enumerate() {
-        let at = at.index(i);
+        let path = path.index(i);
         let name = port.name.given();
         if !name.is_empty() {
             let messages = names::port_name(name);
             if messages.is_empty() && !seen.insert(name) {
-                errors.duplicate(at.child("name"), name);
+                errors.duplicate(path.child("name"), name);
             }
-            errors.invalid_each(at.child("name"), name, messages);
+            errors.invalid_each(path.child("name"), name, messages);
         }
         if port.container_port == 0 {
-            errors.required(at.child("containerPort"), "");
+            errors.required(path.child("containerPort"), "");
         } else {
-            port_number(errors, at.child("containerPort"), port.container_port);
+            validate_port_number(errors, path.child("containerPort"), port.container_port);
         }
         if let Some(host_port) = port.host_port.filter(|port| *port != 0) {
-            port_number(errors, at.child("hostPort"), host_port);
+            validate_port_number(errors, path.child("hostPort"), host_port);
         }
         let protocol = port.protocol.given();
-        errors.one_of(at.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
+        errors.one_of(path.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
     }
 }
 
-fn port_number(errors: &mut Errors, at: Path<'_>, port: i32) {
+fn validate_port_number(errors: &mut Errors, path: Path<'_>, port: i32) {
     for message in names::port_number(port) {
-        errors.invalid(at, port, message);
+        errors.invalid(path, port, message);
     }
 }
 
-fn host_port_conflicts<'a>(
+fn validate_host_port_conflicts<'a>(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     containers: impl Iterator<Item = (usize, &'a Container)>,
 ) {
     let mut seen = BTreeSet::new();
@@ -291,9 +308,9 @@ fn host_port_conflicts<'a>(
                 port.host_ip.given()
             );
             if seen.contains(&key) {
-                let at = at.index(i);
-                let at = at.child("ports");
-                errors.duplicate(at.index(j).child("hostPort"), key);
+                let path = path.index(i);
+                let path = path.child("ports");
+                errors.duplicate(path.index(j).child("hostPort"), key);
             } else {
                 seen.insert(key);
             }
@@ -301,26 +318,26 @@ fn host_port_conflicts<'a>(
     }
 }
 
-fn resize_policy(
+fn validate_resize_policy(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     policies: &[ContainerResizePolicy],
     spec: &PodSpec,
 ) {
     let mut seen = BTreeSet::new();
     for (i, policy) in policies.iter().enumerate() {
         if !seen.insert(policy.resource_name.as_str()) {
-            errors.duplicate(at.index(i), policy.resource_name.as_str());
+            errors.duplicate(path.index(i), policy.resource_name.as_str());
         }
-        errors.one_of(*at, &policy.resource_name, &["cpu", "memory"]);
+        errors.one_of(*path, &policy.resource_name, &["cpu", "memory"]);
         errors.one_of(
-            *at,
+            *path,
             &policy.restart_policy,
             &["NotRequired", "RestartContainer"],
         );
         if spec.restart_policy.given() == "Never" && policy.restart_policy != "NotRequired" {
             let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
-            errors.invalid(*at, policy.restart_policy.as_str(), detail);
+            errors.invalid(*path, policy.restart_policy.as_str(), detail);
         }
     }
 }

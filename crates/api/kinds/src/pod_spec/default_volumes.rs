@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 /// File mode 0644, upstream's default for projected files.
 const DEFAULT_MODE: i64 = 0o644;
 
-/// Fills in the defaults of one volume.
-pub fn volume(volume: &mut Fields) {
+pub fn default_volume(volume: &mut Fields) {
     if volume
         .iter()
         .all(|(key, value)| key == "name" || value.is_null())
@@ -21,10 +20,10 @@ pub fn volume(volume: &mut Fields) {
         }
     }
     if let Some(downward) = child(volume, "downwardAPI") {
-        each(downward, "items").for_each(downward_item);
+        each(downward, "items").for_each(default_downward_item);
     }
     if let Some(projected) = child(volume, "projected") {
-        each(projected, "sources").for_each(projection);
+        each(projected, "sources").for_each(default_projection);
     }
     if let Some(host_path) = child(volume, "hostPath") {
         or_pointer(host_path, "type", "");
@@ -42,28 +41,28 @@ pub fn volume(volume: &mut Fields) {
     if let Some(ephemeral) = child(volume, "ephemeral")
         && let Some(template) = child(ephemeral, "volumeClaimTemplate")
     {
-        // Go clients write it back, whether anything is in it or not.
+        // Go clients always serialize `metadata`, even when it is empty.
         ensure(template, "metadata");
         if let Some(spec) = child(template, "spec") {
             or_pointer(spec, "volumeMode", "Filesystem");
         }
     }
-    network_storage(volume);
+    default_network_storage(volume);
 }
 
-fn projection(source: &mut Fields) {
+fn default_projection(source: &mut Fields) {
     if let Some(token) = child(source, "serviceAccountToken") {
         or_pointer(token, "expirationSeconds", 3600);
     }
     if let Some(downward) = child(source, "downwardAPI") {
-        each(downward, "items").for_each(downward_item);
+        each(downward, "items").for_each(default_downward_item);
     }
     if let Some(certificate) = child(source, "podCertificate") {
         or_pointer(certificate, "maxExpirationSeconds", 86_400);
     }
 }
 
-fn downward_item(item: &mut Fields) {
+fn default_downward_item(item: &mut Fields) {
     if let Some(reference) = child(item, "fieldRef") {
         or(reference, "apiVersion", "v1");
     }
@@ -72,8 +71,8 @@ fn downward_item(item: &mut Fields) {
     }
 }
 
-/// Fills in the defaults of sources beyond the node, of a pod's volume or a persistent one.
-pub fn network_storage(volume: &mut Fields) {
+/// Sets the defaults of network storage sources, in a pod's volume or a PersistentVolume.
+pub fn default_network_storage(volume: &mut Fields) {
     if let Some(iscsi) = child(volume, "iscsi") {
         or(iscsi, "iscsiInterface", "default");
     }
@@ -101,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_get_modes_and_types() {
-        for (given, expected) in [
+    fn sources_get_default_modes_and_types() {
+        for (input, expected) in [
             (json!({"name": "v"}), json!({"name": "v", "emptyDir": {}})),
             (
                 json!({"name": "v", "secret": {"secretName": "s"}}),
@@ -119,8 +118,8 @@ mod tests {
                 ]}}),
             ),
         ] {
-            let mut value = given;
-            volume(into_object(&mut value));
+            let mut value = input;
+            default_volume(into_object(&mut value));
             assert_eq!(value, expected);
         }
     }

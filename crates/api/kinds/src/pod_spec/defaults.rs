@@ -1,6 +1,6 @@
 //! Defaults of a pod spec, both in pods and in templates (upstream `pkg/apis/core/v1/defaults.go`).
 //!
-//! What upstream fills in for pods alone is in `kinds/pod/defaults.rs`, volumes are in `default_volumes.rs`.
+//! Defaults that only Pods get are in `core::pod::strategy`, and those of volumes are in `default_volumes`.
 
 use kontiki_apimachinery::json::{
     Fields, child, each, ensure, into_object, or, or_pointer, or_zero, unset,
@@ -10,10 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::default_volumes;
 
-/// The lists of containers of a pod spec.
 pub const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// Fills in the defaults of a pod spec.
 pub fn pod_spec(spec: &mut Fields) {
     or(spec, "dnsPolicy", "ClusterFirst");
     or(spec, "restartPolicy", "Always");
@@ -22,31 +20,30 @@ pub fn pod_spec(spec: &mut Fields) {
     or_pointer(spec, "terminationGracePeriodSeconds", 30);
     mirror_service_account(spec);
     for volume in each(spec, "volumes") {
-        default_volumes::volume(volume);
+        default_volumes::default_volume(volume);
     }
     for list in CONTAINER_LISTS {
-        each(spec, list).for_each(container);
+        each(spec, list).for_each(default_container);
     }
-    // Upstream takes one without a name. Go leaves an empty name out when it writes back what it has read, and a pod's may not
-    // change.
+    // Upstream accepts an entry without a name. Go clients omit an empty name when they write a pod back, which must not count as
+    // a change of the immutable spec.
     for secret in each(spec, "imagePullSecrets") {
         or_pointer(secret, "name", "");
     }
 }
 
-/// Fills in the defaults of a pod template.
 pub fn template(template: &mut Fields) {
     ensure(template, "metadata");
     pod_spec(ensure(template, "spec"));
 }
 
-/// Fills in the defaults of the template at `key` of a workload's spec.
-pub fn template_of(object: &mut Value) {
+/// Sets the defaults of a workload's `spec.template`.
+pub fn workload_template(object: &mut Value) {
     let spec = ensure(into_object(object), "spec");
     template(ensure(spec, "template"));
 }
 
-/// `serviceAccount` is the old name of `serviceAccountName`; both are served, the new one wins.
+/// Syncs the deprecated `serviceAccount` with `serviceAccountName`, which takes precedence.
 fn mirror_service_account(spec: &mut Fields) {
     let old = spec.get("serviceAccount").cloned().unwrap_or_default();
     if unset(spec, "serviceAccountName") && old.as_str().is_some_and(|old| !old.is_empty()) {
@@ -58,7 +55,7 @@ fn mirror_service_account(spec: &mut Fields) {
     };
 }
 
-fn container(container: &mut Fields) {
+fn default_container(container: &mut Fields) {
     if unset(container, "imagePullPolicy") {
         let image = container
             .get("image")
@@ -74,23 +71,23 @@ fn container(container: &mut Fields) {
         or(port, "protocol", "TCP");
     }
     for variable in each(container, "env") {
-        env(variable);
+        default_env(variable);
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(found) = child(container, name) {
-            probe(found);
+        if let Some(value) = child(container, name) {
+            default_probe(value);
         }
     }
     if let Some(lifecycle) = child(container, "lifecycle") {
         for name in ["postStart", "preStop"] {
             if let Some(handler) = child(lifecycle, name) {
-                http_get(handler);
+                default_http_get(handler);
             }
         }
     }
 }
 
-fn env(variable: &mut Fields) {
+fn default_env(variable: &mut Fields) {
     let Some(source) = child(variable, "valueFrom") else {
         return;
     };
@@ -105,25 +102,25 @@ fn env(variable: &mut Fields) {
     }
 }
 
-fn probe(probe: &mut Fields) {
+fn default_probe(probe: &mut Fields) {
     or_zero(probe, "timeoutSeconds", 1);
     or_zero(probe, "periodSeconds", 10);
     or_zero(probe, "successThreshold", 1);
     or_zero(probe, "failureThreshold", 3);
-    http_get(probe);
+    default_http_get(probe);
     if let Some(grpc) = child(probe, "grpc") {
         or_pointer(grpc, "service", "");
     }
 }
 
-fn http_get(handler: &mut Fields) {
+fn default_http_get(handler: &mut Fields) {
     if let Some(action) = child(handler, "httpGet") {
         or(action, "path", "/");
         or(action, "scheme", "HTTP");
     }
 }
 
-/// Requests of a container default to its limits; for pods only, so that templates keep what users wrote.
+/// Defaults a container's requests to its limits. Only applied to pods, so that templates keep what users wrote.
 pub fn requests_from_limits(container: &mut Fields) {
     let Some(resources) = child(container, "resources") else {
         return;
@@ -148,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_minimal_spec_is_filled_in_as_upstream_does() {
+    fn minimal_spec_gets_upstreams_defaults() {
         let mut spec = json!({
             "serviceAccount": "robot",
             "containers": [{

@@ -22,7 +22,7 @@ const ENV_FIELDS: &[&str] = &[
     "status.podIPs",
 ];
 
-/// Fields that a volume of the downward API may show.
+/// The pod fields that a downward API volume may expose.
 pub const VOLUME_FIELDS: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
@@ -40,161 +40,176 @@ const RESOURCES: &[&str] = &[
     "requests.memory",
 ];
 
-/// Checks `env` and `envFrom`.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, container: &Container, volumes: &Volumes<'_>) {
-    let env_at = at.child("env");
+pub fn validate(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    container: &Container,
+    volumes: &Volumes<'_>,
+) {
+    let env_path = path.child("env");
     for (i, variable) in container.env.given().iter().enumerate() {
-        let at = env_at.index(i);
+        let path = env_path.index(i);
         if variable.name.is_empty() {
-            errors.required(at.child("name"), "");
+            errors.required(path.child("name"), "");
         } else {
             errors.invalid_each(
-                at.child("name"),
+                path.child("name"),
                 &variable.name,
                 names::env_var(&variable.name),
             );
         }
-        value_from(errors, &at.child("valueFrom"), variable, volumes);
+        validate_value_from(errors, &path.child("valueFrom"), variable, volumes);
     }
-    let from_at = at.child("envFrom");
+    let from_path = path.child("envFrom");
     for (i, source) in container.env_from.given().iter().enumerate() {
-        env_from(errors, &from_at, i, source);
+        validate_env_from(errors, &from_path, i, source);
     }
 }
 
-fn value_from(errors: &mut Errors, at: &Path<'_>, variable: &EnvVar, volumes: &Volumes<'_>) {
+fn validate_value_from(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    variable: &EnvVar,
+    volumes: &Volumes<'_>,
+) {
     let Some(source) = &variable.value_from else {
         return;
     };
-    let mut n_sources = 0;
+    let mut source_count = 0;
     if let Some(reference) = &source.field_ref {
-        n_sources += 1;
-        field_selector(errors, &at.child("fieldRef"), reference, ENV_FIELDS);
+        source_count += 1;
+        validate_field_selector(errors, &path.child("fieldRef"), reference, ENV_FIELDS);
     }
     if let Some(reference) = &source.resource_field_ref {
-        n_sources += 1;
-        resource_selector(errors, &at.child("resourceFieldRef"), reference, false);
+        source_count += 1;
+        validate_resource_selector(errors, &path.child("resourceFieldRef"), reference, false);
     }
     if let Some(reference) = &source.config_map_key_ref {
-        n_sources += 1;
-        key_selector(
+        source_count += 1;
+        validate_key_selector(
             errors,
-            &at.child("configMapKeyRef"),
+            &path.child("configMapKeyRef"),
             &reference.name,
             &reference.key,
         );
     }
     if let Some(reference) = &source.secret_key_ref {
-        n_sources += 1;
-        key_selector(
+        source_count += 1;
+        validate_key_selector(
             errors,
-            &at.child("secretKeyRef"),
+            &path.child("secretKeyRef"),
             &reference.name,
             &reference.key,
         );
     }
     if let Some(reference) = &source.file_key_ref {
-        n_sources += 1;
-        file_selector(errors, &at.child("fileKeyRef"), reference, volumes);
+        source_count += 1;
+        validate_file_selector(errors, &path.child("fileKeyRef"), reference, volumes);
     }
-    let detail = if n_sources == 0 {
+    let detail = if source_count == 0 {
         "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or \
          `fileKeyRef`"
     } else if !variable.value.given().is_empty() {
         "may not be specified when `value` is not empty"
-    } else if n_sources > 1 {
+    } else if source_count > 1 {
         "may not have more than one field specified at a time"
     } else {
         return;
     };
-    errors.invalid(*at, "", detail);
+    errors.invalid(*path, "", detail);
 }
 
-fn key_selector(errors: &mut Errors, at: &Path<'_>, name: &str, key: &str) {
-    errors.invalid_each(at.child("name"), name, names::dns1123_subdomain(name));
+fn validate_key_selector(errors: &mut Errors, path: &Path<'_>, name: &str, key: &str) {
+    errors.invalid_each(path.child("name"), name, names::dns1123_subdomain(name));
     if key.is_empty() {
-        errors.required(at.child("key"), "");
+        errors.required(path.child("key"), "");
     } else {
-        errors.invalid_each(at.child("key"), key, names::config_key(key));
+        errors.invalid_each(path.child("key"), key, names::config_key(key));
     }
 }
 
-fn file_selector(
+fn validate_file_selector(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     reference: &FileKeySelector,
     volumes: &Volumes<'_>,
 ) {
     if reference.key.is_empty() {
-        errors.required(at.child("key"), "");
+        errors.required(path.child("key"), "");
     }
     if reference.path.is_empty() {
-        errors.required(at.child("path"), "");
+        errors.required(path.child("path"), "");
     } else {
-        names::local_nonreserved_path(errors, at.child("path"), &reference.path);
+        names::local_nonreserved_path(errors, path.child("path"), &reference.path);
     }
     let name = reference.volume_name.as_str();
-    let name_at = at.child("volumeName");
+    let name_path = path.child("volumeName");
     match volumes.get(name) {
-        _ if name.is_empty() => errors.required(name_at, ""),
-        None => errors.not_found(name_at, name),
+        _ if name.is_empty() => errors.required(name_path, ""),
+        None => errors.not_found(name_path, name),
         Some(volume) if volume.empty_dir.is_none() => {
-            errors.invalid(name_at, name, "referenced volume must be of type emptyDir");
+            errors.invalid(
+                name_path,
+                name,
+                "referenced volume must be of type emptyDir",
+            );
         }
         Some(_) => {}
     }
 }
 
-/// Checks a reference to a field of the pod.
-pub fn field_selector(
+pub fn validate_field_selector(
     errors: &mut Errors,
-    at: &Path<'_>,
+    field_path: &Path<'_>,
     reference: &ObjectFieldSelector,
     supported: &[&str],
 ) {
     if reference.api_version.given().is_empty() {
-        return errors.required(at.child("apiVersion"), "");
+        return errors.required(field_path.child("apiVersion"), "");
     }
     let path = reference.field_path.as_str();
     if path.is_empty() {
-        return errors.required(at.child("fieldPath"), "");
+        return errors.required(field_path.child("fieldPath"), "");
     }
     if reference.api_version.given() != "v1" {
         let detail = format!(
             "error converting fieldPath: unsupported pod version: {}",
             reference.api_version.given()
         );
-        return errors.invalid(at.child("fieldPath"), path, detail);
+        return errors.invalid(field_path.child("fieldPath"), path, detail);
     }
     if let Some((path, subscript)) = path.strip_suffix("']").and_then(|p| p.split_once("['")) {
         match path {
             "metadata.annotations" => {
                 let lower = subscript.to_lowercase();
-                errors.invalid_each(*at, &lower, names::qualified_name(&lower));
+                errors.invalid_each(*field_path, &lower, names::qualified_name(&lower));
             }
             "metadata.labels" => {
-                errors.invalid_each(*at, subscript, names::qualified_name(subscript));
+                errors.invalid_each(*field_path, subscript, names::qualified_name(subscript));
             }
             _ => {
                 let detail = "error converting fieldPath: field label does not support subscript";
-                errors.invalid(at.child("fieldPath"), reference.field_path.as_str(), detail);
+                errors.invalid(
+                    field_path.child("fieldPath"),
+                    reference.field_path.as_str(),
+                    detail,
+                );
             }
         }
         return;
     }
     if !ENV_FIELDS.contains(&path) && !VOLUME_FIELDS.contains(&path) {
         let detail = format!("error converting fieldPath: field label not supported: {path}");
-        return errors.invalid(at.child("fieldPath"), path, detail);
+        return errors.invalid(field_path.child("fieldPath"), path, detail);
     }
     if !supported.contains(&path) {
-        errors.not_supported(at.child("fieldPath"), path, supported);
+        errors.not_supported(field_path.child("fieldPath"), path, supported);
     }
 }
 
-/// Checks a reference to a container's resources.
-pub fn resource_selector(
+pub fn validate_resource_selector(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     reference: &ResourceFieldSelector,
     in_volume: bool,
 ) {
@@ -202,18 +217,18 @@ pub fn resource_selector(
     let hugepages =
         resource.starts_with("requests.hugepages-") || resource.starts_with("limits.hugepages-");
     if in_volume && reference.container_name.given().is_empty() {
-        errors.required(at.child("containerName"), "");
+        errors.required(path.child("containerName"), "");
     } else if resource.is_empty() {
-        errors.required(at.child("resource"), "");
+        errors.required(path.child("resource"), "");
     } else if !RESOURCES.contains(&resource) && !hugepages {
-        errors.not_supported(at.child("resource"), resource, RESOURCES);
+        errors.not_supported(path.child("resource"), resource, RESOURCES);
     }
     if let Some(Quantity(divisor)) = &reference.divisor {
-        validate_divisor(errors, at, resource, divisor);
+        validate_divisor(errors, path, resource, divisor);
     }
 }
 
-fn validate_divisor(errors: &mut Errors, at: &Path<'_>, resource: &str, divisor: &str) {
+fn validate_divisor(errors: &mut Errors, path: &Path<'_>, resource: &str, divisor: &str) {
     const SIZES: &[&str] = &[
         "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
     ];
@@ -236,17 +251,22 @@ fn validate_divisor(errors: &mut Errors, at: &Path<'_>, resource: &str, divisor:
             supported.join(", ")
         };
         let detail = format!("only divisor's values {list} are supported with the {name} resource");
-        errors.invalid(at.child("divisor"), Value::from(resource), detail);
+        errors.invalid(path.child("divisor"), Value::from(resource), detail);
     }
 }
 
-fn env_from(errors: &mut Errors, list_at: &Path<'_>, index: usize, source: &EnvFromSource) {
-    let at = list_at.index(index);
+fn validate_env_from(
+    errors: &mut Errors,
+    list_path: &Path<'_>,
+    index: usize,
+    source: &EnvFromSource,
+) {
+    let path = list_path.index(index);
     let prefix = source.prefix.given();
     if !prefix.is_empty() {
-        errors.invalid_each(at.child("prefix"), prefix, names::env_var(prefix));
+        errors.invalid_each(path.child("prefix"), prefix, names::env_var(prefix));
     }
-    let mut n_sources = 0;
+    let mut source_count = 0;
     let config_map = source
         .config_map_ref
         .as_ref()
@@ -254,24 +274,24 @@ fn env_from(errors: &mut Errors, list_at: &Path<'_>, index: usize, source: &EnvF
     let secret = source.secret_ref.as_ref().map(|reference| &reference.name);
     for (field, name) in [("configMapRef", config_map), ("secretRef", secret)] {
         let Some(name) = name else { continue };
-        n_sources += 1;
-        let at = at.child(field);
+        source_count += 1;
+        let path = path.child(field);
         if name.is_empty() {
-            errors.required(at.child("name"), "");
+            errors.required(path.child("name"), "");
         } else {
-            errors.invalid_each(at.child("name"), name, names::dns1123_subdomain(name));
+            errors.invalid_each(path.child("name"), name, names::dns1123_subdomain(name));
         }
     }
-    // Upstream names the list here, not the item.
-    if n_sources == 0 {
+    // Upstream reports these errors on the list, not on the item.
+    if source_count == 0 {
         errors.invalid(
-            *list_at,
+            *list_path,
             "",
             "must specify one of: `configMapRef` or `secretRef`",
         );
-    } else if n_sources > 1 {
+    } else if source_count > 1 {
         errors.invalid(
-            *list_at,
+            *list_path,
             "",
             "may not have more than one field specified at a time",
         );

@@ -1,8 +1,8 @@
 //! Validation of probes and lifecycle handlers.
 
 use k8s_openapi::api::core::v1::{
-    ExecAction, GRPCAction, HTTPGetAction, Lifecycle, LifecycleHandler, Probe, SleepAction,
-    TCPSocketAction,
+    Container, ExecAction, GRPCAction, HTTPGetAction, Lifecycle, LifecycleHandler, Probe,
+    SleepAction, TCPSocketAction,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
@@ -17,42 +17,41 @@ struct Handler<'a> {
     sleep: Option<&'a SleepAction>,
 }
 
-/// Checks the three probes and the lifecycle of a container that may have them.
-pub fn container_handlers(
+pub fn validate_container_handlers(
     errors: &mut Errors,
-    at: &Path<'_>,
-    container: &k8s_openapi::api::core::v1::Container,
+    path: &Path<'_>,
+    container: &Container,
     grace_seconds: Option<i64>,
 ) {
     if let Some(lifecycle) = &container.lifecycle {
-        validate_lifecycle(errors, &at.child("lifecycle"), lifecycle, grace_seconds);
+        validate_lifecycle(errors, &path.child("lifecycle"), lifecycle, grace_seconds);
     }
     if let Some(probe) = &container.liveness_probe {
-        validate_probe(errors, &at.child("livenessProbe"), probe);
-        success_must_be_one(errors, &at.child("livenessProbe"), probe);
+        validate_probe(errors, &path.child("livenessProbe"), probe);
+        validate_success_threshold(errors, &path.child("livenessProbe"), probe);
     }
     if let Some(probe) = &container.readiness_probe {
-        let at = at.child("readinessProbe");
-        validate_probe(errors, &at, probe);
+        let path = path.child("readinessProbe");
+        validate_probe(errors, &path, probe);
         if let Some(seconds) = probe.termination_grace_period_seconds {
-            let at = at.child("terminationGracePeriodSeconds");
-            errors.invalid(at, seconds, "must not be set for readinessProbes");
+            let path = path.child("terminationGracePeriodSeconds");
+            errors.invalid(path, seconds, "must not be set for readinessProbes");
         }
     }
     if let Some(probe) = &container.startup_probe {
-        validate_probe(errors, &at.child("startupProbe"), probe);
-        success_must_be_one(errors, &at.child("startupProbe"), probe);
+        validate_probe(errors, &path.child("startupProbe"), probe);
+        validate_success_threshold(errors, &path.child("startupProbe"), probe);
     }
 }
 
-fn success_must_be_one(errors: &mut Errors, at: &Path<'_>, probe: &Probe) {
+fn validate_success_threshold(errors: &mut Errors, path: &Path<'_>, probe: &Probe) {
     let threshold = probe.success_threshold.unwrap_or_default();
     if threshold != 1 {
-        errors.invalid(at.child("successThreshold"), threshold, "must be 1");
+        errors.invalid(path.child("successThreshold"), threshold, "must be 1");
     }
 }
 
-fn validate_probe(errors: &mut Errors, at: &Path<'_>, probe: &Probe) {
+fn validate_probe(errors: &mut Errors, path: &Path<'_>, probe: &Probe) {
     let handler = Handler {
         exec: probe.exec.as_ref(),
         http_get: probe.http_get.as_ref(),
@@ -60,7 +59,7 @@ fn validate_probe(errors: &mut Errors, at: &Path<'_>, probe: &Probe) {
         grpc: probe.grpc.as_ref(),
         sleep: None,
     };
-    validate_handler(errors, at, &handler, None);
+    validate_handler(errors, path, &handler, None);
     for (name, value) in [
         ("initialDelaySeconds", probe.initial_delay_seconds),
         ("timeoutSeconds", probe.timeout_seconds),
@@ -68,19 +67,19 @@ fn validate_probe(errors: &mut Errors, at: &Path<'_>, probe: &Probe) {
         ("successThreshold", probe.success_threshold),
         ("failureThreshold", probe.failure_threshold),
     ] {
-        errors.nonnegative_if(at.child(name), value);
+        errors.nonnegative_if(path.child(name), value);
     }
     if let Some(seconds) = probe.termination_grace_period_seconds
         && seconds <= 0
     {
-        let at = at.child("terminationGracePeriodSeconds");
-        errors.invalid(at, seconds, "must be greater than 0");
+        let path = path.child("terminationGracePeriodSeconds");
+        errors.invalid(path, seconds, "must be greater than 0");
     }
 }
 
 fn validate_lifecycle(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     lifecycle: &Lifecycle,
     grace_seconds: Option<i64>,
 ) {
@@ -90,7 +89,7 @@ fn validate_lifecycle(
     ] {
         if let Some(handler) = handler {
             let handler = from_lifecycle(handler);
-            validate_handler(errors, &at.child(name), &handler, grace_seconds);
+            validate_handler(errors, &path.child(name), &handler, grace_seconds);
         }
     }
 }
@@ -107,82 +106,82 @@ fn from_lifecycle(handler: &LifecycleHandler) -> Handler<'_> {
 
 fn validate_handler(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     handler: &Handler<'_>,
     grace_seconds: Option<i64>,
 ) {
-    let mut n_handlers = 0;
-    // True for the first handler; any further one is refused by name.
-    let mut first = |errors: &mut Errors, name: &str| {
-        n_handlers += 1;
-        if n_handlers > 1 {
-            errors.forbidden(at.child(name), "may not specify more than 1 handler type");
+    let mut handler_count = 0;
+    // Returns true for the first handler type and rejects any further one.
+    let mut is_first = |errors: &mut Errors, name: &str| {
+        handler_count += 1;
+        if handler_count > 1 {
+            errors.forbidden(path.child(name), "may not specify more than 1 handler type");
         }
-        n_handlers == 1
+        handler_count == 1
     };
     if let Some(exec) = handler.exec
-        && first(errors, "exec")
+        && is_first(errors, "exec")
         && exec.command.given().is_empty()
     {
-        errors.required(at.child("exec.command"), "");
+        errors.required(path.child("exec.command"), "");
     }
     if let Some(action) = handler.http_get
-        && first(errors, "httpGet")
+        && is_first(errors, "httpGet")
     {
-        validate_http_get(errors, &at.child("httpGet"), action);
+        validate_http_get(errors, &path.child("httpGet"), action);
     }
     if let Some(action) = handler.tcp_socket
-        && first(errors, "tcpSocket")
+        && is_first(errors, "tcpSocket")
     {
-        port(errors, at.child("tcpSocket.port"), &action.port);
+        validate_port(errors, path.child("tcpSocket.port"), &action.port);
     }
     if let Some(action) = handler.grpc
-        && first(errors, "grpc")
+        && is_first(errors, "grpc")
     {
-        port(
+        validate_port(
             errors,
-            at.child("grpc.port"),
+            path.child("grpc.port"),
             &IntOrString::Int(action.port),
         );
     }
     if let Some(sleep) = handler.sleep
-        && first(errors, "sleep")
+        && is_first(errors, "sleep")
         && let Some(grace) = grace_seconds
         && !(0..=grace).contains(&sleep.seconds)
     {
         let detail =
             format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
-        errors.invalid(at.child("sleep"), sleep.seconds, detail);
+        errors.invalid(path.child("sleep"), sleep.seconds, detail);
     }
-    if n_handlers == 0 {
-        errors.required(*at, "must specify a handler type");
+    if handler_count == 0 {
+        errors.required(*path, "must specify a handler type");
     }
 }
 
-fn validate_http_get(errors: &mut Errors, at: &Path<'_>, action: &HTTPGetAction) {
+fn validate_http_get(errors: &mut Errors, path: &Path<'_>, action: &HTTPGetAction) {
     if action.path.given().is_empty() {
-        errors.required(at.child("path"), "");
+        errors.required(path.child("path"), "");
     }
-    port(errors, at.child("port"), &action.port);
+    validate_port(errors, path.child("port"), &action.port);
     errors.one_of_if(
-        at.child("scheme"),
+        path.child("scheme"),
         Some(action.scheme.given()),
         &["HTTP", "HTTPS"],
     );
     for header in action.http_headers.given() {
         let messages = names::http_header(&header.name);
-        errors.invalid_each(at.child("httpHeaders"), &header.name, messages);
+        errors.invalid_each(path.child("httpHeaders"), &header.name, messages);
     }
 }
 
-/// A port's number or name.
-pub fn port(errors: &mut Errors, at: Path<'_>, port: &IntOrString) {
+/// Validates a port number or name.
+pub fn validate_port(errors: &mut Errors, path: Path<'_>, port: &IntOrString) {
     match port {
         IntOrString::Int(number) => {
             for message in names::port_number(*number) {
-                errors.invalid(at, *number, message);
+                errors.invalid(path, *number, message);
             }
         }
-        IntOrString::String(name) => errors.invalid_each(at, name, names::port_name(name)),
+        IntOrString::String(name) => errors.invalid_each(path, name, names::port_name(name)),
     }
 }

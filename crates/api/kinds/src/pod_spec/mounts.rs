@@ -8,20 +8,32 @@ use kontiki_apimachinery::names;
 
 use super::volumes::Volumes;
 
-/// Checks `volumeMounts` and `volumeDevices`.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, container: &Container, volumes: &Volumes<'_>) {
-    volume_mounts(errors, &at.child("volumeMounts"), container, volumes);
-    volume_devices(errors, &at.child("volumeDevices"), container, volumes);
+pub fn validate(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    container: &Container,
+    volumes: &Volumes<'_>,
+) {
+    validate_volume_mounts(errors, &path.child("volumeMounts"), container, volumes);
+    validate_volume_devices(errors, &path.child("volumeDevices"), container, volumes);
 }
 
-fn volume_mounts(errors: &mut Errors, at: &Path<'_>, container: &Container, volumes: &Volumes<'_>) {
-    // Both lists may have as many items as a request has room for.
+fn validate_volume_mounts(
+    errors: &mut Errors,
+    field_path: &Path<'_>,
+    container: &Container,
+    volumes: &Volumes<'_>,
+) {
+    // Sets avoid quadratic time: only the request size bounds the two lists.
     let devices = container.volume_devices.given();
-    let device_names: BTreeSet<&str> = devices.iter().map(|it| it.name.as_str()).collect();
-    let device_paths: BTreeSet<&str> = devices.iter().map(|it| it.device_path.as_str()).collect();
+    let device_names: BTreeSet<&str> = devices.iter().map(|entry| entry.name.as_str()).collect();
+    let device_paths: BTreeSet<&str> = devices
+        .iter()
+        .map(|entry| entry.device_path.as_str())
+        .collect();
     let mut paths = BTreeSet::new();
     for (i, mount) in container.volume_mounts.given().iter().enumerate() {
-        let item = at.index(i);
+        let item = field_path.index(i);
         let (name, path) = (mount.name.as_str(), mount.mount_path.as_str());
         if name.is_empty() {
             errors.required(item.child("name"), "");
@@ -46,19 +58,24 @@ fn volume_mounts(errors: &mut Errors, at: &Path<'_>, container: &Container, volu
             let detail = "must not already exist as a path in volumeDevices";
             errors.invalid(item.child("mountPath"), path, detail);
         }
-        sub_paths(errors, at, &item, mount);
+        validate_sub_paths(errors, field_path, &item, mount);
         if let Some(propagation) = mount.mount_propagation.as_deref() {
-            let at = at.child("mountPropagation");
-            mount_propagation(errors, at, propagation, container);
+            let field_path = field_path.child("mountPropagation");
+            validate_mount_propagation(errors, field_path, propagation, container);
         }
         if let Some(mode) = mount.recursive_read_only.as_deref() {
-            recursive_read_only(errors, at.child("recursiveReadOnly"), mode, mount);
+            validate_recursive_read_only(
+                errors,
+                field_path.child("recursiveReadOnly"),
+                mode,
+                mount,
+            );
         }
     }
 }
 
-/// Upstream reports paths below the list, not the item, for these two rules.
-fn sub_paths(errors: &mut Errors, list: &Path<'_>, item: &Path<'_>, mount: &VolumeMount) {
+/// Upstream reports an invalid sub-path on the list, not on the item.
+fn validate_sub_paths(errors: &mut Errors, list: &Path<'_>, item: &Path<'_>, mount: &VolumeMount) {
     let (path, expression) = (mount.sub_path.given(), mount.sub_path_expr.given());
     if !path.is_empty() {
         names::local_descending_path(errors, list.child("subPath"), path);
@@ -72,9 +89,14 @@ fn sub_paths(errors: &mut Errors, list: &Path<'_>, item: &Path<'_>, mount: &Volu
     }
 }
 
-fn mount_propagation(errors: &mut Errors, at: Path<'_>, mode: &str, container: &Container) {
+fn validate_mount_propagation(
+    errors: &mut Errors,
+    path: Path<'_>,
+    mode: &str,
+    container: &Container,
+) {
     errors.one_of_if(
-        at,
+        path,
         Some(mode),
         &["Bidirectional", "HostToContainer", "None"],
     );
@@ -84,31 +106,36 @@ fn mount_propagation(errors: &mut Errors, at: Path<'_>, mode: &str, container: &
         .unwrap_or_default();
     if mode == "Bidirectional" && !privileged {
         let detail = "Bidirectional mount propagation is available only to privileged containers";
-        errors.forbidden(at, detail);
+        errors.forbidden(path, detail);
     }
 }
 
-fn recursive_read_only(errors: &mut Errors, at: Path<'_>, mode: &str, mount: &VolumeMount) {
+fn validate_recursive_read_only(
+    errors: &mut Errors,
+    path: Path<'_>,
+    mode: &str,
+    mount: &VolumeMount,
+) {
     match mode {
         "Disabled" => {}
         "Enabled" | "IfPossible" => {
             if !mount.read_only.unwrap_or_default() {
-                errors.forbidden(at, "may only be specified when readOnly is true");
+                errors.forbidden(path, "may only be specified when readOnly is true");
             }
             if !matches!(mount.mount_propagation.given(), "" | "None") {
                 errors.forbidden(
-                    at,
+                    path,
                     "may only be specified when mountPropagation is None or not specified",
                 );
             }
         }
-        _ => errors.not_supported(at, mode, &["Disabled", "IfPossible", "Enabled"]),
+        _ => errors.not_supported(path, mode, &["Disabled", "IfPossible", "Enabled"]),
     }
 }
 
-fn volume_devices(
+fn validate_volume_devices(
     errors: &mut Errors,
-    at: &Path<'_>,
+    field_path: &Path<'_>,
     container: &Container,
     volumes: &Volumes<'_>,
 ) {
@@ -116,51 +143,54 @@ fn volume_devices(
         return;
     }
     let mounts = container.volume_mounts.given();
-    let mount_names: BTreeSet<&str> = mounts.iter().map(|it| it.name.as_str()).collect();
-    let mount_paths: BTreeSet<&str> = mounts.iter().map(|it| it.mount_path.as_str()).collect();
+    let mount_names: BTreeSet<&str> = mounts.iter().map(|entry| entry.name.as_str()).collect();
+    let mount_paths: BTreeSet<&str> = mounts
+        .iter()
+        .map(|entry| entry.mount_path.as_str())
+        .collect();
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
     for (i, device) in container.volume_devices.given().iter().enumerate() {
-        let at = at.index(i);
+        let field_path = field_path.index(i);
         let (name, path) = (device.name.as_str(), device.device_path.as_str());
         if name.is_empty() {
-            errors.required(at.child("name"), "");
+            errors.required(field_path.child("name"), "");
         }
         if !names.insert(name) {
-            errors.invalid(at.child("name"), name, "must be unique");
+            errors.invalid(field_path.child("name"), name, "must be unique");
         }
         match volumes.get(name) {
-            None => errors.not_found(at.child("name"), name),
+            None => errors.not_found(field_path.child("name"), name),
             Some(volume)
                 if volume.persistent_volume_claim.is_none() && volume.ephemeral.is_none() =>
             {
                 let detail = "can only use volume source type of PersistentVolumeClaim or \
                               Ephemeral for block mode";
-                errors.invalid(at.child("name"), name, detail);
+                errors.invalid(field_path.child("name"), name, detail);
             }
             Some(_) => {}
         }
         if path.is_empty() {
-            errors.required(at.child("devicePath"), "");
+            errors.required(field_path.child("devicePath"), "");
         }
         if path.split('/').any(|part| part == "..") {
             errors.invalid(
-                at.child("devicePath"),
+                field_path.child("devicePath"),
                 path,
                 "can not contain backsteps ('..')",
             );
         } else if !paths.insert(path) {
-            errors.invalid(at.child("devicePath"), path, "must be unique");
+            errors.invalid(field_path.child("devicePath"), path, "must be unique");
         }
         if mount_names.contains(name) {
             errors.invalid(
-                at.child("name"),
+                field_path.child("name"),
                 name,
                 "must not already exist in volumeMounts",
             );
         }
         if mount_paths.contains(path) {
             let detail = "must not already exist as a path in volumeMounts";
-            errors.invalid(at.child("devicePath"), path, detail);
+            errors.invalid(field_path.child("devicePath"), path, detail);
         }
     }
 }

@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{PodSpec, SecurityContext};
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use serde_json::Value;
 
-/// Fields of a pod's security context that windows does not have.
-const POD_CONTEXT: &[&str] = &[
+/// Fields of a pod's security context that are forbidden on Windows.
+const LINUX_ONLY_POD_FIELDS: &[&str] = &[
     "appArmorProfile",
     "seLinuxOptions",
     "seccompProfile",
@@ -19,8 +19,8 @@ const POD_CONTEXT: &[&str] = &[
     "supplementalGroupsPolicy",
     "seLinuxChangePolicy",
 ];
-/// Fields of a container's.
-const CONTAINER_CONTEXT: &[&str] = &[
+/// Fields of a container's security context that are forbidden on Windows.
+const LINUX_ONLY_CONTAINER_FIELDS: &[&str] = &[
     "appArmorProfile",
     "seLinuxOptions",
     "seccompProfile",
@@ -33,67 +33,81 @@ const CONTAINER_CONTEXT: &[&str] = &[
     "runAsGroup",
 ];
 
-/// Checks the name at `at.os`, and the fields that the system has not.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
-    host_process(errors, at, spec);
+/// Validates `os.name`, and rejects fields that the operating system does not support.
+pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
+    validate_host_process(errors, path, spec);
     let Some(os) = &spec.os else { return };
     match os.name.as_str() {
-        "" => errors.required(at.child("os.name"), "cannot be empty"),
-        "linux" => linux(errors, at, spec),
-        "windows" => windows(errors, at, spec),
-        name => errors.not_supported(at.child("os"), name, &["linux", "windows"]),
+        "" => errors.required(path.child("os.name"), "cannot be empty"),
+        "linux" => validate_linux(errors, path, spec),
+        "windows" => validate_windows(errors, path, spec),
+        name => errors.not_supported(path.child("os"), name, &["linux", "windows"]),
     }
 }
 
-/// Each container's security context, with its path.
+/// Calls `visit` with the path and the security context of each container.
 fn each_context<'a>(
     spec: &'a PodSpec,
-    at: &Path<'_>,
-    mut look: impl FnMut(&Path<'_>, Option<&'a SecurityContext>),
+    path: &Path<'_>,
+    mut visit: impl FnMut(&Path<'_>, Option<&'a SecurityContext>),
 ) {
-    let init = spec.init_containers.given().iter();
-    let init = init.map(|it| it.security_context.as_ref()).enumerate();
-    let regular = spec.containers.iter();
-    let regular = regular.map(|it| it.security_context.as_ref()).enumerate();
-    let ephemeral = spec.ephemeral_containers.given().iter();
-    let ephemeral = ephemeral.map(|it| it.security_context.as_ref()).enumerate();
-    let all = (init.map(|it| ("initContainers", it)))
-        .chain(regular.map(|it| ("containers", it)))
-        .chain(ephemeral.map(|it| ("ephemeralContainers", it)));
-    for (name, (i, context)) in all {
-        let list = at.child(name);
-        let item = list.index(i);
-        look(&item.child("securityContext"), context);
+    let init = spec
+        .init_containers
+        .given()
+        .iter()
+        .enumerate()
+        .map(|(i, container)| ("initContainers", i, container.security_context.as_ref()));
+    let regular = spec
+        .containers
+        .iter()
+        .enumerate()
+        .map(|(i, container)| ("containers", i, container.security_context.as_ref()));
+    let ephemeral = spec
+        .ephemeral_containers
+        .given()
+        .iter()
+        .enumerate()
+        .map(|(i, container)| {
+            (
+                "ephemeralContainers",
+                i,
+                container.security_context.as_ref(),
+            )
+        });
+    for (name, i, context) in init.chain(regular).chain(ephemeral) {
+        let list_path = path.child(name);
+        let item = list_path.index(i);
+        visit(&item.child("securityContext"), context);
     }
 }
 
-fn linux(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
+fn validate_linux(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     let detail = "windows options cannot be set for a linux pod";
-    let of_pod = spec.security_context.as_ref();
-    if of_pod.is_some_and(|context| context.windows_options.is_some()) {
-        errors.forbidden(at.child("securityContext.windowsOptions"), detail);
+    let pod_level = spec.security_context.as_ref();
+    if pod_level.is_some_and(|context| context.windows_options.is_some()) {
+        errors.forbidden(path.child("securityContext.windowsOptions"), detail);
     }
-    each_context(spec, at, |at, context| {
+    each_context(spec, path, |path, context| {
         if context.is_some_and(|context| context.windows_options.is_some()) {
-            errors.forbidden(at.child("windowsOptions"), detail);
+            errors.forbidden(path.child("windowsOptions"), detail);
         }
     });
 }
 
-fn windows(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
+fn validate_windows(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     let detail = "cannot be set for a windows pod";
-    let mut refuse = |at: &Path<'_>, context: &Value, fields: &[&str]| {
+    let mut forbid = |path: &Path<'_>, context: &Value, fields: &[&str]| {
         for field in fields.iter().filter(|field| context.get(**field).is_some()) {
-            errors.forbidden(at.child(field), detail);
+            errors.forbidden(path.child(field), detail);
         }
     };
-    refuse(
-        &at.child("securityContext"),
+    forbid(
+        &path.child("securityContext"),
         &to_value(&spec.security_context),
-        POD_CONTEXT,
+        LINUX_ONLY_POD_FIELDS,
     );
-    each_context(spec, at, |at, context| {
-        refuse(at, &to_value(&context), CONTAINER_CONTEXT);
+    each_context(spec, path, |path, context| {
+        forbid(path, &to_value(&context), LINUX_ONLY_CONTAINER_FIELDS);
     });
     for (field, is_set) in [
         ("hostUsers", spec.host_users.is_some()),
@@ -105,40 +119,43 @@ fn windows(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
         ),
     ] {
         if is_set {
-            errors.forbidden(at.child(field), detail);
+            errors.forbidden(path.child(field), detail);
         }
     }
 }
 
-/// Containers that are processes of a windows host: all or none, and with its network.
-fn host_process(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
-    let of_pod = spec.security_context.as_ref();
-    let of_pod = of_pod.and_then(|context| context.windows_options.as_ref()?.host_process);
-    let (mut n_all, mut n_on_host) = (0, 0);
-    each_context(spec, at, |at, context| {
-        let own = context.and_then(|context| context.windows_options.as_ref()?.host_process);
-        n_all += 1;
-        n_on_host += usize::from(own.or(of_pod) == Some(true));
-        if let (Some(of_pod), Some(own)) = (of_pod, own)
-            && own != of_pod
+/// If any container is a Windows HostProcess container, all must be, and the pod must use the host network.
+fn validate_host_process(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
+    let pod_level = spec
+        .security_context
+        .as_ref()
+        .and_then(|context| context.windows_options.as_ref()?.host_process);
+    let (mut container_count, mut host_process_count) = (0, 0);
+    each_context(spec, path, |path, context| {
+        let container_level =
+            context.and_then(|context| context.windows_options.as_ref()?.host_process);
+        container_count += 1;
+        host_process_count += usize::from(container_level.or(pod_level) == Some(true));
+        if let (Some(pod_level), Some(container_level)) = (pod_level, container_level)
+            && container_level != pod_level
         {
-            let at = at.child("windowsOptions.hostProcess");
+            let path = path.child("windowsOptions.hostProcess");
             let detail = format!(
-                "pod hostProcess value must be identical if both are specified, was {of_pod}"
+                "pod hostProcess value must be identical if both are specified, was {pod_level}"
             );
-            errors.invalid(at, own, detail);
+            errors.invalid(path, container_level, detail);
         }
     });
-    if n_on_host == 0 {
+    if host_process_count == 0 {
         return;
     }
-    if n_on_host != n_all {
+    if host_process_count != container_count {
         let detail = "If pod contains any hostProcess containers then all containers must be HostProcess containers";
-        errors.invalid(*at, "", detail);
+        errors.invalid(*path, "", detail);
     }
     if spec.host_network != Some(true) {
         let detail = "hostNetwork must be true if pod contains any hostProcess containers";
-        errors.invalid(at.child("hostNetwork"), false, detail);
+        errors.invalid(path.child("hostNetwork"), false, detail);
     }
 }
 
@@ -147,49 +164,52 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
-    fn said(spec: Value) -> Vec<String> {
+    fn errors_for(spec: Value) -> Vec<String> {
         let mut errors = Errors::default();
         let spec = serde_json::from_value(spec).unwrap();
         validate(&mut errors, &Path::root("spec"), &spec);
-        errors.0.iter().map(ToString::to_string).collect()
+        texts(&errors.0)
     }
 
     #[test]
-    fn each_system_has_its_own_fields() {
+    fn fields_of_the_other_os_are_forbidden() {
         let container = json!({"name": "c", "securityContext": {
             "privileged": true, "windowsOptions": {"runAsUserName": "u"}}});
-        assert_eq!(said(json!({"containers": [container]})), [""; 0]);
+        assert_eq!(errors_for(json!({"containers": [container]})), [""; 0]);
         assert_eq!(
-            said(json!({"os": {"name": "linux"}, "containers": [container]})),
+            errors_for(json!({"os": {"name": "linux"}, "containers": [container]})),
             [
                 "spec.containers[0].securityContext.windowsOptions: Forbidden: windows options cannot be set for a \
               linux pod"
             ]
         );
         assert_eq!(
-            said(json!({"os": {"name": "windows"}, "hostPID": true, "containers": [container]})),
+            errors_for(
+                json!({"os": {"name": "windows"}, "hostPID": true, "containers": [container]})
+            ),
             [
                 "spec.containers[0].securityContext.privileged: Forbidden: cannot be set for a windows pod",
                 "spec.hostPID: Forbidden: cannot be set for a windows pod",
             ]
         );
         assert_eq!(
-            said(json!({"os": {"name": "plan9"}, "containers": []})),
+            errors_for(json!({"os": {"name": "plan9"}, "containers": []})),
             ["spec.os: Unsupported value: \"plan9\": supported values: \"linux\", \"windows\""]
         );
         assert_eq!(
-            said(json!({"os": {"name": ""}, "containers": []})),
+            errors_for(json!({"os": {"name": ""}, "containers": []})),
             ["spec.os.name: Required value: cannot be empty"]
         );
     }
 
     #[test]
-    fn processes_of_a_host_are_all_or_none() {
+    fn host_process_containers_are_all_or_none() {
         let on_host = json!({"windowsOptions": {"hostProcess": true}});
         let containers = json!([{"name": "a", "securityContext": on_host}, {"name": "b"}]);
         assert_eq!(
-            said(json!({"hostNetwork": true, "containers": containers})),
+            errors_for(json!({"hostNetwork": true, "containers": containers})),
             [
                 "spec: Invalid value: \"\": If pod contains any hostProcess containers then all containers must be \
               HostProcess containers"

@@ -4,17 +4,16 @@ use kontiki_apimachinery::json::{list, text};
 use kontiki_scheme::kind::Column;
 use serde_json::Value;
 
-/// The wide columns of kinds with a pod template.
+/// A wide column of kinds with a pod template, as is [`IMAGES`].
 pub const CONTAINERS: Column =
     Column::text("Containers", "Names of each container in the template.").wide();
-/// The images of those.
 pub const IMAGES: Column = Column::text(
     "Images",
     "Images referenced by each container in the template.",
 )
 .wide();
 
-/// Cells for [`CONTAINERS`] and [`IMAGES`]; `template` is the pointer of the template.
+/// The cells for [`CONTAINERS`] and [`IMAGES`]. `template` is the JSON pointer of the pod template.
 pub fn container_cells(object: &Value, template: &str) -> [Value; 2] {
     let containers = list(object, &format!("{template}/spec/containers"));
     let join = |field: &str| {
@@ -29,7 +28,10 @@ pub fn container_cells(object: &Value, template: &str) -> [Value; 2] {
 
 /// Labels as `a=b,c=d`, or `<none>`.
 pub fn labels(labels: Option<&Value>) -> String {
-    let pairs: Vec<String> = (labels.and_then(Value::as_object).into_iter().flatten())
+    let pairs: Vec<String> = labels
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();
     if pairs.is_empty() {

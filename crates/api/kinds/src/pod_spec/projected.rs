@@ -6,30 +6,33 @@ use k8s_openapi::api::core::v1::{ProjectedVolumeSource, VolumeProjection};
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::names;
 
-use super::volumes::{downward_file, items, mode};
+use super::volumes::{validate_downward_file, validate_items, validate_mode};
 
-/// Checks the volume's source at `at`.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, projected: &ProjectedVolumeSource) {
-    mode(errors, at.child("defaultMode"), projected.default_mode);
-    let list = at.child("sources");
-    let mut known = BTreeSet::new();
+pub fn validate(errors: &mut Errors, field_path: &Path<'_>, projected: &ProjectedVolumeSource) {
+    validate_mode(
+        errors,
+        field_path.child("defaultMode"),
+        projected.default_mode,
+    );
+    let list_path = field_path.child("sources");
+    let mut seen = BTreeSet::new();
     for (i, source) in projected.sources.given().iter().enumerate() {
-        projection(errors, at, &list.index(i), source);
-        let mut told: Option<&str> = None;
-        for (path, named) in paths(source) {
-            if path.is_empty() || known.insert(path) {
+        validate_projection(errors, field_path, &list_path.index(i), source);
+        let mut reported: Option<&str> = None;
+        for (path, source_name) in paths(source) {
+            if path.is_empty() || seen.insert(path) {
                 continue;
             }
-            // A source is named once: its name may be long, and its paths many.
-            if told.is_none_or(|told| !std::ptr::eq(told, named)) {
-                errors.invalid(*at, named, "conflicting duplicate paths");
+            // Report each source once: its name may be long, and it may have many paths.
+            if reported.is_none_or(|reported| !std::ptr::eq(reported, source_name)) {
+                errors.invalid(*field_path, source_name, "conflicting duplicate paths");
             }
-            told = Some(named);
+            reported = Some(source_name);
         }
     }
 }
 
-/// Where the files of a source go, each with the value that upstream names when it is taken.
+/// The path of each file of a source, with the value that upstream reports if the path conflicts.
 fn paths(source: &VolumeProjection) -> Vec<(&str, &str)> {
     let mut paths = Vec::new();
     if let Some(secret) = &source.secret {
@@ -47,56 +50,61 @@ fn paths(source: &VolumeProjection) -> Vec<(&str, &str)> {
     paths
 }
 
-fn projection(errors: &mut Errors, volume: &Path<'_>, at: &Path<'_>, source: &VolumeProjection) {
+fn validate_projection(
+    errors: &mut Errors,
+    volume: &Path<'_>,
+    path: &Path<'_>,
+    source: &VolumeProjection,
+) {
     if let Some(secret) = &source.secret {
-        let at = at.child("secret");
+        let path = path.child("secret");
         if secret.name.is_empty() {
-            errors.required(at.child("name"), "");
+            errors.required(path.child("name"), "");
         }
-        items(errors, &at.child("items"), secret.items.given());
+        validate_items(errors, &path.child("items"), secret.items.given());
     }
     if let Some(config_map) = &source.config_map {
-        let at = at.child("configMap");
+        let path = path.child("configMap");
         if config_map.name.is_empty() {
-            errors.required(at.child("name"), "");
+            errors.required(path.child("name"), "");
         }
-        items(errors, &at.child("items"), config_map.items.given());
+        validate_items(errors, &path.child("items"), config_map.items.given());
     }
     for file in source
         .downward_api
         .iter()
         .flat_map(|downward| downward.items.given())
     {
-        downward_file(errors, &at.child("downwardAPI"), file);
+        validate_downward_file(errors, &path.child("downwardAPI"), file);
     }
     if let Some(token) = &source.service_account_token {
-        let seconds_at = at.child("serviceAccountToken");
-        let seconds_at = seconds_at.child("expirationSeconds");
+        let seconds_path = path.child("serviceAccountToken");
+        let seconds_path = seconds_path.child("expirationSeconds");
         let seconds = token.expiration_seconds.unwrap_or_default();
         if seconds < 600 {
             let detail = "may not specify a duration less than 10 minutes";
-            errors.invalid(seconds_at, seconds, detail);
+            errors.invalid(seconds_path, seconds, detail);
         }
         if seconds > 1 << 32 {
             let detail = "may not specify a duration larger than 2^32 seconds";
-            errors.invalid(seconds_at, seconds, detail);
+            errors.invalid(seconds_path, seconds, detail);
         }
-        // Upstream looks for the path at the volume itself.
-        let path_at = volume.child("path");
+        // Upstream reports an invalid token path on the volume, not on the source.
+        let path_path = volume.child("path");
         if token.path.is_empty() {
-            errors.required(path_at, "");
+            errors.required(path_path, "");
         } else {
-            names::local_nonreserved_path(errors, path_at, &token.path);
+            names::local_nonreserved_path(errors, path_path, &token.path);
         }
     }
-    if n_types(source) > 1 {
+    if source_type_count(source) > 1 {
         let detail = "may not specify more than 1 volume type per source";
-        errors.forbidden(*at, detail);
+        errors.forbidden(*path, detail);
     }
 }
 
-fn n_types(source: &VolumeProjection) -> usize {
-    // All by name, lest one be forgotten that a later version brings.
+fn source_type_count(source: &VolumeProjection) -> usize {
+    // The exhaustive pattern fails to compile when Kubernetes adds a source type.
     let VolumeProjection {
         cluster_trust_bundle,
         config_map,
@@ -105,7 +113,7 @@ fn n_types(source: &VolumeProjection) -> usize {
         secret,
         service_account_token,
     } = source;
-    let given = [
+    let specified = [
         cluster_trust_bundle.is_some(),
         config_map.is_some(),
         downward_api.is_some(),
@@ -113,7 +121,7 @@ fn n_types(source: &VolumeProjection) -> usize {
         secret.is_some(),
         service_account_token.is_some(),
     ];
-    given.into_iter().filter(|is_given| *is_given).count()
+    specified.into_iter().filter(|is_given| *is_given).count()
 }
 
 #[cfg(test)]
@@ -121,9 +129,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn no_two_sources_write_one_file() {
+    fn conflicting_paths_and_invalid_sources_are_rejected() {
         let item = json!({"key": "k", "path": "p"});
         let other = json!({"key": "k", "path": "q"});
         let source = json!({"sources": [
@@ -135,9 +144,9 @@ mod tests {
         let source = serde_json::from_value(source).unwrap();
         let mut errors = Errors::default();
         validate(&mut errors, &Path::root("projected"), &source);
-        let said: Vec<String> = errors.0.iter().map(ToString::to_string).collect();
+        let messages = texts(&errors.0);
         assert_eq!(
-            said,
+            messages,
             [
                 "projected.sources[2]: Forbidden: may not specify more than 1 volume type per source",
                 "projected: Invalid value: \"c\": conflicting duplicate paths",

@@ -5,8 +5,8 @@ use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::names::range_error;
 use serde_json::Value;
 
-/// Source, and its fields that must not be empty.
-const NEEDED: &[(&str, &[&str])] = &[
+/// The required fields of each source type.
+const REQUIRED_FIELDS: &[(&str, &[&str])] = &[
     ("gcePersistentDisk", &["pdName"]),
     ("awsElasticBlockStore", &["volumeID"]),
     ("gitRepo", &["repository"]),
@@ -26,67 +26,74 @@ const NEEDED: &[(&str, &[&str])] = &[
     ("scaleIO", &["gateway", "system", "volumeName"]),
 ];
 
-/// Whether the source in `field` is checked here.
+/// Whether [`validate`] has checks for the source type `field`.
 pub fn has_rules(field: &str) -> bool {
-    matches!(field, "fc" | "flocker") || NEEDED.iter().any(|(known, _)| *known == field)
+    matches!(field, "fc" | "flocker")
+        || REQUIRED_FIELDS
+            .iter()
+            .any(|(source_type, _)| *source_type == field)
 }
 
-/// Validates the source at `at`, whose type is `field`. Types that are not listed here are validated elsewhere.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, field: &str, source: &Value) {
-    let needed = NEEDED.iter().find(|(known, _)| *known == field);
-    for name in needed.map_or(&[][..], |(_, needed)| needed) {
+/// Validates the source at `path`, whose type is `field`. Types that are not listed here are validated elsewhere.
+pub fn validate(errors: &mut Errors, field_path: &Path<'_>, field: &str, source: &Value) {
+    let required = REQUIRED_FIELDS
+        .iter()
+        .find(|(source_type, _)| *source_type == field);
+    for name in required.map_or(&[][..], |(_, required)| required) {
         let is_empty = match &source[*name] {
             Value::String(text) => text.is_empty(),
             Value::Array(items) => items.is_empty(),
             _ => true,
         };
         if is_empty {
-            errors.required(at.child(name), "");
+            errors.required(field_path.child(name), "");
         }
     }
     match field {
         "nfs" => {
             let path = text(source, "/path");
             if !path.is_empty() && !path.starts_with('/') {
-                errors.invalid(at.child("path"), path, "must be an absolute path");
+                errors.invalid(field_path.child("path"), path, "must be an absolute path");
             }
         }
-        "gcePersistentDisk" | "awsElasticBlockStore" => byte(errors, at, source, "partition"),
+        "gcePersistentDisk" | "awsElasticBlockStore" => {
+            validate_u8_range(errors, field_path, source, "partition")
+        }
         "quobyte" if text(source, "/registry").is_empty() => {
             let detail = "must be a host:port pair or multiple pairs separated by commas";
-            errors.required(at.child("registry"), detail);
+            errors.required(field_path.child("registry"), detail);
         }
-        "flocker" => flocker(errors, at, source),
-        "iscsi" => iscsi(errors, at, source),
-        "fc" => fibre_channel(errors, at, source),
+        "flocker" => validate_flocker(errors, field_path, source),
+        "iscsi" => validate_iscsi(errors, field_path, source),
+        "fc" => validate_fibre_channel(errors, field_path, source),
         _ => {}
     }
 }
 
-/// A number that has to fit into a byte.
-fn byte(errors: &mut Errors, at: &Path<'_>, source: &Value, field: &str) {
+/// Requires `field` to be between 0 and 255.
+fn validate_u8_range(errors: &mut Errors, path: &Path<'_>, source: &Value, field: &str) {
     let number = source[field].as_i64().unwrap_or_default();
     if !(0..=255).contains(&number) {
-        errors.invalid(at.child(field), number, range_error(0, 255));
+        errors.invalid(path.child(field), number, range_error(0, 255));
     }
 }
 
-fn flocker(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn validate_flocker(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     let (name, uuid) = (text(source, "/datasetName"), text(source, "/datasetUUID"));
     match (name.is_empty(), uuid.is_empty()) {
-        (true, true) => errors.required(*at, "one of datasetName and datasetUUID is required"),
+        (true, true) => errors.required(*path, "one of datasetName and datasetUUID is required"),
         (false, false) => {
             let detail = "datasetName and datasetUUID can not be specified simultaneously";
-            errors.invalid(*at, "resource", detail);
+            errors.invalid(*path, "resource", detail);
         }
         _ => {}
     }
     if name.contains('/') {
-        errors.invalid(at.child("datasetName"), name, "must not contain '/'");
+        errors.invalid(path.child("datasetName"), name, "must not contain '/'");
     }
 }
 
-fn iscsi(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn validate_iscsi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     let iqn = text(source, "/iqn");
     if !iqn.is_empty()
         && !["iqn", "eui", "naa"]
@@ -94,37 +101,37 @@ fn iscsi(errors: &mut Errors, at: &Path<'_>, source: &Value) {
             .any(|form| iqn.starts_with(form))
     {
         let detail = "must be valid format starting with iqn, eui, or naa";
-        errors.invalid(at.child("iqn"), iqn, detail);
+        errors.invalid(path.child("iqn"), iqn, detail);
     }
-    byte(errors, at, source, "lun");
+    validate_u8_range(errors, path, source, "lun");
     let authenticates = ["chapAuthDiscovery", "chapAuthSession"]
         .iter()
         .any(|field| source[*field] == true);
     if authenticates && source["secretRef"].is_null() {
-        errors.required(at.child("secretRef"), "");
+        errors.required(path.child("secretRef"), "");
     }
 }
 
-fn fibre_channel(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn validate_fibre_channel(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     let (names, ids) = (list(source, "/targetWWNs"), list(source, "/wwids"));
-    let names_at = at.child("targetWWNs");
+    let names_path = path.child("targetWWNs");
     match (names.is_empty(), ids.is_empty()) {
         (true, true) => errors.required(
-            names_at,
+            names_path,
             "must specify either targetWWNs or wwids, but not both",
         ),
         (false, false) => errors.invalid(
-            names_at,
+            names_path,
             names,
             "targetWWNs and wwids can not be specified simultaneously",
         ),
         (false, true) if source["lun"].is_null() => {
             errors.required(
-                at.child("lun"),
+                path.child("lun"),
                 "lun is required if targetWWNs is specified",
             );
         }
-        (false, true) => byte(errors, at, source, "lun"),
+        (false, true) => validate_u8_range(errors, path, source, "lun"),
         (true, false) => {}
     }
 }
@@ -165,8 +172,8 @@ mod tests {
             ),
         ] {
             let mut errors = Errors::default();
-            let at = Path::root("v");
-            validate(&mut errors, &at.child(field), field, &source);
+            let path = Path::root("v");
+            validate(&mut errors, &path.child(field), field, &source);
             assert_eq!(errors.0[0].to_string(), expected);
         }
         let mut errors = Errors::default();

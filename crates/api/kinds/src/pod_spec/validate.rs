@@ -9,109 +9,119 @@ use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
 
-use super::containers::{self, Surroundings};
-use super::{annotations, of_pod, os, placement, security, volumes};
+use super::containers::{self, PodContext};
+use super::{annotations, os, placement, pod_resources, security, volumes};
 
-/// More than any valid name of a pod has.
-const NAME_BYTES: usize = 512;
-const NOT_ISOLATED: &str = "when `hostUsers` is false";
+/// Longer than any valid pod name.
+const MAX_NAME_BYTES: usize = 512;
+const HOST_USERS_FALSE: &str = "when `hostUsers` is false";
 
-/// Checks the spec at `at`. `pod` is the pod's name when the spec is a pod's own, none within a template.
-pub fn pod_spec(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec, pod: Option<&str>) {
+/// Validates a pod spec. `pod` is the pod's name, or `None` in a template.
+pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Option<&str>) {
     if spec.termination_grace_period_seconds.is_none() {
-        errors.required(at.child("terminationGracePeriodSeconds"), "");
+        errors.required(path.child("terminationGracePeriodSeconds"), "");
     }
-    let given = spec.volumes.given();
-    // The name is copied for each ephemeral volume. If this cuts it, it is invalid either way.
-    let name = pod.map_or("", |name| &name[..name.floor_char_boundary(NAME_BYTES)]);
-    let known = volumes::validate(errors, &at.child("volumes"), given, name);
-    claims(
+    let specified = spec.volumes.given();
+    // The name is copied for each ephemeral volume, so its length is capped. A name that gets truncated is invalid anyway.
+    let name = pod.map_or("", |name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]);
+    let valid_volumes = volumes::validate(errors, &path.child("volumes"), specified, name);
+    validate_claims(
         errors,
-        &at.child("resourceClaims"),
+        &path.child("resourceClaims"),
         spec.resource_claims.given(),
     );
     containers::validate(
         errors,
-        at,
-        &Surroundings {
+        path,
+        &PodContext {
             spec,
-            volumes: known,
-            claims: (spec.resource_claims.given().iter())
+            volumes: valid_volumes,
+            claims: spec
+                .resource_claims
+                .given()
+                .iter()
                 .map(|claim| claim.name.as_str())
                 .collect(),
         },
     );
-    of_pod::validate(errors, &at.child("resources"), spec);
-    host_network_ports(errors, at, spec, pod.is_some());
-    words(errors, at, spec);
+    pod_resources::validate(errors, &path.child("resources"), spec);
+    validate_host_network_ports(errors, path, spec, pod.is_some());
+    validate_policies(errors, path, spec);
     names::labels(
         errors,
-        &at.child("nodeSelector"),
+        &path.child("nodeSelector"),
         spec.node_selector.as_ref(),
     );
     if let Some(context) = &spec.security_context {
-        security::pod(errors, &at.child("securityContext"), context, spec);
+        security::validate_pod(errors, &path.child("securityContext"), context, spec);
     }
     if let Some(affinity) = &spec.affinity {
-        placement::affinity(errors, &at.child("affinity"), affinity);
+        placement::validate_affinity(errors, &path.child("affinity"), affinity);
     }
-    dns(
+    validate_dns(
         errors,
-        &at.child("dnsConfig"),
+        &path.child("dnsConfig"),
         spec.dns_config.as_ref(),
         spec.dns_policy.given(),
     );
-    gates(errors, at, spec);
+    validate_gates(errors, path, spec);
     let constraints = spec.topology_spread_constraints.given();
-    placement::spread(errors, &at.child("topologySpreadConstraints"), constraints);
-    host_users(errors, at, spec);
-    references(errors, at, spec);
-    placement::tolerations(errors, &at.child("tolerations"), spec.tolerations.given());
-    host_aliases(errors, &at.child("hostAliases"), spec.host_aliases.given());
+    placement::validate_spread(
+        errors,
+        &path.child("topologySpreadConstraints"),
+        constraints,
+    );
+    validate_host_users(errors, path, spec);
+    validate_references(errors, path, spec);
+    placement::validate_tolerations(errors, &path.child("tolerations"), spec.tolerations.given());
+    validate_host_aliases(
+        errors,
+        &path.child("hostAliases"),
+        spec.host_aliases.given(),
+    );
     if spec.overhead.is_some() {
         let overhead = ResourceRequirements {
             limits: spec.overhead.clone(),
             ..ResourceRequirements::default()
         };
-        resources::validate(errors, &at.child("overhead"), &overhead, &BTreeSet::new());
+        resources::validate(errors, &path.child("overhead"), &overhead, &BTreeSet::new());
     }
-    os::validate(errors, at, spec);
+    os::validate(errors, path, spec);
 }
 
-/// Checks the template at `at`.
-pub fn template(errors: &mut Errors, at: &Path<'_>, template: &PodTemplateSpec) {
-    let none = Default::default();
-    let metadata = template.metadata.as_ref().unwrap_or(&none);
-    // Upstream names these without `metadata`.
-    names::labels(errors, &at.child("labels"), metadata.labels.as_ref());
+pub fn template(errors: &mut Errors, path: &Path<'_>, template: &PodTemplateSpec) {
+    let empty = Default::default();
+    let metadata = template.metadata.as_ref().unwrap_or(&empty);
+    // Upstream's field paths omit `metadata` here.
+    names::labels(errors, &path.child("labels"), metadata.labels.as_ref());
     names::annotations(
         errors,
-        &at.child("annotations"),
+        &path.child("annotations"),
         metadata.annotations.as_ref(),
     );
-    let none = PodSpec::default();
-    let spec = template.spec.as_ref().unwrap_or(&none);
-    if let Some(given) = &metadata.annotations {
-        annotations::validate(errors, &at.child("annotations"), given, spec);
+    let empty = PodSpec::default();
+    let spec = template.spec.as_ref().unwrap_or(&empty);
+    if let Some(specified) = &metadata.annotations {
+        annotations::validate(errors, &path.child("annotations"), specified, spec);
     }
-    pod_spec(errors, &at.child("spec"), spec, None);
+    pod_spec(errors, &path.child("spec"), spec, None);
     if !spec.ephemeral_containers.given().is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
-        errors.forbidden(at.child("spec.ephemeralContainers"), detail);
+        errors.forbidden(path.child("spec.ephemeralContainers"), detail);
     }
 }
 
-fn claims(errors: &mut Errors, at: &Path<'_>, claims: &[PodResourceClaim]) {
+fn validate_claims(errors: &mut Errors, path: &Path<'_>, claims: &[PodResourceClaim]) {
     let mut seen = BTreeSet::new();
     for (i, claim) in claims.iter().enumerate() {
-        let at = at.index(i);
+        let path = path.index(i);
         if claim.name.is_empty() {
-            errors.required(at.child("name"), "");
+            errors.required(path.child("name"), "");
         } else if !seen.insert(claim.name.as_str()) {
-            errors.duplicate(at.child("name"), claim.name.as_str());
+            errors.duplicate(path.child("name"), claim.name.as_str());
         } else {
             errors.invalid_each(
-                at.child("name"),
+                path.child("name"),
                 &claim.name,
                 names::dns1123_label(&claim.name),
             );
@@ -126,53 +136,53 @@ fn claims(errors: &mut Errors, at: &Path<'_>, claims: &[PodResourceClaim]) {
             (None, None) => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
             _ => continue,
         };
-        errors.invalid(at, to_value(claim), detail);
+        errors.invalid(path, to_value(claim), detail);
     }
 }
 
-/// With the host's network a container's port is the host's; a template may leave that to the pod's defaults.
-fn host_network_ports(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec, is_pod: bool) {
+/// With `hostNetwork`, `hostPort` must equal `containerPort`. A template may leave it unset, since the pod gets a default.
+fn validate_host_network_ports(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, is_pod: bool) {
     if !spec.host_network.unwrap_or_default() {
         return;
     }
-    let list = at.child("containers");
+    let list_path = path.child("containers");
     for (i, container) in spec.containers.iter().enumerate() {
-        let at = list.index(i);
-        let ports_at = at.child("ports");
+        let path = list_path.index(i);
+        let ports_path = path.child("ports");
         for (j, port) in container.ports.given().iter().enumerate() {
             let host_port = port.host_port.unwrap_or_default();
             if (is_pod || host_port != 0) && host_port != port.container_port {
                 let detail = "must match `containerPort` when `hostNetwork` is true";
-                errors.invalid(ports_at.index(j).child("hostPort"), host_port, detail);
+                errors.invalid(ports_path.index(j).child("hostPort"), host_port, detail);
             }
         }
     }
 }
 
-fn words(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
+fn validate_policies(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     errors.one_of(
-        at.child("restartPolicy"),
+        path.child("restartPolicy"),
         spec.restart_policy.given(),
         &["Always", "OnFailure", "Never"],
     );
     errors.one_of(
-        at.child("dnsPolicy"),
+        path.child("dnsPolicy"),
         spec.dns_policy.given(),
         &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
     );
     if let Some(policy) = spec.preemption_policy.as_deref() {
         let supported = &["PreemptLowerPriority", "Never"];
-        errors.one_of(at.child("preemptionPolicy"), policy, supported);
+        errors.one_of(path.child("preemptionPolicy"), policy, supported);
     }
     if let Some(seconds) = spec.active_deadline_seconds
         && !(1..=i64::from(i32::MAX)).contains(&seconds)
     {
         let detail = "must be between 1 and 2147483647, inclusive";
-        errors.invalid(at.child("activeDeadlineSeconds"), seconds, detail);
+        errors.invalid(path.child("activeDeadlineSeconds"), seconds, detail);
     }
 }
 
-fn references(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
+fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     for (field, value) in [
         ("serviceAccountName", spec.service_account_name.given()),
         ("nodeName", spec.node_name.given()),
@@ -180,7 +190,7 @@ fn references(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
         ("runtimeClassName", spec.runtime_class_name.given()),
     ] {
         if !value.is_empty() {
-            errors.invalid_each(at.child(field), value, names::dns1123_subdomain(value));
+            errors.invalid_each(path.child(field), value, names::dns1123_subdomain(value));
         }
     }
     for (field, value) in [
@@ -188,16 +198,16 @@ fn references(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
         ("subdomain", spec.subdomain.given()),
     ] {
         if !value.is_empty() {
-            errors.invalid_each(at.child(field), value, names::dns1123_label(value));
+            errors.invalid_each(path.child(field), value, names::dns1123_label(value));
         }
     }
     if let Some(name) = spec.hostname_override.as_deref() {
-        let at = at.child("hostnameOverride");
-        errors.invalid_each(at, name, names::dns1123_subdomain(name));
+        let path = path.child("hostnameOverride");
+        errors.invalid_each(path, name, names::dns1123_subdomain(name));
         if name.len() > 64 {
-            errors.too_long(at, 64);
+            errors.too_long(path, 64);
         }
-        for (set, with) in [
+        for (set, condition) in [
             (spec.host_network.unwrap_or_default(), "hostNetwork is true"),
             (
                 spec.set_hostname_as_fqdn.unwrap_or_default(),
@@ -205,16 +215,16 @@ fn references(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
             ),
         ] {
             if set {
-                errors.forbidden(at, format!("may not be specified when {with}"));
+                errors.forbidden(path, format!("may not be specified when {condition}"));
             }
         }
     }
 }
 
-fn gates(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
-    let list = at.child("readinessGates");
+fn validate_gates(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
+    let list_path = path.child("readinessGates");
     for (i, gate) in spec.readiness_gates.given().iter().enumerate() {
-        let item = list.index(i);
+        let item = list_path.index(i);
         let kind = &gate.condition_type;
         errors.invalid_each(
             item.child("conditionType"),
@@ -222,39 +232,47 @@ fn gates(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
             names::qualified_name(kind),
         );
     }
-    let list = at.child("schedulingGates");
+    let list_path = path.child("schedulingGates");
     let mut seen = BTreeSet::new();
     for (i, gate) in spec.scheduling_gates.given().iter().enumerate() {
-        errors.invalid_each(list.index(i), &gate.name, names::qualified_name(&gate.name));
+        errors.invalid_each(
+            list_path.index(i),
+            &gate.name,
+            names::qualified_name(&gate.name),
+        );
         if !seen.insert(&gate.name) {
-            errors.duplicate(list.index(i), gate.name.as_str());
+            errors.duplicate(list_path.index(i), gate.name.as_str());
         }
     }
 }
 
-fn dns(errors: &mut Errors, at: &Path<'_>, config: Option<&PodDNSConfig>, policy: &str) {
+fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConfig>, policy: &str) {
     if policy == "None" {
         let Some(config) = config else {
             let detail = "must provide `dnsConfig` when `dnsPolicy` is None";
-            return errors.required(*at, detail);
+            return errors.required(*path, detail);
         };
         if config.nameservers.given().is_empty() {
             let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-            return errors.required(at.child("nameservers"), detail);
+            return errors.required(path.child("nameservers"), detail);
         }
     }
     let Some(config) = config else { return };
     let (servers, searches) = (config.nameservers.given(), config.searches.given());
-    let (servers_at, searches_at) = (at.child("nameservers"), at.child("searches"));
+    let (servers_path, searches_path) = (path.child("nameservers"), path.child("searches"));
     if servers.len() > 3 {
-        errors.invalid(servers_at, servers, "must not have more than 3 nameservers");
+        errors.invalid(
+            servers_path,
+            servers,
+            "must not have more than 3 nameservers",
+        );
     }
     for (i, server) in servers.iter().enumerate() {
-        names::ip(errors, servers_at.index(i), server);
+        names::ip(errors, servers_path.index(i), server);
     }
     if searches.len() > 32 {
         errors.invalid(
-            searches_at,
+            searches_path,
             searches,
             "must not have more than 32 search paths",
         );
@@ -262,7 +280,7 @@ fn dns(errors: &mut Errors, at: &Path<'_>, config: Option<&PodDNSConfig>, policy
     if searches.join(" ").len() > 2048 {
         let detail =
             "must not have more than 2048 characters (including spaces) in the search list";
-        errors.invalid(searches_at, searches, detail);
+        errors.invalid(searches_path, searches, detail);
     }
     for (i, search) in searches
         .iter()
@@ -270,55 +288,55 @@ fn dns(errors: &mut Errors, at: &Path<'_>, config: Option<&PodDNSConfig>, policy
         .filter(|(_, search)| *search != ".")
     {
         let search = search.strip_suffix('.').unwrap_or(search);
-        // Underscores are taken since 1.34, as resolvers do.
+        // Underscores are allowed since Kubernetes 1.34, because resolvers accept them.
         let plain = search.replace('_', "x");
         errors.invalid_each(
-            searches_at.index(i),
+            searches_path.index(i),
             search,
             names::dns1123_subdomain(&plain),
         );
     }
-    let options_at = at.child("options");
+    let options_path = path.child("options");
     for (i, option) in config.options.given().iter().enumerate() {
         if option.name.given().is_empty() {
-            errors.required(options_at.index(i), "must not be empty");
+            errors.required(options_path.index(i), "must not be empty");
         }
     }
 }
 
-fn host_users(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
+fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     if spec.host_users.unwrap_or(true) {
         return;
     }
-    // Two of the three names start with a capital upstream.
+    // Upstream capitalizes two of the three field names.
     for (name, set) in [
         ("hostNetwork", spec.host_network),
         ("HostPID", spec.host_pid),
         ("HostIPC", spec.host_ipc),
     ] {
         if set == Some(true) {
-            errors.forbidden(at.child(name), NOT_ISOLATED);
+            errors.forbidden(path.child(name), HOST_USERS_FALSE);
         }
     }
     let init = ("initContainers", spec.init_containers.given());
     for (list, containers) in [init, ("containers", &spec.containers)] {
-        let list = at.child(list);
+        let list = path.child(list);
         for (i, container) in containers.iter().enumerate() {
             if !container.volume_devices.given().is_empty() {
                 let item = list.index(i);
-                errors.forbidden(item.child("volumeDevices"), NOT_ISOLATED);
+                errors.forbidden(item.child("volumeDevices"), HOST_USERS_FALSE);
             }
         }
     }
 }
 
-fn host_aliases(errors: &mut Errors, at: &Path<'_>, aliases: &[HostAlias]) {
+fn validate_host_aliases(errors: &mut Errors, path: &Path<'_>, aliases: &[HostAlias]) {
     for (i, alias) in aliases.iter().enumerate() {
-        let at = at.index(i);
-        names::ip(errors, at.child("ip"), &alias.ip);
-        let list = at.child("hostnames");
+        let path = path.index(i);
+        names::ip(errors, path.child("ip"), &alias.ip);
+        let list_path = path.child("hostnames");
         for (j, name) in alias.hostnames.given().iter().enumerate() {
-            errors.invalid_each(list.index(j), name, names::dns1123_subdomain(name));
+            errors.invalid_each(list_path.index(j), name, names::dns1123_subdomain(name));
         }
     }
 }

@@ -11,22 +11,23 @@ use std::fmt;
 use k8s_openapi::api::core::v1::{
     Container, PodSpec, PodTemplateSpec, ResourceRequirements, Volume,
 };
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::go_quote;
 use kontiki_apimachinery::field_path::{Given, Path};
-use kontiki_apimachinery::json::{find, typed};
+use kontiki_apimachinery::json::find;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 
-use super::annotations::{APP_ARMOR, Annotations, lacks_field};
+use super::annotations::{APP_ARMOR_PREFIX, Annotations, lacks_field};
+use crate::decode;
 
-/// Bytes of warnings after which no more overlaps are looked for: an answer has room for fewer.
-const TOLD_BYTES: usize = 16 * 1024;
+/// Stop looking for conflicts after this many bytes of warnings, which is more than a response can carry.
+const MAX_WARNING_BYTES: usize = 16 * 1024;
 
 /// Annotations that were replaced by fields: (name, warning).
-const FORMER_ANNOTATIONS: &[(&str, &str)] = &[
+const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "non-functional in v1.16+; use the \"priorityClassName\" field instead",
@@ -41,15 +42,15 @@ const FORMER_ANNOTATIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// On pods.
+/// The legacy seccomp annotation of a pod.
 const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
-/// The name of a container follows.
+/// The prefix of a container's legacy seccomp annotation, followed by its name.
 const CONTAINER_SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
-const FORMER_SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
-const FORMER_APP_ARMOR: &str = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
+const SECCOMP_WARNING: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
+const APP_ARMOR_WARNING: &str = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
 
 /// Volume sources that no longer have an effect: (field, warning).
-pub const FORMER_SOURCES: &[(&str, &str)] = &[
+pub const REMOVED_SOURCES: &[(&str, &str)] = &[
     (
         "photonPersistentDisk",
         "deprecated in v1.11, non-functional in v1.16+",
@@ -63,189 +64,213 @@ pub const FORMER_SOURCES: &[(&str, &str)] = &[
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// Warnings that have to be determined before a new pod is prepared, which converts annotations of profiles to fields. Updates
-/// cause no warnings, because they are usually made by controllers.
-pub fn unprepared_pod(new: &Value, old: Option<&Value>) -> Vec<String> {
+/// The AppArmor warnings of a new pod. They are computed before `prepare_create` copies the annotations into fields. Updates get
+/// no warnings, because they usually come from controllers.
+pub fn pod_app_armor(new: &Value, old: Option<&Value>) -> Vec<String> {
     let annotations = find(new, "/metadata/annotations");
-    let named = annotations.and_then(Value::as_object);
-    let has_profiles = named.is_some_and(|it| it.keys().any(|key| key.starts_with(APP_ARMOR)));
+    let annotation_map = annotations.and_then(Value::as_object);
+    let has_profiles = annotation_map.is_some_and(|annotations| {
+        annotations
+            .keys()
+            .any(|key| key.starts_with(APP_ARMOR_PREFIX))
+    });
     if old.is_some() || !has_profiles {
         return Vec::new();
     }
     let mut warnings = Vec::new();
-    let (annotations, spec) = (typed(annotations), typed(new.get("spec")));
-    app_armor(&mut warnings, "metadata.annotations", &annotations, &spec);
+    if let (Ok(annotations), Ok(spec)) = (decode(annotations), decode(new.get("spec"))) {
+        warn_app_armor(&mut warnings, "metadata.annotations", &annotations, &spec);
+    }
     warnings
 }
 
 /// All other warnings about a new pod.
 pub fn pod(new: &Value, annotations: &Annotations, spec: &PodSpec) -> Vec<String> {
-    let mut warnings: Vec<String> = name(new, "the Pod's hostname").into_iter().collect();
-    warnings.extend(template_at("", annotations, spec));
+    let mut warnings: Vec<String> = name_warning(new, "the Pod's hostname")
+        .into_iter()
+        .collect();
+    warnings.extend(pod_spec_warnings("", annotations, spec));
     warnings
 }
 
-/// Warnings of what makes pods with its own name before theirs, by the template at `at`.
-pub fn workload(new: &Value, old: Option<&Value>, at: &str) -> Vec<String> {
-    let name = name(new, "Pod names and hostnames").filter(|_| old.is_none());
-    let mut warnings: Vec<String> = name.into_iter().collect();
-    warnings.extend(template(new, old, at));
+/// The warnings of a workload whose name becomes the prefix of its pods' names. `path` is that of its pod template.
+pub fn workload(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
+    let mut warnings: Vec<String> = name_warning(new, "Pod names and hostnames")
+        .filter(|_| old.is_none())
+        .into_iter()
+        .collect();
+    warnings.extend(template(new, old, path));
     warnings
 }
 
-/// A warning of a name that hosts cannot have.
-fn name(object: &Value, user: &str) -> Option<String> {
+/// Warns if the object's name is not a DNS label. `used_in` says where the name ends up.
+fn name_warning(object: &Value, used_in: &str) -> Option<String> {
     let name = Meta::of(object).name();
-    let wrong = dns1123_label(name);
-    (!name.is_empty() && !wrong.is_empty()).then(|| {
+    let violations = dns1123_label(name);
+    (!name.is_empty() && !violations.is_empty()).then(|| {
         format!(
-            "metadata.name: this is used in {user}, which can result in surprising behavior; a DNS label is \
+            "metadata.name: this is used in {used_in}, which can result in surprising behavior; a DNS label is \
              recommended: [{}]",
-            wrong.join(" ")
+            violations.join(" ")
         )
     })
 }
 
-/// Warnings of the template at `at`, such as `spec.template`, unless an update left the generation alone.
-pub fn template(new: &Value, old: Option<&Value>, at: &str) -> Vec<String> {
+/// The warnings of the template at `path`, such as `spec.template`. An update that keeps the generation gets none.
+pub fn template(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
     let generation = |object: &Value| Meta::of(object).generation();
     if old.is_some_and(|old| generation(old) == generation(new)) {
         return Vec::new();
     }
-    let pointer = format!("/{}", at.replace('.', "/"));
-    let template: PodTemplateSpec = typed(find(new, &pointer));
+    let pointer = format!("/{}", path.replace('.', "/"));
+    let Ok(template) = decode::<PodTemplateSpec>(find(new, &pointer)) else {
+        return Vec::new();
+    };
     let annotations = template.metadata.and_then(|metadata| metadata.annotations);
     let (annotations, spec) = (
         annotations.unwrap_or_default(),
         template.spec.unwrap_or_default(),
     );
-    let mut warnings = template_at(at, &annotations, &spec);
-    let at = format!("{at}.metadata.annotations");
-    app_armor(&mut warnings, &at, &annotations, &spec);
+    let mut warnings = pod_spec_warnings(path, &annotations, &spec);
+    let path = format!("{path}.metadata.annotations");
+    warn_app_armor(&mut warnings, &path, &annotations, &spec);
     warnings
 }
 
-fn template_at(at: &str, annotations: &Annotations, spec: &PodSpec) -> Vec<String> {
-    let join = |field: &str| match at {
+fn pod_spec_warnings(path: &str, annotations: &Annotations, spec: &PodSpec) -> Vec<String> {
+    let join = |field: &str| match path {
         "" => field.to_owned(),
-        at => format!("{at}.{field}"),
+        path => format!("{path}.{field}"),
     };
     let mut warnings = Vec::new();
-    let spec_at = join("spec");
-    let at = Path::root(&spec_at);
-    placement::labels(&mut warnings, &at, spec);
-    let annotations_at = join("metadata.annotations");
-    former_annotations(&mut warnings, &annotations_at, annotations, spec);
-    volumes(&mut warnings, &at, spec.volumes.given());
+    let spec_path = join("spec");
+    let path = Path::root(&spec_path);
+    placement::warn_node_labels(&mut warnings, &path, spec);
+    let annotations_path = join("metadata.annotations");
+    warn_deprecated_annotations(&mut warnings, &annotations_path, annotations, spec);
+    warn_volumes(&mut warnings, &path, spec.volumes.given());
     paths::warn(&mut warnings, spec.volumes.given());
-    duplicates(&mut warnings, &at, spec);
+    warn_duplicates(&mut warnings, &path, spec);
     for (field, list) in [
         ("initContainers", spec.init_containers.given()),
         ("containers", &spec.containers),
     ] {
-        let list_at = at.child(field);
-        for (i, one) in list.iter().enumerate() {
-            container(&mut warnings, &list_at.index(i), one);
+        let list_path = path.child(field);
+        for (i, item) in list.iter().enumerate() {
+            warn_container(&mut warnings, &list_path.index(i), item);
         }
     }
-    ports::warn(&mut warnings, &at, spec);
-    let overhead_at = at.child("overhead");
-    fractions(&mut warnings, &overhead_at, spec.overhead.as_ref());
+    ports::warn(&mut warnings, &path, spec);
+    let overhead_path = path.child("overhead");
+    warn_fractional_bytes(&mut warnings, &overhead_path, spec.overhead.as_ref());
     if spec
         .termination_grace_period_seconds
         .is_some_and(|seconds| seconds < 0)
     {
-        let at = at.child("terminationGracePeriodSeconds");
-        let said = "must be >= 0; negative values are invalid and will be treated as 1";
-        warnings.push(format!("{at}: {said}"));
+        let path = path.child("terminationGracePeriodSeconds");
+        let warning = "must be >= 0; negative values are invalid and will be treated as 1";
+        warnings.push(format!("{path}: {warning}"));
     }
-    placement::selectors(&mut warnings, &at.child("affinity"), spec.affinity.as_ref());
+    placement::warn_missing_selectors(
+        &mut warnings,
+        &path.child("affinity"),
+        spec.affinity.as_ref(),
+    );
     warnings
 }
 
-/// Whether there are more warnings than are returned. Each item can conflict with many others, and a request can contain many
-/// items.
+/// Whether there are already more warnings than a response can carry. The number of conflicts can be quadratic in the size of a
+/// request.
 fn is_full(warnings: &[String]) -> bool {
-    let mut n_bytes = 0;
+    let mut total_bytes = 0;
     warnings.iter().any(|warning| {
-        n_bytes += warning.len();
-        n_bytes >= TOLD_BYTES
+        total_bytes += warning.len();
+        total_bytes >= MAX_WARNING_BYTES
     })
 }
 
-fn former(list: &'static [(&str, &str)], name: &str) -> Option<&'static str> {
-    let found = list.iter().find(|(known, _)| *known == name);
-    found.map(|(_, said)| *said)
-}
-
-fn former_annotations(
+fn warn_deprecated_annotations(
     warnings: &mut Vec<String>,
-    at: &str,
+    path: &str,
     annotations: &Annotations,
     spec: &PodSpec,
 ) {
     if annotations.is_empty() {
         return;
     }
-    let mut tell = |name: &str, said: &str| warnings.push(format!("{at}[{name}]: {said}"));
-    for (name, said) in FORMER_ANNOTATIONS {
+    let mut warn_about =
+        |name: &str, warning: &str| warnings.push(format!("{path}[{name}]: {warning}"));
+    for (name, warning) in DEPRECATED_ANNOTATIONS {
         if annotations.contains_key(*name) {
-            tell(name, said);
+            warn_about(name, warning);
         }
     }
-    let of_pod = spec.security_context.as_ref();
-    let has_seccomp = of_pod.is_some_and(|context| context.seccomp_profile.is_some());
+    let has_seccomp = spec
+        .security_context
+        .as_ref()
+        .is_some_and(|context| context.seccomp_profile.is_some());
     if !has_seccomp && annotations.contains_key(SECCOMP) {
-        tell(SECCOMP, FORMER_SECCOMP);
+        warn_about(SECCOMP, SECCOMP_WARNING);
     }
     for container in spec.init_containers.given().iter().chain(&spec.containers) {
-        let own = container.security_context.as_ref();
+        let container_level = container.security_context.as_ref();
         let name = format!("{CONTAINER_SECCOMP}{}", container.name);
-        let has_seccomp = own.is_some_and(|context| context.seccomp_profile.is_some());
+        let has_seccomp = container_level.is_some_and(|context| context.seccomp_profile.is_some());
         if !has_seccomp && annotations.contains_key(&name) {
-            tell(&name, FORMER_SECCOMP);
+            warn_about(&name, SECCOMP_WARNING);
         }
     }
 }
 
-fn app_armor(warnings: &mut Vec<String>, at: &str, annotations: &Annotations, spec: &PodSpec) {
-    let of_pod = spec.security_context.as_ref();
-    let of_pod = of_pod.and_then(|context| context.app_armor_profile.as_ref());
+fn warn_app_armor(
+    warnings: &mut Vec<String>,
+    path: &str,
+    annotations: &Annotations,
+    spec: &PodSpec,
+) {
+    let pod_level = spec
+        .security_context
+        .as_ref()
+        .and_then(|context| context.app_armor_profile.as_ref());
     for container in spec.init_containers.given().iter().chain(&spec.containers) {
-        let own = container.security_context.as_ref();
-        let own = own.and_then(|context| context.app_armor_profile.as_ref());
-        let name = format!("{APP_ARMOR}{}", container.name);
-        let found = annotations.get(&name);
-        if found.is_some_and(|annotation| lacks_field(annotation, own, of_pod)) {
-            warnings.push(format!("{at}[{name}]: {FORMER_APP_ARMOR}"));
+        let container_level = container
+            .security_context
+            .as_ref()
+            .and_then(|context| context.app_armor_profile.as_ref());
+        let name = format!("{APP_ARMOR_PREFIX}{}", container.name);
+        let value = annotations.get(&name);
+        if value.is_some_and(|annotation| lacks_field(annotation, container_level, pod_level)) {
+            warnings.push(format!("{path}[{name}]: {APP_ARMOR_WARNING}"));
         }
     }
 }
 
-fn volumes(warnings: &mut Vec<String>, at: &Path<'_>, volumes: &[Volume]) {
-    let list_at = at.child("volumes");
+fn warn_volumes(warnings: &mut Vec<String>, path: &Path<'_>, volumes: &[Volume]) {
+    let list_path = path.child("volumes");
     for (i, volume) in volumes.iter().enumerate() {
-        let at = list_at.index(i);
-        for (source, said) in FORMER_SOURCES {
-            if has(volume, source) {
-                warnings.push(format!("{}: {said}", at.child(source)));
+        let path = list_path.index(i);
+        for (source, warning) in REMOVED_SOURCES {
+            if has_source(volume, source) {
+                warnings.push(format!("{}: {warning}", path.child(source)));
             }
         }
         if volume.git_repo.is_some() {
-            let said = "deprecated in v1.11, and disabled by default in v1.33+";
-            warnings.push(format!("{}: {said}", at.child("gitRepo")));
+            let warning = "deprecated in v1.11, and disabled by default in v1.33+";
+            warnings.push(format!("{}: {warning}", path.child("gitRepo")));
         }
-        let claim = volume.ephemeral.as_ref();
-        let claim = claim.and_then(|ephemeral| ephemeral.volume_claim_template.as_ref());
+        let claim = volume
+            .ephemeral
+            .as_ref()
+            .and_then(|ephemeral| ephemeral.volume_claim_template.as_ref());
         if let Some(claim) = claim {
-            let at = at.child("ephemeral.volumeClaimTemplate.spec");
-            warnings.extend(fractional_storage(at, Some(&claim.spec)));
+            let path = path.child("ephemeral.volumeClaimTemplate.spec");
+            warnings.extend(fractional_storage(path, Some(&claim.spec)));
         }
     }
 }
 
-/// Whether a volume has one of the former sources.
-fn has(volume: &Volume, source: &str) -> bool {
+/// Whether a volume has the given source of [`REMOVED_SOURCES`].
+fn has_source(volume: &Volume, source: &str) -> bool {
     match source {
         "photonPersistentDisk" => volume.photon_persistent_disk.is_some(),
         "scaleIO" => volume.scale_io.is_some(),
@@ -259,86 +284,94 @@ fn has(volume: &Volume, source: &str) -> bool {
     }
 }
 
-/// A warning of a claim that asks for parts of a byte.
+/// Warns about a claim that requests a fractional number of bytes.
 pub fn fractional_storage(
-    at: impl fmt::Display,
+    path: impl fmt::Display,
     spec: Option<&k8s_openapi::api::core::v1::PersistentVolumeClaimSpec>,
 ) -> Option<String> {
     let requests = spec?.resources.as_ref()?.requests.as_ref()?;
     let amount = requests.get("storage")?;
-    fraction(format_args!("{at}.resources.requests[storage]"), amount)
+    fractional_bytes(format_args!("{path}.resources.requests[storage]"), amount)
 }
 
-fn fraction(at: impl fmt::Display, amount: &Text) -> Option<String> {
+fn fractional_bytes(path: impl fmt::Display, amount: &RawQuantity) -> Option<String> {
     let amount = parse(amount)?;
     (!amount.is_integer()).then(|| {
         format!(
-            "{at}: fractional byte value {} is invalid, must be an integer",
+            "{path}: fractional byte value {} is invalid, must be an integer",
             go_quote(&amount.to_string())
         )
     })
 }
 
-fn fractions(warnings: &mut Vec<String>, at: &Path<'_>, amounts: Option<&BTreeMap<String, Text>>) {
+fn warn_fractional_bytes(
+    warnings: &mut Vec<String>,
+    path: &Path<'_>,
+    amounts: Option<&BTreeMap<String, RawQuantity>>,
+) {
     for name in ["memory", "ephemeral-storage"] {
         if let Some(amount) = amounts.and_then(|amounts| amounts.get(name)) {
-            warnings.extend(fraction(at.key(name), amount));
+            warnings.extend(fractional_bytes(path.key(name), amount));
         }
     }
 }
 
 /// Duplicate items of lists that client-side apply merges by key.
-fn duplicates(warnings: &mut Vec<String>, at: &Path<'_>, spec: &PodSpec) {
+fn warn_duplicates(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
     let mut seen = BTreeSet::new();
-    let list_at = at.child("hostAliases");
+    let list_path = path.child("hostAliases");
     for (i, alias) in spec.host_aliases.given().iter().enumerate() {
         if !seen.insert(&alias.ip) {
-            let at = list_at.index(i);
+            let path = list_path.index(i);
             let ip = go_quote(&alias.ip);
-            warnings.push(format!("{}: duplicate ip {ip}", at.child("ip")));
+            warnings.push(format!("{}: duplicate ip {ip}", path.child("ip")));
         }
     }
     let mut seen = BTreeSet::new();
-    let list_at = at.child("imagePullSecrets");
+    let list_path = path.child("imagePullSecrets");
     for (i, secret) in spec.image_pull_secrets.given().iter().enumerate() {
-        let at = list_at.index(i);
-        let mut tell = |what: &str| {
+        let path = list_path.index(i);
+        let mut warn_about = |problem: &str| {
             let name = go_quote(&secret.name);
-            warnings.push(format!("{}: {what} {name}", at.child("name")));
+            warnings.push(format!("{}: {problem} {name}", path.child("name")));
         };
         if !seen.insert(&secret.name) {
-            tell("duplicate name");
+            warn_about("duplicate name");
         }
         if secret.name.is_empty() {
-            tell("invalid empty name");
+            warn_about("invalid empty name");
         }
     }
 }
 
-fn container(warnings: &mut Vec<String>, at: &Path<'_>, container: &Container) {
+fn warn_container(warnings: &mut Vec<String>, path: &Path<'_>, container: &Container) {
     let mut seen = BTreeSet::new();
-    let list_at = at.child("env");
+    let list_path = path.child("env");
     for (i, variable) in container.env.given().iter().enumerate() {
         if seen.insert(&variable.name) {
             continue;
         }
         // A duplicate variable that refers to the previous value extends it intentionally.
-        let former = format!("$({})", variable.name);
+        let self_reference = format!("$({})", variable.name);
         let value = variable.value.given();
-        let goes_on = value != former && value.contains(&former);
-        if !goes_on || variable.value_from.is_some() {
+        let extends_previous = value != self_reference && value.contains(&self_reference);
+        if !extends_previous || variable.value_from.is_some() {
             warnings.push(format!(
                 "{}: hides previous definition of {}, which may be dropped when using apply",
-                list_at.index(i),
+                list_path.index(i),
                 go_quote(&variable.name)
             ));
         }
     }
-    let none = ResourceRequirements::default();
-    let resources = container.resources.as_ref().unwrap_or(&none);
-    let at = at.child("resources");
-    fractions(warnings, &at.child("limits"), resources.limits.as_ref());
-    fractions(warnings, &at.child("requests"), resources.requests.as_ref());
+    let empty = ResourceRequirements::default();
+    let resources = container.resources.as_ref().unwrap_or(&empty);
+    let path = path.child("resources");
+    warn_fractional_bytes(warnings, &path.child("limits"), resources.limits.as_ref());
+    warn_fractional_bytes(
+        warnings,
+        &path.child("requests"),
+        resources.requests.as_ref(),
+    );
 }
 
 #[cfg(test)]

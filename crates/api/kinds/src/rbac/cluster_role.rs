@@ -10,7 +10,6 @@ use serde_json::Value;
 
 use super::role;
 
-/// ClusterRole.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "clusterrole",
     namespaced: false,
@@ -59,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_aggregation_selects_something_valid() {
-        for (rule, texts) in [
+    fn aggregation_rule_needs_valid_selectors() {
+        for (rule, expected) in [
             (
                 json!({}),
                 vec![
@@ -80,9 +79,11 @@ mod tests {
                 ],
             ),
         ] {
-            let errors = validate(&json!({"aggregationRule": rule}), None);
-            let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            assert_eq!(errors, texts);
+            let errors: Vec<String> = validate(&json!({"aggregationRule": rule}), None)
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            assert_eq!(errors, expected);
         }
     }
 }

@@ -9,7 +9,6 @@ use super::role_binding;
 const ROLE: &str = "RoleRef can only reference a ClusterRole in the global namespace. If the RoleRef cannot be \
                     resolved, the Authorizer must return an error. This field is immutable.";
 
-/// ClusterRoleBinding.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "clusterrolebinding",
     namespaced: false,

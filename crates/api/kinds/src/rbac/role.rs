@@ -7,7 +7,6 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-/// Role.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "role",
     columns: COLUMNS,
@@ -21,7 +20,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<Role>()
 });
 
-/// Upstream prints no age for roles but the moment.
+/// Upstream shows the creation time of roles rather than their age.
 pub(crate) const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::typed(
@@ -31,11 +30,12 @@ pub(crate) const COLUMNS: &[Column] = &[
     ),
 ];
 
-/// The errors of `rules`.
 pub(crate) fn validate_rules(role: &Value, namespaced: bool) -> Vec<FieldError> {
-    let rules = role.get("rules").and_then(Value::as_array);
-    let rules = rules.into_iter().flatten().enumerate();
-    rules
+    role.get("rules")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .enumerate()
         .flat_map(|(idx, rule)| validate_rule(rule, namespaced, &format!("rules[{idx}]")))
         .collect()
 }
@@ -62,7 +62,7 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &str) -> Vec<FieldError> 
     let mixed = ["apiGroups", "resources", "resourceNames"]
         .iter()
         .any(|field| !is_empty(field));
-    for (wrong, detail) in [
+    for (is_violated, detail) in [
         (
             namespaced,
             "namespaced rules cannot apply to non-resource URLs",
@@ -72,7 +72,7 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &str) -> Vec<FieldError> 
             "rules cannot apply to both regular resources and non-resource URLs",
         ),
     ] {
-        if wrong {
+        if is_violated {
             let urls = &rule["nonResourceURLs"];
             let path = format!("{path}.nonResourceURLs");
             errors.push(FieldError::invalid(path, urls, detail));
@@ -93,8 +93,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_of_one_sort_and_complete() {
-        for (rule, namespaced, texts) in [
+    fn rule_needs_verbs_and_either_resources_or_urls() {
+        for (rule, namespaced, expected) in [
             (
                 json!({}),
                 true,
@@ -125,9 +125,11 @@ mod tests {
                 ],
             ),
         ] {
-            let errors = validate_rules(&json!({"rules": [rule]}), namespaced);
-            let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            assert_eq!(errors, texts);
+            let errors: Vec<String> = validate_rules(&json!({"rules": [rule]}), namespaced)
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            assert_eq!(errors, expected);
         }
     }
 }

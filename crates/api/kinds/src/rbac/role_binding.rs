@@ -1,5 +1,5 @@
-//! RoleBinding (upstream `pkg/registry/rbac/rolebinding`, `ValidateRoleBinding`). Also what ClusterRoleBinding shares:
-//! defaults, validation of subjects and of the role reference, table cells.
+//! RoleBinding (upstream `pkg/registry/rbac/rolebinding`, `ValidateRoleBinding`). ClusterRoleBinding shares its defaults,
+//! validation and table row.
 
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::rbac::v1::RoleBinding;
@@ -9,10 +9,11 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
+use crate::core::endpoints::text;
+
 const ROLE: &str = "RoleRef can reference a Role in the current namespace or a ClusterRole in the global namespace. If \
                     the RoleRef cannot be resolved, the Authorizer must return an error. This field is immutable.";
 
-/// RoleBinding.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "rolebinding",
     columns: &[
@@ -34,14 +35,17 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<RoleBinding>()
 });
 
-/// Groups of the API that go without saying.
+/// Defaults the `apiGroup` of the role reference, and of users and groups.
 pub(crate) fn default(binding: &mut Value) {
     let set_group = |reference: &mut Value| {
         if text(reference, "apiGroup").is_empty() {
             object_mut(reference).insert("apiGroup".to_owned(), RoleBinding::GROUP.into());
         }
     };
-    if let Some(reference) = binding.get_mut("roleRef").filter(|it| it.is_object()) {
+    if let Some(reference) = binding
+        .get_mut("roleRef")
+        .filter(|reference| reference.is_object())
+    {
         set_group(reference);
     }
     let subjects = binding.get_mut("subjects").and_then(Value::as_array_mut);
@@ -52,7 +56,7 @@ pub(crate) fn default(binding: &mut Value) {
     }
 }
 
-/// The errors of a binding, in a namespace or of the cluster.
+/// Validates a RoleBinding, or a ClusterRoleBinding if `namespaced` is false.
 pub(crate) fn validate(new: &Value, old: Option<&Value>, namespaced: bool) -> Vec<FieldError> {
     let reference = &new["roleRef"];
     let mut errors = validate_reference(reference, namespaced);
@@ -103,43 +107,51 @@ fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
 fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
-    let at = |field: &str| format!("{path}.{field}");
+    let field_path = |field: &str| format!("{path}.{field}");
     if name.is_empty() {
-        errors.push(FieldError::required(at("name"), ""));
+        errors.push(FieldError::required(field_path("name"), ""));
     }
-    let wanted = match text(subject, "kind") {
+    let expected_group = match text(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {
                 let messages = names::subdomain(name, false);
-                errors.extend(FieldError::invalid_each(&at("name"), name, messages));
+                errors.extend(FieldError::invalid_each(
+                    &field_path("name"),
+                    name,
+                    messages,
+                ));
             }
             if !namespaced && text(subject, "namespace").is_empty() {
-                errors.push(FieldError::required(at("namespace"), ""));
+                errors.push(FieldError::required(field_path("namespace"), ""));
             }
             ""
         }
         "User" | "Group" => RoleBinding::GROUP,
         other => {
             let kinds = ["ServiceAccount", "User", "Group"];
-            errors.push(FieldError::not_supported(at("kind"), other, &kinds));
+            errors.push(FieldError::not_supported(field_path("kind"), other, &kinds));
             return errors;
         }
     };
-    if group != wanted {
-        errors.push(FieldError::not_supported(at("apiGroup"), group, &[wanted]));
+    if group != expected_group {
+        errors.push(FieldError::not_supported(
+            field_path("apiGroup"),
+            group,
+            &[expected_group],
+        ));
     }
     errors
 }
 
-/// Cells of both kinds of bindings.
 pub(crate) fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
     let reference = &binding["roleRef"];
     let role = format!("{}/{}", text(reference, "kind"), text(reference, "name"));
     let subjects = binding.get("subjects").and_then(Value::as_array);
-    let of_kind = |kind: &str| -> Value {
-        let subjects = subjects.into_iter().flatten();
-        let named = subjects.filter(|subject| text(subject, "kind") == kind);
-        let names: Vec<String> = named
+    let subjects_of_kind = |kind: &str| -> Value {
+        let names: Vec<String> = subjects
+            .into_iter()
+            .flatten()
+            .filter(|subject| text(subject, "kind") == kind)
             .map(|subject| match kind {
                 "ServiceAccount" => {
                     format!("{}/{}", text(subject, "namespace"), text(subject, "name"))
@@ -153,14 +165,10 @@ pub(crate) fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
         table::name(binding),
         role.into(),
         table::age(binding, now_unix_ms),
-        of_kind("User"),
-        of_kind("Group"),
-        of_kind("ServiceAccount"),
+        subjects_of_kind("User"),
+        subjects_of_kind("Group"),
+        subjects_of_kind("ServiceAccount"),
     ]
-}
-
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -168,14 +176,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     fn errors(binding: &Value, old: Option<&Value>, namespaced: bool) -> Vec<String> {
-        let errors = validate(binding, old, namespaced);
-        errors.iter().map(ToString::to_string).collect()
+        texts(&validate(binding, old, namespaced))
     }
 
     #[test]
-    fn groups_are_filled_in() {
+    fn api_groups_are_defaulted() {
         let mut binding = json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": [
             {"kind": "User", "name": "u"}, {"kind": "ServiceAccount", "name": "s"}]});
         default(&mut binding);
@@ -191,21 +199,21 @@ mod tests {
     }
 
     #[test]
-    fn subjects_and_references_have_rules_and_references_stay() {
+    fn subjects_are_validated_and_role_ref_is_immutable() {
         let binding = json!({"roleRef": {"apiGroup": RoleBinding::GROUP, "kind": "Role", "name": "a/b"}, "subjects": [
             {"kind": "ServiceAccount", "name": "S", "apiGroup": RoleBinding::GROUP}, {"kind": "Robot"},
             {"kind": "Group", "name": "g"}]});
-        let found = errors(&binding, None, false);
+        let messages = errors(&binding, None, false);
         assert_eq!(
-            found[..2],
+            messages[..2],
             [
                 "roleRef.kind: Unsupported value: \"Role\": supported values: \"ClusterRole\"",
                 "roleRef.name: Invalid value: \"a/b\": may not contain '/'",
             ]
         );
-        assert!(found[2].starts_with("subjects[0].name: Invalid value: \"S\": a lowercase"));
+        assert!(messages[2].starts_with("subjects[0].name: Invalid value: \"S\": a lowercase"));
         assert_eq!(
-            found[3..],
+            messages[3..],
             [
                 "subjects[0].namespace: Required value",
                 "subjects[0].apiGroup: Unsupported value: \"rbac.authorization.k8s.io\": supported values: \"\"",

@@ -1,8 +1,7 @@
-//! What the kinds of group `resource.k8s.io` share: requests for devices, their configuration, names.
+//! Defaults and validation shared by the kinds of `resource.k8s.io`: device requests, their configuration, and names.
 //!
-//! Rules, paths and texts are upstream's (`pkg/apis/resource/validation`). Fields of features that 1.35 has switched off
-//! are dropped, as upstream does: taints, shared counters, consumable capacity, binding conditions, extended resources.
-//! Selectors in CEL are not compiled.
+//! Field paths and messages follow upstream's `pkg/apis/resource/validation`. As upstream does, fields of features that are
+//! disabled in 1.35 are dropped: taints, shared counters, consumable capacity, binding conditions and extended resources.
 
 pub(crate) mod claim;
 pub(crate) mod config;

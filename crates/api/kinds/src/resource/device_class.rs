@@ -3,17 +3,16 @@
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceClassSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given};
-use kontiki_apimachinery::json::{child, into_object, same, typed};
+use kontiki_apimachinery::json::{child, into_object, same};
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
-use crate::resource::common::names::bounded;
+use crate::resource::common::names::check_len;
 use crate::resource::common::{claim, config};
+use crate::validation::{SPEC, decode_new};
 
 const MAX_CONFIGS: usize = 32;
 
-/// DeviceClass.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "deviceclass",
     namespaced: false,
@@ -36,26 +35,28 @@ fn drop_disabled(class: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: DeviceClassSpec = typed(new.get("spec"));
-    let is_kept =
+    let Some(spec) = decode_new::<DeviceClassSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    let is_unchanged =
         |field: &str| old.is_some_and(|old| same(&new["spec"][field], &old["spec"][field]));
-    // Earlier releases accepted selectors that don't compile. Their classes must remain changeable otherwise, and deletable.
-    if !is_kept("selectors") {
-        claim::selectors(
+    // A stored class may have selectors that do not compile. It must still be possible to change and delete it.
+    if !is_unchanged("selectors") {
+        claim::validate_selectors(
             &mut errors,
             &SPEC.child("selectors"),
             spec.selectors.given(),
         );
     }
-    let is_stored = is_kept("config");
-    let list = SPEC.child("config");
+    let is_stored = is_unchanged("config");
+    let list_path = SPEC.child("config");
     let configs = spec.config.given();
-    if bounded(&mut errors, list, configs.len(), MAX_CONFIGS) {
-        for (i, found) in configs.iter().enumerate() {
+    if check_len(&mut errors, list_path, configs.len(), MAX_CONFIGS) {
+        for (i, item) in configs.iter().enumerate() {
             config::validate(
                 &mut errors,
-                &list.index(i),
-                found.opaque.as_ref(),
+                &list_path.index(i),
+                item.opaque.as_ref(),
                 is_stored,
             );
         }
@@ -71,7 +72,7 @@ mod tests {
     use crate::testing::{check_creates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let class = json!({"spec": {
             "selectors": [{"cel": {"expression": "device.driver == 'gpu.example.com'"}}],
             "config": [{"opaque": {"driver": "gpu.example.com", "parameters": {"a": 1}}}],
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_that_was_taken_once_hinders_no_other_change() {
+    fn stored_invalid_selector_does_not_block_other_updates() {
         let class = json!({"spec": {"selectors": [{"cel": {"expression": "'a'"}}]}});
         let old = created(&KIND, &class);
         let mut new = old.clone();

@@ -1,50 +1,56 @@
-//! Devices of pods: finds the ResourceClaim for each entry of a pod's `resourceClaims` (upstream's `resourceclaim` helpers),
-//! and evaluates selectors of devices.
+//! Helpers for dynamic resource allocation: resolving a pod's `resourceClaims` (upstream's `resourceclaim` package), and
+//! compiling device selectors.
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kontiki_cel::{CompileError, Environment, Program, Type};
 
-/// Resource id of the claims.
-pub const CLAIMS: &str = "resourceclaims.resource.k8s.io";
-/// Finalizer of a claim that has devices.
+pub const CLAIMS: &str = kontiki_base::resources::RESOURCE_CLAIMS;
+/// The finalizer of an allocated claim.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// Annotation of a claim that was made for a pod: the name that the pod has for it.
+/// The annotation of a claim created from a template, with the claim's name in the pod's `resourceClaims`.
+#[deprecated = "POD_CLAIM=>POD_CLAIM_ANNOTATION later 592900102"]
 pub const POD_CLAIM: &str = "resource.kubernetes.io/pod-claim-name";
-/// Pods that may use a claim at once.
+/// The maximum number of pods that a claim can be reserved for.
+#[deprecated = "CONSUMERS=>MAX_CONSUMERS later 592900103"]
 pub const CONSUMERS: usize = 256;
 
-/// The variable of selectors: a device.
+/// The CEL variable that holds the device in a selector.
+#[deprecated = "DEVICE=>DEVICE_VARIABLE later 592900104"]
 pub const DEVICE: &str = "device";
 
-/// Compiles the expression of a selector of devices.
+/// Compiles the CEL expression of a device selector.
+#[deprecated = "compile=>compile_selector later 592900105"]
 pub fn compile(expression: &str) -> Result<Program, CompileError> {
     let environment = Environment::new().with(DEVICE, Type::Dyn).with_bind();
     Program::compile_to(expression, &environment, &[Type::Bool])
 }
 
-/// What stands behind an entry.
+/// The ResourceClaim that an entry of a pod's `resourceClaims` resolves to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[deprecated = "Behind=>ResolvedClaim later 592900106"]
 pub enum Behind<'a> {
-    /// This claim.
+    /// The name of the claim.
     Claim(&'a str),
-    /// A claim that is yet to be made from a template.
+    /// The claim has not been created from its template yet.
+    #[deprecated = "Waiting=>Pending later 592900107"]
     Waiting,
-    /// Nothing: the pod needs no claim after all.
+    /// The pod's status records that no claim is needed.
+    #[deprecated = "Nothing=>NotNeeded later 592900108"]
     Nothing,
 }
 
-/// The claim of an entry.
+#[deprecated = "behind=>resolve_claim later 592900109"]
 pub fn behind<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Behind<'a> {
     if let Some(name) = &entry.resource_claim_name {
         return Behind::Claim(name);
     }
     let status = pod.status.as_ref();
-    let mut made = status
+    let mut statuses = status
         .into_iter()
         .flat_map(|status| status.resource_claim_statuses.iter().flatten());
-    match made.find(|made| made.name == entry.name) {
-        Some(made) => match &made.resource_claim_name {
+    match statuses.find(|statuses| statuses.name == entry.name) {
+        Some(statuses) => match &statuses.resource_claim_name {
             Some(name) => Behind::Claim(name),
             None => Behind::Nothing,
         },
@@ -52,14 +58,14 @@ pub fn behind<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Behind<'a> {
     }
 }
 
-/// The entries of a pod.
+/// The entries of a pod's `spec.resourceClaims`.
+#[deprecated = "entries=>pod_claims later 592900110"]
 pub fn entries(pod: &Pod) -> &[PodResourceClaim] {
     let spec = pod.spec.as_ref();
     spec.and_then(|spec| spec.resource_claims.as_deref())
         .unwrap_or_default()
 }
 
-/// Whether a claim is reserved for a pod.
 pub fn is_reserved_for(claim: &ResourceClaim, pod_uid: &str) -> bool {
     let status = claim.status.as_ref();
     let mut consumers = status
@@ -75,19 +81,19 @@ mod tests {
 
     use super::*;
 
-    fn admits(source: &str) -> Result<bool, String> {
-        let program = compile(source).map_err(|why| why.to_string())?;
+    fn evaluate(source: &str) -> Result<bool, String> {
+        let program = compile(source).map_err(|error| error.to_string())?;
         let device = json!({
             "driver": "gpu.example.com",
             "attributes": {"gpu.example.com": {"model": "a", "cores": 8}},
         });
         let variables = Variables::new().with(DEVICE, Value::json(&device));
-        let admits = program.evaluate_bool(&variables, &mut Budget::default());
-        admits.map_err(|why| why.to_string())
+        let evaluate = program.evaluate_bool(&variables, &mut Budget::default());
+        evaluate.map_err(|error| error.to_string())
     }
 
     #[test]
-    fn selectors_bind_names() {
+    fn selectors_support_cel_bind() {
         for source in [
             "cel.bind(gpu, device.attributes['gpu.example.com'], gpu.model == 'a' && gpu.cores > 4)",
             "cel.bind(x, 1, cel.bind(x, x + 1, x == 2) && x == 1)",
@@ -95,14 +101,14 @@ mod tests {
             "[1, 2].all(n, cel.bind(twice, n * 2, twice > n))",
             "cel.bind(unused, 1 / 0, true) && cel.bind(x, 1 / 0 == 1, x || true)",
         ] {
-            assert_eq!(admits(source), Ok(true), "{source}");
+            assert_eq!(evaluate(source), Ok(true), "{source}");
         }
-        let failed = admits("cel.bind(x, 1 / 0, x == 1)");
+        let failed = evaluate("cel.bind(x, 1 / 0, x == 1)");
         assert_eq!(failed, Err("division by zero".to_owned()));
     }
 
     #[test]
-    fn bindings_are_checked() {
+    fn invalid_cel_bind_fails_to_compile() {
         for (source, expected) in [
             ("cel.bind(a.b, 1, true)", "must be simple identifiers"),
             ("cel.bind(x, 1, x == 'a')", "(int, string)"),
@@ -111,22 +117,25 @@ mod tests {
             ("cel.bind(x, 1, true) && x", "undeclared reference to 'x'"),
             ("cel.bind(x, true)", "undeclared reference to 'cel'"),
         ] {
-            let refused = admits(source).expect_err(source);
-            assert!(refused.contains(expected), "{source}: {refused}");
+            let error = evaluate(source).expect_err(source);
+            assert!(error.contains(expected), "{source}: {error}");
         }
         let elsewhere = Program::compile("cel.bind(x, 1, x == 1)", &Environment::new());
-        assert!(elsewhere.is_err(), "rules and policies have no such macro");
+        assert!(
+            elsewhere.is_err(),
+            "`cel.bind` is only available in device selectors"
+        );
     }
 
     #[test]
     fn nested_bindings_are_bounded() {
         let doubled = |times: usize| {
             let (begins, ends) = ("cel.bind(a, a + a, ".repeat(times), ")".repeat(times));
-            admits(&format!("cel.bind(a, 'long', {begins}a == a{ends})"))
+            evaluate(&format!("cel.bind(a, 'long', {begins}a == a{ends})"))
         };
         assert_eq!(doubled(3), Ok(true));
         let exceeded = kontiki_cel::EvalError::CostExceeded.to_string();
         assert_eq!(doubled(40), Err(exceeded));
-        assert!(doubled(100).is_err_and(|why| why.contains("max recursion depth exceeded")));
+        assert!(doubled(100).is_err_and(|error| error.contains("max recursion depth exceeded")));
     }
 }

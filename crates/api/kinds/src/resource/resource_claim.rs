@@ -1,22 +1,22 @@
-//! ResourceClaim (upstream `ValidateResourceClaim`). `devicespec` validates its requests and allocations.
+//! ResourceClaim (upstream `ValidateResourceClaim`). Its requests and allocations are validated in `common`.
 
-use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimSpec, ResourceClaimStatus};
+use k8s_openapi::api::resource::v1::{DeviceClaim, ResourceClaim, ResourceClaimStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{child, into_object, list, typed};
+use kontiki_apimachinery::json::{child, into_object, list};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
+use kontiki_base::resources::NAMESPACES;
 use kontiki_scheme::admission::{Admission, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::{SPEC, unchanged};
 use crate::resource::common::{claim, status};
+use crate::validation::{SPEC, decode_new, decode_old, validate_immutable};
 
-/// The label of namespaces in which devices may be used for administration.
+/// The label of namespaces whose claims may request admin access to devices.
 const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 
-/// ResourceClaim.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "resourceclaim",
     subresources: &[Subresource::Status],
@@ -38,7 +38,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         },
         admit: |new, _, admission| {
             let requests = list(new, "/spec/devices/requests");
-            admin_access(requests, Meta::of(new).namespace(), admission)
+            admit_admin_access(requests, Meta::of(new).namespace(), admission)
         },
         prepare_create: drop_disabled,
         prepare_update: |new, _| drop_disabled(new),
@@ -61,20 +61,22 @@ fn drop_disabled(object: &mut Value) {
     }
 }
 
-/// Devices are administered from namespaces that are labelled for it.
-pub(crate) fn admin_access(
+/// Denies admin access to devices unless the namespace has the label that allows it.
+pub(crate) fn admit_admin_access(
     requests: &[Value],
     namespace: &str,
     admission: &Admission<'_>,
 ) -> Result<(), Denied> {
-    let asks = |request: &Value| request.pointer("/exactly/adminAccess") == Some(&true.into());
-    if admission.subresource.is_some() || !requests.iter().any(asks) {
+    let requests_admin_access =
+        |request: &Value| request.pointer("/exactly/adminAccess") == Some(&true.into());
+    if admission.subresource.is_some() || !requests.iter().any(requests_admin_access) {
         return Ok(());
     }
-    let namespace = admission.objects.get("namespaces", "", namespace);
+    let namespace = admission.objects.get(NAMESPACES, "", namespace);
     let is_allowed = namespace.is_some_and(|namespace| {
-        let mut labels = Meta::of(&namespace).labels();
-        labels.any(|label| label == (ADMIN_LABEL, "true"))
+        Meta::of(&namespace)
+            .labels()
+            .any(|label| label == (ADMIN_LABEL, "true"))
     });
     if is_allowed {
         Ok(())
@@ -88,11 +90,11 @@ pub(crate) fn admin_access(
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     match old {
-        Some(old) => unchanged(&mut errors, SPEC, &new["spec"], &old["spec"]),
+        Some(old) => validate_immutable(&mut errors, SPEC, &new["spec"], &old["spec"]),
         None => {
-            let spec: ResourceClaimSpec = typed(new.get("spec"));
-            let devices = spec.devices.unwrap_or_default();
-            claim::validate(&mut errors, &SPEC.child("devices"), &devices);
+            if let Some(devices) = decode_new(&mut errors, new, None, "/spec/devices") {
+                claim::validate(&mut errors, &SPEC.child("devices"), &devices);
+            }
         }
     }
     errors.0
@@ -100,16 +102,21 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: ResourceClaimSpec = typed(new.get("spec"));
-    let devices = spec.devices.unwrap_or_default();
-    let typed_status = |claim: &Value| -> ResourceClaimStatus { typed(claim.get("status")) };
+    let Some(new_status) =
+        decode_new::<ResourceClaimStatus>(&mut errors, new, Some(old), "/status")
+    else {
+        return errors.0;
+    };
+    // An empty old status allows every transition. Without the requests, no allocation can refer to one.
+    let old_status: ResourceClaimStatus = decode_old(old, "/status").unwrap_or_default();
+    let devices: DeviceClaim = decode_old(old, "/spec/devices").unwrap_or_default();
     status::validate(
         &mut errors,
         &new["status"],
-        &typed_status(new),
-        &typed_status(old),
+        &new_status,
+        &old_status,
         Meta::of(new).is_deleting(),
-        &claim::Requests::of(&devices),
+        &claim::RequestNames::new(&devices),
     );
     errors.0
 }
@@ -128,7 +135,7 @@ fn row(claim: &Value, now_unix_ms: u64) -> Vec<Value> {
     ];
     let states: Vec<&str> = states
         .iter()
-        .filter(|(_, is)| *is)
+        .filter(|(_, applies)| *applies)
         .map(|(name, _)| *name)
         .collect();
     vec![
@@ -143,7 +150,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{Given, check_creates, check_statuses, check_updates, created};
+    use crate::testing::{FakeObjects, check_creates, check_statuses, check_updates, created};
 
     fn claim() -> Value {
         json!({"spec": {"devices": {
@@ -153,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_filled_in_and_stripped() {
+    fn claim_is_defaulted_and_disabled_fields_are_dropped() {
         let mut claim = claim();
         claim["spec"]["devices"]["requests"][0]["exactly"]["tolerations"] = json!([{"key": "a"}]);
         let claim = created(&KIND, &claim);
@@ -165,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         const REQUEST: &str = "/spec/devices/requests/0";
         check_creates(
             &KIND,
@@ -232,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_agree_with_requests_and_allocations() {
+    fn status_must_match_requests_and_allocation() {
         let result =
             json!({"request": "gpu", "driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"});
         let consumer = json!({"resource": "pods", "name": "web", "uid": "u1"});
@@ -269,12 +276,12 @@ mod tests {
     }
 
     #[test]
-    fn administration_needs_a_labelled_namespace() {
+    fn admin_access_needs_a_labelled_namespace() {
         let namespace = |labels: Value| json!({"metadata": {"name": "ops", "labels": labels}});
         let requests = [json!({"name": "all", "exactly": {"adminAccess": true}})];
         for (labels, is_allowed) in [(json!({}), false), (json!({ADMIN_LABEL: "true"}), true)] {
-            let objects = Given::new(vec![("namespaces", vec![namespace(labels)])]);
-            let admitted = admin_access(&requests, "ops", &objects.admission());
+            let objects = FakeObjects::new(vec![("namespaces", vec![namespace(labels)])]);
+            let admitted = admit_admin_access(&requests, "ops", &objects.admission());
             assert_eq!(admitted.is_ok(), is_allowed);
         }
     }

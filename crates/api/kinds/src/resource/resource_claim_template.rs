@@ -3,17 +3,16 @@
 use k8s_openapi::api::resource::v1::{ResourceClaimTemplate, ResourceClaimTemplateSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{Fields, child, into_object, list, typed};
+use kontiki_apimachinery::json::{Fields, child, into_object, list};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
-use super::resource_claim::admin_access;
-use crate::pod_spec::scaled::{SPEC, unchanged};
+use super::resource_claim::admit_admin_access;
 use crate::resource::common::claim;
+use crate::validation::{SPEC, decode_new, validate_immutable};
 
-/// ResourceClaimTemplate.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "resourceclaimtemplate",
     returns_deleted: true,
@@ -21,7 +20,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         default: |template| with_claim(template, claim::default),
         admit: |new, _, admission| {
             let requests = list(new, "/spec/spec/devices/requests");
-            admin_access(requests, Meta::of(new).namespace(), admission)
+            admit_admin_access(requests, Meta::of(new).namespace(), admission)
         },
         prepare_create: |template| with_claim(template, claim::drop_disabled),
         prepare_update: |new, _| with_claim(new, claim::drop_disabled),
@@ -41,25 +40,27 @@ fn with_claim(template: &mut Value, change: fn(&mut Fields)) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     if let Some(old) = old {
-        unchanged(&mut errors, SPEC, &new["spec"], &old["spec"]);
+        validate_immutable(&mut errors, SPEC, &new["spec"], &old["spec"]);
         return errors.0;
     }
-    let spec: ResourceClaimTemplateSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<ResourceClaimTemplateSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     let metadata = spec.metadata.unwrap_or_default();
-    let metadata_at = SPEC.child("metadata");
+    let metadata_path = SPEC.child("metadata");
     names::annotations(
         &mut errors,
-        &metadata_at.child("annotations"),
+        &metadata_path.child("annotations"),
         metadata.annotations.as_ref(),
     );
     names::labels(
         &mut errors,
-        &metadata_at.child("labels"),
+        &metadata_path.child("labels"),
         metadata.labels.as_ref(),
     );
     let devices = spec.spec.devices.unwrap_or_default();
-    let claim_at = SPEC.child("spec");
-    claim::validate(&mut errors, &claim_at.child("devices"), &devices);
+    let claim_path = SPEC.child("spec");
+    claim::validate(&mut errors, &claim_path.child("devices"), &devices);
     errors.0
 }
 
@@ -71,7 +72,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let template = json!({"spec": {"spec": {"devices": {
             "requests": [{"name": "gpu", "exactly": {"deviceClassName": "gpu.example.com"}}],
         }}}});

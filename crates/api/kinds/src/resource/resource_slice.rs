@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::resource::v1::{ResourceSlice, ResourceSliceSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, to_value};
-use kontiki_apimachinery::json::{child, each, into_object, text, typed};
+use kontiki_apimachinery::json::{child, each, into_object, text};
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::names::csi_driver;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -13,13 +13,12 @@ use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::pod_spec::placement;
-use crate::pod_spec::scaled::SPEC;
 use crate::resource::common::device;
-use crate::resource::common::names::{bounded, pool};
+use crate::resource::common::names::{check_len, validate_pool_name};
+use crate::validation::{SPEC, decode_new, decode_old};
 
 const MAX_DEVICES: usize = 128;
 
-/// ResourceSlice.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "resourceslice",
     namespaced: false,
@@ -65,86 +64,87 @@ fn drop_disabled(slice: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: ResourceSliceSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<ResourceSliceSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     csi_driver(&mut errors, SPEC.child("driver"), &spec.driver);
-    let pool_at = SPEC.child("pool");
-    pool(&mut errors, pool_at.child("name"), &spec.pool.name);
+    let pool_path = SPEC.child("pool");
+    validate_pool_name(&mut errors, pool_path.child("name"), &spec.pool.name);
     if spec.pool.resource_slice_count <= 0 {
-        let at = pool_at.child("resourceSliceCount");
+        let path = pool_path.child("resourceSliceCount");
         errors.invalid(
-            at,
+            path,
             spec.pool.resource_slice_count,
             "must be greater than zero",
         );
     }
     if spec.pool.generation < 0 {
         let detail = "must be greater than or equal to zero";
-        errors.invalid(pool_at.child("generation"), spec.pool.generation, detail);
+        errors.invalid(pool_path.child("generation"), spec.pool.generation, detail);
     }
-    if let Some(old) = old {
-        let old: ResourceSliceSpec = typed(old.get("spec"));
-        errors.immutable(pool_at.child("name"), &spec.pool.name, &old.pool.name);
+    if let Some(old) = old.and_then(|old| decode_old::<ResourceSliceSpec>(old, "/spec")) {
+        errors.immutable(pool_path.child("name"), &spec.pool.name, &old.pool.name);
         errors.immutable(SPEC.child("driver"), &spec.driver, &old.driver);
         errors.immutable(SPEC.child("nodeName"), &spec.node_name, &old.node_name);
     }
-    nodes(&mut errors, &spec);
-    let list = SPEC.child("devices");
+    validate_node_selection(&mut errors, &spec);
+    let list_path = SPEC.child("devices");
     let devices = spec.devices.given();
-    if bounded(&mut errors, list, devices.len(), MAX_DEVICES) {
+    if check_len(&mut errors, list_path, devices.len(), MAX_DEVICES) {
         let mut seen = BTreeSet::new();
-        for (i, found) in devices.iter().enumerate() {
-            device::validate(&mut errors, &list.index(i), found);
-            if !seen.insert(found.name.as_str()) {
-                errors.duplicate(list.index(i), found.name.as_str());
+        for (i, item) in devices.iter().enumerate() {
+            device::validate(&mut errors, &list_path.index(i), item);
+            if !seen.insert(item.name.as_str()) {
+                errors.duplicate(list_path.index(i), item.name.as_str());
             }
         }
     }
     errors.0
 }
 
-/// Where the devices can be used is said in one way.
-fn nodes(errors: &mut Errors, spec: &ResourceSliceSpec) {
-    const ONE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-    let mut given = Vec::new();
-    let name_at = SPEC.child("nodeName");
+/// Exactly one field must select the nodes on which the devices are available.
+fn validate_node_selection(errors: &mut Errors, spec: &ResourceSliceSpec) {
+    const EXACTLY_ONE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
+    let mut set_fields = Vec::new();
+    let name_path = SPEC.child("nodeName");
     match spec.node_name.as_deref() {
         Some("") => {
             errors.invalid(
-                name_at,
+                name_path,
                 "",
                 "must be either unset or set to a non-empty string",
             );
         }
         Some(name) => {
-            given.push("`nodeName`");
-            errors.invalid_each(name_at, name, names::dns1123_subdomain(name));
+            set_fields.push("`nodeName`");
+            errors.invalid_each(name_path, name, names::dns1123_subdomain(name));
         }
         None => {}
     }
     if let Some(selector) = &spec.node_selector {
-        given.push("`nodeSelector`");
-        let at = SPEC.child("nodeSelector");
-        placement::node_selector(errors, &at, selector);
+        set_fields.push("`nodeSelector`");
+        let path = SPEC.child("nodeSelector");
+        placement::validate_node_selector(errors, &path, selector);
         let terms = &selector.node_selector_terms;
         if terms.len() != 1 {
             let detail = "must have exactly one node selector term";
-            errors.invalid(at.child("nodeSelectorTerms"), to_value(terms), detail);
+            errors.invalid(path.child("nodeSelectorTerms"), to_value(terms), detail);
         }
     }
     match spec.all_nodes {
-        Some(true) => given.push("`allNodes`"),
+        Some(true) => set_fields.push("`allNodes`"),
         Some(false) => {
             let detail = "must be either unset or set to true";
             errors.invalid(SPEC.child("allNodes"), false, detail);
         }
         None => {}
     }
-    match given.len() {
-        0 => errors.required(SPEC, ONE),
+    match set_fields.len() {
+        0 => errors.required(SPEC, EXACTLY_ONE),
         1 => {}
         _ => {
-            let detail = format!("{ONE}, but multiple fields are set");
-            errors.invalid(SPEC, format!("{{{}}}", given.join(", ")), detail);
+            let detail = format!("{EXACTLY_ONE}, but multiple fields are set");
+            errors.invalid(SPEC, format!("{{{}}}", set_fields.join(", ")), detail);
         }
     }
 }
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &slice(),

@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, to_value};
-use kontiki_apimachinery::json::{ensure, into_object, list, or_pointer, typed};
+use kontiki_apimachinery::json::{ensure, into_object, list, or_pointer};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::pod_spec::scaled::{SPEC, unchanged};
+use crate::decode;
+use crate::validation::{SPEC, decode_new, decode_old, invalid_row, validate_immutable};
 
 const MIN_TOKEN_SECONDS: i64 = 600;
 const MAX_TOKEN_SECONDS: i64 = 1 << 32;
 const MIN_PERIOD_SECONDS: i64 = 10;
 
-/// CSIDriver.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csidriver",
     namespaced: false,
@@ -83,11 +83,13 @@ fn default(driver: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: CSIDriverSpec = typed(new.get("spec"));
-    // The field's name in messages is upstream's, with its slip.
-    let attach_at = SPEC.child("attachedRequired");
-    for (at, is_set) in [
-        (attach_at, spec.attach_required.is_some()),
+    let Some(spec) = decode_new::<CSIDriverSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    // Upstream misspells `attachRequired` in its messages.
+    let attach_path = SPEC.child("attachedRequired");
+    for (path, is_set) in [
+        (attach_path, spec.attach_required.is_some()),
         (
             SPEC.child("podInfoOnMount"),
             spec.pod_info_on_mount.is_some(),
@@ -98,7 +100,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         ),
     ] {
         if !is_set {
-            errors.required(at, "");
+            errors.required(path, "");
         }
     }
     errors.one_of_if(
@@ -106,10 +108,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         spec.fs_group_policy.as_deref(),
         &["File", "None", "ReadWriteOnceWithFSType"],
     );
-    token_requests(&mut errors, &spec);
-    let modes_at = SPEC.child("volumeLifecycleModes");
+    validate_token_requests(&mut errors, &spec);
+    let modes_path = SPEC.child("volumeLifecycleModes");
     for mode in spec.volume_lifecycle_modes.given() {
-        errors.one_of_if(modes_at, Some(mode), &["Persistent", "Ephemeral"]);
+        errors.one_of_if(modes_path, Some(mode), &["Persistent", "Ephemeral"]);
     }
     if spec.se_linux_mount.is_none() {
         errors.required(SPEC.child("seLinuxMount"), "");
@@ -117,15 +119,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(seconds) = spec.node_allocatable_update_period_seconds
         && seconds < MIN_PERIOD_SECONDS
     {
-        let at = SPEC.child("nodeAllocatableUpdatePeriodSeconds");
-        errors.invalid(at, seconds, "must be greater than or equal to 10 seconds");
+        let path = SPEC.child("nodeAllocatableUpdatePeriodSeconds");
+        errors.invalid(path, seconds, "must be greater than or equal to 10 seconds");
     }
-    if let Some(old) = old {
-        let old: CSIDriverSpec = typed(old.get("spec"));
-        errors.immutable(attach_at, &spec.attach_required, &old.attach_required);
-        unchanged(
+    if let Some(old) = old.and_then(|old| decode_old::<CSIDriverSpec>(old, "/spec")) {
+        errors.immutable(attach_path, &spec.attach_required, &old.attach_required);
+        validate_immutable(
             &mut errors,
-            modes_at,
+            modes_path,
             &to_value(&spec.volume_lifecycle_modes),
             &to_value(&old.volume_lifecycle_modes),
         );
@@ -133,25 +134,25 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-fn token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
-    let list = SPEC.child("tokenRequests");
+fn validate_token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
+    let list_path = SPEC.child("tokenRequests");
     let requests = spec.token_requests.given();
     let mut audiences = BTreeSet::new();
     for (i, request) in requests.iter().enumerate() {
-        let at = list.index(i);
+        let path = list_path.index(i);
         if !audiences.insert(request.audience.as_str()) {
-            errors.duplicate(at.child("audience"), request.audience.as_str());
+            errors.duplicate(path.child("audience"), request.audience.as_str());
             continue;
         }
-        let at = at.child("expirationSeconds");
+        let path = path.child("expirationSeconds");
         match request.expiration_seconds {
             Some(seconds) if seconds < MIN_TOKEN_SECONDS => {
                 let detail = "may not specify a duration less than 10 minutes";
-                errors.invalid(at, seconds, detail);
+                errors.invalid(path, seconds, detail);
             }
             Some(seconds) if seconds > MAX_TOKEN_SECONDS => {
                 let detail = "may not specify a duration larger than 2^32 seconds";
-                errors.invalid(at, seconds, detail);
+                errors.invalid(path, seconds, detail);
             }
             _ => {}
         }
@@ -159,27 +160,32 @@ fn token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
     if let Some(in_secrets) = spec.service_account_token_in_secrets
         && requests.is_empty()
     {
-        let at = SPEC.child("serviceAccountTokenInSecrets");
+        let path = SPEC.child("serviceAccountTokenInSecrets");
         let detail = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
-        errors.invalid(at, in_secrets, detail);
+        errors.invalid(path, in_secrets, detail);
     }
 }
 
 fn row(driver: &Value, now_unix_ms: u64) -> Vec<Value> {
     let spec = &driver["spec"];
     let flag = |field: &str, otherwise: bool| spec[field].as_bool().unwrap_or(otherwise).into();
-    let typed: CSIDriverSpec = typed(driver.get("spec"));
-    let tokens = match &typed.token_requests {
+    let Ok(decoded) = decode::<CSIDriverSpec>(driver.get("spec")) else {
+        return invalid_row(&KIND, driver, now_unix_ms);
+    };
+    let tokens = match &decoded.token_requests {
         None => "<unset>".to_owned(),
         Some(requests) => {
-            let audiences: Vec<&str> = requests.iter().map(|one| one.audience.as_str()).collect();
+            let audiences: Vec<&str> = requests
+                .iter()
+                .map(|request| request.audience.as_str())
+                .collect();
             audiences.join(",")
         }
     };
     let modes = if list(driver, "/spec/volumeLifecycleModes").is_empty() {
         "<none>".to_owned()
     } else {
-        typed.volume_lifecycle_modes.given().join(",")
+        decoded.volume_lifecycle_modes.given().join(",")
     };
     vec![
         table::name(driver),
@@ -199,7 +205,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let driver = json!({"spec": {"tokenRequests": [{"audience": "a"}]}});
         check_creates(
             &KIND,
@@ -256,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_flags() {
+    fn row_shows_flags() {
         let driver = json!({"spec": {"tokenRequests": [{"audience": "a"}, {"audience": "b"}]}});
         let driver = created(&KIND, &driver);
         assert_eq!(

@@ -2,22 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec};
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::typed;
 use kontiki_apimachinery::names::{csi_driver, label_name};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new, decode_old};
 
 const MAX_ID_BYTES: usize = 192;
-/// For ids that were longer already.
+/// The limit for a CSINode that already has a longer node ID.
 const MAX_OLD_ID_BYTES: usize = 256;
 
-/// CSINode.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csinode",
     namespaced: false,
@@ -40,61 +38,69 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<CSINode>()
 });
 
-fn drivers(node: &Value) -> Vec<CSINodeDriver> {
-    typed::<CSINodeSpec>(node.get("spec")).drivers
-}
-
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (new, old) = (drivers(new), old.map(drivers).unwrap_or_default());
+    let Some(new) = decode_new::<Vec<CSINodeDriver>>(&mut errors, new, old, "/spec/drivers") else {
+        return errors.0;
+    };
+    let old: Vec<CSINodeDriver> = old
+        .and_then(|old| decode_old(old, "/spec/drivers"))
+        .unwrap_or_default();
     let is_long = |driver: &CSINodeDriver| driver.node_id.len() > MAX_ID_BYTES;
     let max_id = if old.iter().any(is_long) {
         MAX_OLD_ID_BYTES
     } else {
         MAX_ID_BYTES
     };
-    let list = SPEC.child("drivers");
+    let list_path = SPEC.child("drivers");
     let mut names = BTreeSet::new();
     for (i, driver) in new.iter().enumerate() {
-        validate_driver(&mut errors, &list.index(i), driver, max_id);
+        validate_driver(&mut errors, &list_path.index(i), driver, max_id);
         if !names.insert(driver.name.as_str()) {
-            let at = list.index(i);
-            errors.duplicate(at.child("name"), driver.name.as_str());
+            let path = list_path.index(i);
+            errors.duplicate(path.child("name"), driver.name.as_str());
         }
     }
     for old in old {
         for new in new.iter().filter(|new| new.name == old.name) {
-            // How many volumes fit may change at any time.
-            let without = |driver: &CSINodeDriver| CSINodeDriver {
+            // Only `allocatable` may change.
+            let without_allocatable = |driver: &CSINodeDriver| CSINodeDriver {
                 allocatable: None,
                 ..driver.clone()
             };
-            errors.immutable(list, &without(new), &without(&old));
+            errors.immutable(
+                list_path,
+                &without_allocatable(new),
+                &without_allocatable(&old),
+            );
         }
     }
     errors.0
 }
 
-fn validate_driver(errors: &mut Errors, at: &Path<'_>, driver: &CSINodeDriver, max_id: usize) {
-    csi_driver(errors, at.child("name"), &driver.name);
-    let id_at = at.child("nodeID");
+fn validate_driver(errors: &mut Errors, path: &Path<'_>, driver: &CSINodeDriver, max_id: usize) {
+    csi_driver(errors, path.child("name"), &driver.name);
+    let id_path = path.child("nodeID");
     if driver.node_id.is_empty() {
-        errors.required(id_at, "");
+        errors.required(id_path, "");
     } else if driver.node_id.len() > max_id {
         let detail = format!("must be {max_id} characters or less");
-        errors.invalid(id_at, driver.node_id.as_str(), detail);
+        errors.invalid(id_path, driver.node_id.as_str(), detail);
     }
-    let count = driver.allocatable.as_ref().and_then(|all| all.count);
-    errors.nonnegative_if(at.child("allocatable.count"), count);
+    let count = driver
+        .allocatable
+        .as_ref()
+        .and_then(|allocatable| allocatable.count);
+    errors.nonnegative_if(path.child("allocatable.count"), count);
     let mut keys = BTreeSet::new();
     for key in driver.topology_keys.given() {
         if key.is_empty() {
-            errors.required(*at, "");
+            errors.required(*path, "");
         }
         if !keys.insert(key) {
-            errors.duplicate(*at, key.as_str());
+            errors.duplicate(*path, key.as_str());
         }
-        label_name(errors, *at, key);
+        label_name(errors, *path, key);
     }
 }
 
@@ -114,7 +120,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let node = json!({"spec": {"drivers": [
             {"name": "csi.example.com", "nodeID": "n1", "topologyKeys": ["example.com/zone"]},
         ]}});

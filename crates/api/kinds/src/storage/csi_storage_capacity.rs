@@ -3,7 +3,7 @@
 use k8s_openapi::api::storage::v1::CSIStorageCapacity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{list, text, typed};
+use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::selector::typed;
@@ -12,9 +12,8 @@ use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::deprecated_labels;
-use crate::pod_spec::scaled::unchanged;
+use crate::validation::{decode_new, validate_immutable};
 
-/// CSIStorageCapacity.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csistoragecapacity",
     columns: &[
@@ -40,7 +39,9 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let capacity: CSIStorageCapacity = typed(Some(new));
+    let Some(capacity) = decode_new::<CSIStorageCapacity>(&mut errors, new, old, "") else {
+        return errors.0;
+    };
     typed::validate(
         &mut errors,
         &Path::root("nodeTopology"),
@@ -60,26 +61,28 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     if let Some(old) = old {
         for field in ["nodeTopology", "storageClassName"] {
-            unchanged(&mut errors, Path::root(field), &new[field], &old[field]);
+            validate_immutable(&mut errors, Path::root(field), &new[field], &old[field]);
         }
     }
     errors.0
 }
 
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
-    let expressions = list(new, "/nodeTopology/matchExpressions");
-    let expressions = expressions
+    let expressions = list(new, "/nodeTopology/matchExpressions")
         .iter()
         .enumerate()
         .filter_map(|(i, expression)| {
             let path = format!("nodeTopology.matchExpressions[{i}].key");
             deprecated_labels::warning(&path, text(expression, "/key"))
         });
-    let labels = new.pointer("/nodeTopology/matchLabels");
-    let labels = labels.and_then(Value::as_object).into_iter().flatten();
-    let labels = labels.filter_map(|(key, _)| {
-        deprecated_labels::warning(&format!("nodeTopology.matchLabels.{key}"), key)
-    });
+    let labels = new
+        .pointer("/nodeTopology/matchLabels")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten()
+        .filter_map(|(key, _)| {
+            deprecated_labels::warning(&format!("nodeTopology.matchLabels.{key}"), key)
+        });
     expressions.chain(labels).collect()
 }
 
@@ -99,7 +102,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let capacity = json!({
             "storageClassName": "fast", "capacity": "10Gi",
             "nodeTopology": {"matchLabels": {"beta.kubernetes.io/os": "linux"}},

@@ -1,4 +1,4 @@
-//! StorageClass (upstream `ValidateStorageClass`), and the rules of parameters that VolumeAttributesClass shares.
+//! StorageClass (upstream `ValidateStorageClass`), and the validation that it shares with VolumeAttributesClass.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,18 +8,18 @@ use k8s_openapi::api::core::v1::TopologySelectorTerm;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{into_object, list, or_pointer, same, text, typed};
+use kontiki_apimachinery::json::{into_object, list, or_pointer, same, text};
 use kontiki_apimachinery::meta::{Meta, names};
 use kontiki_apimachinery::names::label_name;
+use kontiki_base::resources::STORAGE_CLASSES;
 use kontiki_scheme::admission::Objects;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::deprecated_labels;
-use crate::pod_spec::scaled::unchanged;
+use crate::validation::{decode_new, validate_immutable};
 
-const RESOURCE: &str = "storageclasses.storage.k8s.io";
 const MAX_PARAMETERS: usize = 512;
 const MAX_PARAMETERS_BYTES: usize = 256 << 10;
 const DEFAULT_ANNOTATIONS: [&str; 2] = [
@@ -27,7 +27,6 @@ const DEFAULT_ANNOTATIONS: [&str; 2] = [
     "storageclass.beta.kubernetes.io/is-default-class",
 ];
 
-/// StorageClass.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "storageclass",
     short_names: &["sc"],
@@ -64,20 +63,23 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<StorageClass>()
 });
 
-/// The class of claims that name none: of several the newest, and of those the first by name.
+/// The class for claims that specify none. Of several defaults the newest wins, then the first by name.
 pub(crate) fn default_class(objects: &dyn Objects) -> Option<Arc<Value>> {
     let is_default = |class: &Arc<Value>| {
-        let mut annotations = Meta::of(class).annotations();
-        annotations.any(|(key, value)| DEFAULT_ANNOTATIONS.contains(&key) && value == "true")
+        Meta::of(class)
+            .annotations()
+            .any(|(key, value)| DEFAULT_ANNOTATIONS.contains(&key) && value == "true")
     };
-    let age = |class: &Arc<Value>| {
+    let newest_first = |class: &Arc<Value>| {
         let meta = Meta::of(class);
-        let created =
-            kontiki_apimachinery::time::parse(meta.creation_timestamp()).unwrap_or_default();
+        let created = kontiki_apimachinery::time::parse(meta.creation_timestamp());
         (Reverse(created), meta.name().to_owned())
     };
-    let classes = objects.list(RESOURCE).into_iter();
-    classes.filter(is_default).min_by_key(age)
+    objects
+        .list(STORAGE_CLASSES)
+        .into_iter()
+        .filter(is_default)
+        .min_by_key(newest_first)
 }
 
 fn default(class: &mut Value) {
@@ -88,25 +90,27 @@ fn default(class: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let class: StorageClass = typed(Some(new));
-    driver(&mut errors, Path::root("provisioner"), &class.provisioner);
-    parameters(&mut errors, class.parameters.as_ref(), true);
+    let Some(class) = decode_new::<StorageClass>(&mut errors, new, old, "") else {
+        return errors.0;
+    };
+    validate_driver_name(&mut errors, Path::root("provisioner"), &class.provisioner);
+    validate_parameters(&mut errors, class.parameters.as_ref(), true);
     let policy = class.reclaim_policy.given();
     if !policy.is_empty() {
-        let at = Path::root("reclaimPolicy");
-        errors.one_of_if(at, Some(policy), &["Delete", "Retain"]);
+        let path = Path::root("reclaimPolicy");
+        errors.one_of_if(path, Some(policy), &["Delete", "Retain"]);
     }
     errors.one_of_if(
         Path::root("volumeBindingMode"),
         class.volume_binding_mode.as_deref(),
         &["Immediate", "WaitForFirstConsumer"],
     );
-    topologies(&mut errors, class.allowed_topologies.given());
+    validate_topologies(&mut errors, class.allowed_topologies.given());
     if let Some(old) = old {
         for field in ["parameters", "provisioner", "reclaimPolicy"] {
-            fixed(&mut errors, field, new, old);
+            forbid_change(&mut errors, field, new, old);
         }
-        unchanged(
+        validate_immutable(
             &mut errors,
             Path::root("volumeBindingMode"),
             &new["volumeBindingMode"],
@@ -116,8 +120,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-/// A field that no update may change.
-pub(crate) fn fixed(errors: &mut Errors, field: &str, new: &Value, old: &Value) {
+pub(crate) fn forbid_change(errors: &mut Errors, field: &str, new: &Value, old: &Value) {
     if !same(&new[field], &old[field]) {
         errors.forbidden(
             Path::root(field),
@@ -126,84 +129,85 @@ pub(crate) fn fixed(errors: &mut Errors, field: &str, new: &Value, old: &Value) 
     }
 }
 
-/// The name of a provisioner or driver.
-pub(crate) fn driver(errors: &mut Errors, at: Path<'_>, name: &str) {
+pub(crate) fn validate_driver_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     if name.is_empty() {
-        return errors.required(at, "");
+        return errors.required(path, "");
     }
     let name = name.to_lowercase();
-    errors.invalid_each(at, &name, names::qualified_name(&name));
+    errors.invalid_each(path, &name, names::qualified_name(&name));
 }
 
-/// Parameters for a driver.
-pub(crate) fn parameters(
+pub(crate) fn validate_parameters(
     errors: &mut Errors,
     parameters: Option<&BTreeMap<String, String>>,
     may_be_empty: bool,
 ) {
-    let at = Path::root("parameters");
-    let none = BTreeMap::new();
-    let parameters = parameters.unwrap_or(&none);
+    let path = Path::root("parameters");
+    let empty = BTreeMap::new();
+    let parameters = parameters.unwrap_or(&empty);
     if parameters.len() > MAX_PARAMETERS {
-        return errors.too_long(at, MAX_PARAMETERS);
+        return errors.too_long(path, MAX_PARAMETERS);
     }
     if parameters.contains_key("") {
-        errors.invalid(at, "", "field can not be empty.");
+        errors.invalid(path, "", "field can not be empty.");
     }
     let size = |(key, value): (&String, &String)| key.len() + value.len();
     if parameters.iter().map(size).sum::<usize>() > MAX_PARAMETERS_BYTES {
-        errors.too_long(at, MAX_PARAMETERS_BYTES);
+        errors.too_long(path, MAX_PARAMETERS_BYTES);
     }
     if parameters.is_empty() && !may_be_empty {
-        errors.required(at, "must contain at least one key/value pair");
+        errors.required(path, "must contain at least one key/value pair");
     }
 }
 
-fn topologies(errors: &mut Errors, topologies: &[TopologySelectorTerm]) {
-    let list = Path::root("allowedTopologies");
-    // A term without requirements is taken for a duplicate, as upstream does.
+fn validate_topologies(errors: &mut Errors, topologies: &[TopologySelectorTerm]) {
+    let list_path = Path::root("allowedTopologies");
+    // As upstream, a term without requirements counts as a duplicate.
     let mut seen = BTreeSet::from([BTreeMap::new()]);
     for (i, term) in topologies.iter().enumerate() {
-        let at = list.index(i);
-        let expressions_at = at.child("matchLabelExpressions");
+        let path = list_path.index(i);
+        let expressions_path = path.child("matchLabelExpressions");
         let mut term_values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (i, requirement) in term.match_label_expressions.given().iter().enumerate() {
-            let at = expressions_at.index(i);
-            let values_at = at.child("values");
+            let path = expressions_path.index(i);
+            let values_path = path.child("values");
             if requirement.values.is_empty() {
-                errors.required(values_at, "");
+                errors.required(values_path, "");
             }
             let mut values = BTreeSet::new();
             for (i, value) in requirement.values.iter().enumerate() {
                 if !values.insert(value.as_str()) {
-                    errors.duplicate(values_at.index(i), value.as_str());
+                    errors.duplicate(values_path.index(i), value.as_str());
                 }
             }
-            label_name(errors, at.child("key"), &requirement.key);
+            label_name(errors, path.child("key"), &requirement.key);
             if term_values.insert(&requirement.key, values).is_some() {
-                errors.duplicate(at.child("key"), requirement.key.as_str());
+                errors.duplicate(path.child("key"), requirement.key.as_str());
             }
         }
         if !seen.insert(term_values) {
-            errors.duplicate(expressions_at, "");
+            errors.duplicate(expressions_path, "");
         }
     }
 }
 
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
-    let terms = list(new, "/allowedTopologies").iter().enumerate();
-    terms
+    list(new, "/allowedTopologies")
+        .iter()
+        .enumerate()
         .flat_map(|(i, term)| {
-            let expressions = list(term, "/matchLabelExpressions").iter().enumerate();
-            expressions.filter_map(move |(j, expression)| {
-                let path = format!("allowedTopologies[{i}].matchLabelExpressions[{j}].key");
-                deprecated_labels::warning(&path, text(expression, "/key"))
-            })
+            list(term, "/matchLabelExpressions")
+                .iter()
+                .enumerate()
+                .filter_map(move |(j, expression)| {
+                    let path = format!("allowedTopologies[{i}].matchLabelExpressions[{j}].key");
+                    deprecated_labels::warning(&path, text(expression, "/key"))
+                })
         })
         .collect()
 }
 
-/// The name cell of a class that may be the default one.
+/// The name cell of a class, marked `(default)` if one of `annotations` is `true`.
 pub(crate) fn name_cell(class: &Value, annotations: &[&str]) -> Value {
     let meta = Meta::of(class);
     let is_default = |key: &&str| meta.annotation(key) == Some("true");
@@ -228,14 +232,19 @@ fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{check_creates, check_updates, created};
+
     #[test]
-    fn the_newest_default_class_is_the_default() {
+    fn newest_default_class_wins() {
         let class = |name: &str, created: &str, default: &str| {
             json!({"metadata": {"name": name, "creationTimestamp": created,
                 "annotations": {DEFAULT_ANNOTATIONS[0]: default}}})
         };
-        let given = crate::testing::Given::new(vec![(
-            RESOURCE,
+        let input = crate::testing::FakeObjects::new(vec![(
+            STORAGE_CLASSES,
             vec![
                 class("old", "2026-01-01T00:00:00Z", "true"),
                 class("z", "2026-02-01T00:00:00Z", "true"),
@@ -243,7 +252,7 @@ mod tests {
                 class("a", "2026-03-01T00:00:00Z", "false"),
             ],
         )]);
-        let default = default_class(&given).unwrap();
+        let default = default_class(&input).unwrap();
         assert_eq!(default["metadata"]["name"], "b");
         for (claim, expected) in [
             (json!({"spec": {}}), json!("b")),
@@ -255,22 +264,17 @@ mod tests {
         ] {
             let mut claim = claim;
             let kind = &crate::core::persistent_volume_claim::KIND;
-            kind.admit(&mut claim, None, &given.admission()).unwrap();
+            kind.admit(&mut claim, None, &input.admission()).unwrap();
             assert_eq!(claim["spec"]["storageClassName"], expected);
         }
     }
-
-    use serde_json::json;
-
-    use super::*;
-    use crate::testing::{check_creates, check_updates, created};
 
     fn class() -> Value {
         json!({"provisioner": "csi.example.com", "parameters": {"type": "ssd"}})
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let term = |key: &str, values: Value| json!([{"matchLabelExpressions": [{"key": key, "values": values}]}]);
         check_creates(
             &KIND,
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_and_warnings_are_upstreams() {
+    fn row_and_warnings_match_upstream() {
         let mut class = created(&KIND, &class());
         class["metadata"]["annotations"] = json!({DEFAULT_ANNOTATIONS[0]: "true"});
         assert_eq!(

@@ -5,19 +5,18 @@ use k8s_openapi::api::storage::v1::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{text, typed};
+use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::{StatusMetadata, names};
 use kontiki_apimachinery::names::csi_driver;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::{SPEC, unchanged};
+use crate::validation::{SPEC, decode_new, validate_immutable};
 
 const MAX_METADATA_BYTES: usize = 256 << 10;
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// VolumeAttachment.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "volumeattachment",
     namespaced: false,
@@ -61,76 +60,84 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: VolumeAttachmentSpec = typed(new.get("spec"));
-    let attacher_at = SPEC.child("attacher");
+    let Some(spec) = decode_new::<VolumeAttachmentSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    let attacher_path = SPEC.child("attacher");
     if spec.attacher.is_empty() {
-        errors.required(attacher_at, "");
+        errors.required(attacher_path, "");
     }
-    let source_at = SPEC.child("source");
-    let name_at = source_at.child("persistentVolumeName");
+    let source_path = SPEC.child("source");
+    let name_path = source_path.child("persistentVolumeName");
     let volume = spec.source.persistent_volume_name.as_deref();
     match (&spec.source.inline_volume_spec, volume) {
-        (None, None) => errors.required(source_at, ONE_SOURCE),
-        (Some(_), Some(_)) => errors.forbidden(source_at, ONE_SOURCE),
+        (None, None) => errors.required(source_path, ONE_SOURCE),
+        (Some(_), Some(_)) => errors.forbidden(source_path, ONE_SOURCE),
         (None, Some("")) => {
-            errors.required(name_at, "must specify non empty persistentVolumeName");
+            errors.required(name_path, "must specify non empty persistentVolumeName");
         }
         _ => {}
     }
     let node = spec.node_name.as_str();
     errors.invalid_each(SPEC.child("nodeName"), node, names::dns1123_subdomain(node));
-    status(&mut errors, new);
+    validate_status_fields(&mut errors, new, old);
     let Some(old) = old else {
-        csi_driver(&mut errors, attacher_at, &spec.attacher);
+        csi_driver(&mut errors, attacher_path, &spec.attacher);
         if let Some(volume) = volume {
-            errors.invalid_each(name_at, volume, names::dns1123_subdomain(volume));
+            errors.invalid_each(name_path, volume, names::dns1123_subdomain(volume));
         }
         return errors.0;
     };
-    unchanged(&mut errors, SPEC, &new["spec"], &old["spec"]);
+    validate_immutable(&mut errors, SPEC, &new["spec"], &old["spec"]);
     errors.0
 }
 
 const ONE_SOURCE: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
 
-fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
+fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    status(&mut errors, new);
+    validate_status_fields(&mut errors, new, Some(old));
     errors.0
 }
 
-fn status(errors: &mut Errors, attachment: &Value) {
-    let at = Path::root("status");
-    let status: VolumeAttachmentStatus = typed(attachment.get("status"));
-    let metadata = status.attachment_metadata.iter().flatten();
-    let size: usize = metadata.map(|(key, value)| key.len() + value.len()).sum();
+fn validate_status_fields(errors: &mut Errors, new: &Value, old: Option<&Value>) {
+    let path = Path::root("status");
+    let Some(status) = decode_new::<VolumeAttachmentStatus>(errors, new, old, "/status") else {
+        return;
+    };
+    let size: usize = status
+        .attachment_metadata
+        .iter()
+        .flatten()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
     if size > MAX_METADATA_BYTES {
-        errors.too_long(at.child("attachmentMetadata"), MAX_METADATA_BYTES);
+        errors.too_long(path.child("attachmentMetadata"), MAX_METADATA_BYTES);
     }
-    for (field, found) in [
+    for (field, item) in [
         ("attachError", &status.attach_error),
         ("detachError", &status.detach_error),
     ] {
-        if let Some(found) = found {
-            volume_error(errors, &at.child(field), found);
+        if let Some(item) = item {
+            validate_volume_error(errors, &path.child(field), item);
         }
     }
 }
 
-fn volume_error(errors: &mut Errors, at: &Path<'_>, error: &VolumeError) {
+fn validate_volume_error(errors: &mut Errors, path: &Path<'_>, error: &VolumeError) {
     if error
         .message
         .as_ref()
         .is_some_and(|text| text.len() > MAX_MESSAGE_BYTES)
     {
-        // Upstream names the limit of the metadata here.
-        errors.too_long(at.child("message"), MAX_METADATA_BYTES);
+        // Upstream reports the limit of the metadata here.
+        errors.too_long(path.child("message"), MAX_METADATA_BYTES);
     }
     if let Some(code) = error.error_code
         && code < 0
     {
         let detail = names::range_error(0, i32::MAX.into());
-        errors.invalid(at.child("errorCode"), code, detail);
+        errors.invalid(path.child("errorCode"), code, detail);
     }
 }
 
@@ -160,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &attachment(),
@@ -206,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_show_what_is_attached_where() {
+    fn row_shows_attacher_volume_and_node() {
         let mut attachment = created(&KIND, &attachment());
         attachment["status"] = json!({"attached": true});
         assert_eq!(

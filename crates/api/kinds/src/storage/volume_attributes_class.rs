@@ -3,16 +3,16 @@
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{text, typed};
+use kontiki_apimachinery::json::text;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use super::storage_class::{driver, fixed, name_cell, parameters};
+use super::storage_class::{forbid_change, name_cell, validate_driver_name, validate_parameters};
+use crate::validation::decode_new;
 
 const DEFAULT_ANNOTATION: &str = "volumeattributesclass.alpha.kubernetes.io/is-default-class";
 
-/// VolumeAttributesClass.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "volumeattributesclass",
     short_names: &["vac"],
@@ -36,14 +36,16 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let class: VolumeAttributesClass = typed(Some(new));
+    let Some(class) = decode_new::<VolumeAttributesClass>(&mut errors, new, old, "") else {
+        return errors.0;
+    };
     if let Some(old) = old {
         for field in ["driverName", "parameters"] {
-            fixed(&mut errors, field, new, old);
+            forbid_change(&mut errors, field, new, old);
         }
     }
-    driver(&mut errors, Path::root("driverName"), &class.driver_name);
-    parameters(&mut errors, class.parameters.as_ref(), false);
+    validate_driver_name(&mut errors, Path::root("driverName"), &class.driver_name);
+    validate_parameters(&mut errors, class.parameters.as_ref(), false);
     errors.0
 }
 
@@ -63,7 +65,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let class = json!({"driverName": "csi.example.com", "parameters": {"iops": "3000"}});
         check_creates(
             &KIND,

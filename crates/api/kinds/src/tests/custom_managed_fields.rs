@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::served::Kinds;
 
 #[test]
-fn a_create_owns_what_it_sets_but_no_metadata_as_such() {
+fn create_owns_its_fields_but_not_metadata_itself() {
     let spec = json!({"type": "object", "properties": {"size": {"type": "integer"}}});
     let schema = json!({"type": "object", "properties": {"spec": spec}});
     let version = json!({"name": "v1", "served": true, "storage": true,

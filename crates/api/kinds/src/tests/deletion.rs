@@ -7,11 +7,14 @@ use serde_json::json;
 use crate::core::pod;
 
 #[test]
-fn a_running_pod_remains_until_its_grace_has_passed() {
+fn running_pod_is_kept_for_its_grace_period() {
     let mut running = json!({"kind": "Pod", "metadata": {"name": "a"}, "spec": {"nodeName": "n"}});
     let mut pending = json!({"kind": "Pod", "metadata": {"name": "b"}, "spec": {}});
     mark(&pod::KIND, &mut pending, None, 0);
-    assert!(is_finished(&pending), "no node has to stop it");
+    assert!(
+        is_finished(&pending),
+        "an unscheduled pod is deleted immediately"
+    );
     let running_grace = [
         (Some(60), 60),
         (None, 60),

@@ -1,4 +1,4 @@
-//! The entries that writes produce.
+//! The `managedFields` entries that updates and server-side apply produce.
 
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_scheme::managed_fields::{Writer, equal_but_times};
@@ -26,14 +26,14 @@ fn managers(object: &Value) -> Vec<(&str, &str, &str)> {
         entry[field].as_str().unwrap_or_default()
     }
     let entries = object["metadata"]["managedFields"].as_array();
-    let told = entries.into_iter().flatten().map(|entry| {
+    let summaries = entries.into_iter().flatten().map(|entry| {
         (
             text(entry, "manager"),
             text(entry, "subresource"),
             text(entry, "time"),
         )
     });
-    told.collect()
+    summaries.collect()
 }
 
 fn owned<'a>(object: &'a Value, manager: &str, subresource: &str) -> &'a Value {
@@ -45,24 +45,24 @@ fn owned<'a>(object: &'a Value, manager: &str, subresource: &str) -> &'a Value {
     entry.map_or(&Value::Null, |entry| &entry["fieldsV1"])
 }
 
-fn set() -> Value {
-    let mut set = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
+fn replica_set() -> Value {
+    let mut replica_set = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
         "metadata": {"name": "web", "namespace": "default", "labels": {"app": "web"},
             "ownerReferences": [{"uid": "u1", "name": "web", "kind": "Deployment", "apiVersion": "apps/v1"}]},
         "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "web"}}},
         "status": {"replicas": 0}});
-    writer("replicasets.apps", CONTROLLER, "t1").update(None, &mut set);
-    set
+    writer("replicasets.apps", CONTROLLER, "t1").update(None, &mut replica_set);
+    replica_set
 }
 
 #[test]
-fn a_create_owns_what_it_sets_but_system_metadata_and_status() {
-    let set = set();
-    assert_eq!(managers(&set), [(CONTROLLER, "", "t1")]);
-    let entry = &set["metadata"]["managedFields"][0];
+fn create_owns_its_fields_except_system_metadata_and_status() {
+    let replica_set = replica_set();
+    assert_eq!(managers(&replica_set), [(CONTROLLER, "", "t1")]);
+    let entry = &replica_set["metadata"]["managedFields"][0];
     assert_eq!(entry["operation"], "Update");
     assert_eq!(entry["apiVersion"], "apps/v1");
-    let fields = owned(&set, CONTROLLER, "");
+    let fields = owned(&replica_set, CONTROLLER, "");
     assert_eq!(
         fields["f:metadata"],
         json!({"f:labels": {".": {}, "f:app": {}},
@@ -74,8 +74,8 @@ fn a_create_owns_what_it_sets_but_system_metadata_and_status() {
 }
 
 #[test]
-fn a_status_is_owned_apart_and_by_who_changed_it_last() {
-    let old = set();
+fn status_fields_belong_to_their_last_writer() {
+    let old = replica_set();
     let mut new = old.clone();
     new["status"] = json!({"replicas": 2, "readyReplicas": 1});
     status_writer("replicasets.apps", CONTROLLER, "t2").update(Some(&old), &mut new);
@@ -98,19 +98,19 @@ fn a_status_is_owned_apart_and_by_who_changed_it_last() {
         owned(&taken, "other", "status"),
         &json!({"f:status": {"f:readyReplicas": {}}})
     );
-    let mut gone = taken.clone();
-    gone["status"] = json!({"replicas": 2});
-    status_writer("replicasets.apps", CONTROLLER, "t4").update(Some(&taken), &mut gone);
+    let mut stale = taken.clone();
+    stale["status"] = json!({"replicas": 2});
+    status_writer("replicasets.apps", CONTROLLER, "t4").update(Some(&taken), &mut stale);
     assert_eq!(
-        managers(&gone),
+        managers(&stale),
         [(CONTROLLER, "", "t1"), (CONTROLLER, "status", "t2")],
-        "what is gone has no owner, and who took nothing keeps its time"
+        "a removed field has no owner, and a manager that gains no field keeps its time"
     );
 }
 
 #[test]
-fn a_write_of_several_parts_is_noted_as_one_of_each() {
-    let old = set();
+fn write_of_spec_and_status_gets_an_entry_for_each() {
+    let old = replica_set();
     let mut new = old.clone();
     new["status"]["replicas"] = json!(1);
     new["spec"]["replicas"] = json!(1);
@@ -129,8 +129,8 @@ fn a_write_of_several_parts_is_noted_as_one_of_each() {
 }
 
 #[test]
-fn times_of_entries_alone_make_no_difference() {
-    let old = set();
+fn comparison_ignores_entry_times() {
+    let old = replica_set();
     let mut new = old.clone();
     new["metadata"]["managedFields"][0]["time"] = json!("t9");
     assert!(equal_but_times(&old, &new) && equal_but_times(&old, &old));
@@ -148,8 +148,8 @@ fn times_of_entries_alone_make_no_difference() {
 }
 
 #[test]
-fn resets_differ_by_kind() {
-    let old = set();
+fn status_reset_fields_differ_by_kind() {
+    let old = replica_set();
     let mut new = old.clone();
     new["metadata"]["labels"]["app"] = json!("x");
     new["spec"]["replicas"] = json!(7);
@@ -168,23 +168,23 @@ fn resets_differ_by_kind() {
 }
 
 #[test]
-fn what_was_never_tracked_stays_so_until_it_is_applied_to() {
+fn untracked_object_stays_untracked_until_first_apply() {
     let old = json!({"metadata": {"name": "a"}, "data": {"x": "1"}});
     let mut new = json!({"metadata": {"name": "a"}, "data": {"x": "2"}});
     writer("configmaps", "m", "t").update(Some(&old), &mut new);
     assert!(new["metadata"].get("managedFields").is_none());
     let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"},
         "data": {"x": "3"}});
-    let refused = writer("configmaps", "me", "t").apply(Some(&old), &config, false);
+    let conflict = writer("configmaps", "me", "t").apply(Some(&old), &config, false);
     assert_eq!(
-        refused.unwrap_err().message,
+        conflict.unwrap_err().message,
         "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.x"
     );
 }
 
 #[test]
-fn a_client_may_send_entries_back_or_start_afresh_but_not_break_them() {
-    let old = set();
+fn client_may_resend_or_clear_entries_but_not_corrupt_them() {
+    let old = replica_set();
     let sent = |entries: Value| {
         let mut new = old.clone();
         new["spec"]["replicas"] = json!(3);
@@ -224,16 +224,16 @@ fn the_oldest_of_too_many_updaters_are_merged() {
 
 #[test]
 fn an_applier_conflicts_with_the_controller_that_set_the_field() {
-    let live = set();
+    let live = replica_set();
     let config = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
         "metadata": {"name": "web", "namespace": "default"}, "spec": {"replicas": 5}});
-    let me = writer("replicasets.apps", "me", "t2");
-    let refused = me.apply(Some(&live), &config, false).unwrap_err();
+    let applier = writer("replicasets.apps", "me", "t2");
+    let conflict = applier.apply(Some(&live), &config, false).unwrap_err();
     assert_eq!(
-        refused.message,
+        conflict.message,
         "Apply failed with 1 conflict: conflict with \"kube-controller-manager\" using apps/v1: .spec.replicas"
     );
-    let forced = me.apply(Some(&live), &config, true).unwrap();
+    let forced = applier.apply(Some(&live), &config, true).unwrap();
     assert_eq!(
         owned(&forced, "me", ""),
         &json!({"f:spec": {"f:replicas": {}}})
@@ -241,19 +241,22 @@ fn an_applier_conflicts_with_the_controller_that_set_the_field() {
     let status = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
         "metadata": {"name": "web", "namespace": "default"}, "status": {"replicas": 9}});
     let mut live = live;
-    let before = live.clone();
+    let previous = live.clone();
     live["status"]["replicas"] = json!(2);
-    status_writer("replicasets.apps", CONTROLLER, "t2").update(Some(&before), &mut live);
-    let me = me.to(Some(Subresource::Status));
+    status_writer("replicasets.apps", CONTROLLER, "t2").update(Some(&previous), &mut live);
+    let applier = applier.to(Some(Subresource::Status));
     assert_eq!(
-        me.apply(Some(&live), &status, false).unwrap_err().message,
+        applier
+            .apply(Some(&live), &status, false)
+            .unwrap_err()
+            .message,
         "Apply failed with 1 conflict: conflict with \"kube-controller-manager\" with subresource \"status\" \
          using apps/v1: .status.replicas"
     );
 }
 
 #[test]
-fn what_is_only_written_in_another_form_is_taken_from_nobody() {
+fn canonicalizing_a_value_does_not_change_its_owner() {
     let mut node = json!({"apiVersion": "v1", "kind": "Node",
         "metadata": {"name": "n1", "labels": {"a": "b"}}});
     writer("nodes", "agent", "t1").update(None, &mut node);
@@ -275,7 +278,7 @@ fn what_is_only_written_in_another_form_is_taken_from_nobody() {
 }
 
 #[test]
-fn each_owner_knows_the_object_in_his_own_version() {
+fn each_manager_owns_fields_in_its_own_api_version() {
     let (v1, v2) = (
         by_path("autoscaling", "v1", "horizontalpodautoscalers").unwrap(),
         kind("horizontalpodautoscalers.autoscaling"),
@@ -284,8 +287,8 @@ fn each_owner_knows_the_object_in_his_own_version() {
         "metadata": {"name": "web"},
         "spec": {"maxReplicas": 3, "targetCPUUtilizationPercentage": 40}});
     Writer::new(v1, "old", "t1").update(None, &mut live);
-    let mut gone = live["metadata"]["managedFields"][0].clone();
-    (gone["manager"], gone["apiVersion"]) = (json!("gone"), json!("autoscaling/v2beta1"));
+    let mut stale = live["metadata"]["managedFields"][0].clone();
+    (stale["manager"], stale["apiVersion"]) = (json!("gone"), json!("autoscaling/v2beta1"));
     v1.to_stored(&mut live);
     let metric = |percent: i32| {
         json!([{"type": "Resource", "resource": {"name": "cpu",
@@ -296,10 +299,14 @@ fn each_owner_knows_the_object_in_his_own_version() {
     new["metadata"]["managedFields"]
         .as_array_mut()
         .unwrap()
-        .push(gone);
+        .push(stale);
     Writer::new(v2, "new", "t2").update(Some(&live), &mut new);
-    let named: Vec<&str> = managers(&new).iter().map(|(name, ..)| *name).collect();
-    assert_eq!(named, ["old", "new"], "that version is no more");
+    let names: Vec<&str> = managers(&new).iter().map(|(name, ..)| *name).collect();
+    assert_eq!(
+        names,
+        ["old", "new"],
+        "the entry of an unserved version is dropped"
+    );
     assert_eq!(
         owned(&new, "old", "")["f:spec"],
         json!({"f:maxReplicas": {}})
@@ -307,16 +314,19 @@ fn each_owner_knows_the_object_in_his_own_version() {
 
     let config = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
         "metadata": {"name": "web"}, "spec": {"metrics": metric(50)}});
-    let me = Writer::new(v2, "me", "t2");
+    let applier = Writer::new(v2, "me", "t2");
     assert_eq!(
-        me.apply(Some(&live), &config, false).unwrap_err().message,
+        applier
+            .apply(Some(&live), &config, false)
+            .unwrap_err()
+            .message,
         "Apply failed with 1 conflict: conflict with \"old\" using autoscaling/v1: \
          .spec.targetCPUUtilizationPercentage"
     );
 }
 
 #[test]
-fn an_applier_who_changes_his_version_drops_what_he_leaves_out() {
+fn apply_in_another_version_removes_omitted_fields() {
     let (v1, v2) = (
         by_path("autoscaling", "v1", "horizontalpodautoscalers").unwrap(),
         kind("horizontalpodautoscalers.autoscaling"),
@@ -333,8 +343,9 @@ fn an_applier_who_changes_his_version_drops_what_he_leaves_out() {
     v1.to_stored(&mut live);
     assert_eq!(live["spec"]["minReplicas"], 4);
     let new = config("autoscaling/v2", json!({"maxReplicas": 9}));
-    let applied = Writer::new(v2, "me", "t2").apply(Some(&live), &new, false);
-    let applied = applied.unwrap();
+    let applied = Writer::new(v2, "me", "t2")
+        .apply(Some(&live), &new, false)
+        .unwrap();
     assert_eq!(managers(&applied), [("me", "", "t2")]);
     assert_eq!(
         owned(&applied, "me", "")["f:spec"],

@@ -8,16 +8,18 @@ use serde_json::{Value, json};
 
 use crate::built_in::KINDS;
 
-/// Structs, lists and maps, and no value in any of them.
-fn bare(schema: &Schema) -> Value {
+/// An object with every struct, list and map of the schema, and null for every scalar.
+fn skeleton(schema: &Schema) -> Value {
     match schema {
         Schema::Object(object) => {
-            let fields = object.fields.iter();
-            let fields = fields.map(|(name, field)| (name.to_string(), bare(&field.schema)));
+            let fields = object
+                .fields
+                .iter()
+                .map(|(name, field)| (name.to_string(), skeleton(&field.schema)));
             Value::Object(fields.collect())
         }
-        Schema::List(list) if is_typed(&list.item) => json!([bare(&list.item)]),
-        Schema::Map(item) if is_typed(item) => json!({"a": bare(item)}),
+        Schema::List(list) if is_typed(&list.item) => json!([skeleton(&list.item)]),
+        Schema::Map(item) if is_typed(item) => json!({"a": skeleton(item)}),
         _ => Value::Null,
     }
 }
@@ -31,13 +33,13 @@ fn is_typed(schema: &Schema) -> bool {
 }
 
 #[test]
-fn what_a_kind_takes_its_type_reads() {
+fn every_accepted_object_decodes_into_its_rust_type() {
     // Kinds that are computed when they are read are never sent by clients.
     for kind in KINDS.iter().filter(|kind| !kind.is_observed()) {
         let Kind::BuiltIn(built_in) = kind else {
             panic!("{kind:?}")
         };
-        let mut object = bare(kind.schema());
+        let mut object = skeleton(kind.schema());
         assert_eq!(kind.check(&mut object), Ok(Vec::new()), "{kind:?}");
         let read = (built_in.read)(&object);
         assert!(read.is_ok(), "{kind:?} as sent: {read:?}");

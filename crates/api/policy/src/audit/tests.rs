@@ -1,4 +1,4 @@
-//! Tables: which rule matches which request, and which policies are refused.
+//! Rule matching and validation of audit policies.
 
 use kontiki_apimachinery::request_info::Subject;
 use serde_json::json;
@@ -11,7 +11,9 @@ fn policy(rules: Value) -> Policy {
 }
 
 /// `(user, verb, group, resource/subresource, namespace, name)`
-fn matches(rule: Value, request: (&str, &str, &str, &str, &str, &str)) -> bool {
+type TestRequest<'a> = (&'a str, &'a str, &'a str, &'a str, &'a str, &'a str);
+
+fn matches(rule: Value, request: TestRequest<'_>) -> bool {
     let (user, verb, group, resource, namespace, name) = request;
     let groups = ["dev".to_owned(), "system:authenticated".to_owned()];
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
@@ -41,22 +43,23 @@ fn matches(rule: Value, request: (&str, &str, &str, &str, &str, &str)) -> bool {
 }
 
 #[test]
-fn rules_match_as_upstreams() {
-    const GET_POD: (&str, &str, &str, &str, &str, &str) = ("ann", "get", "", "pods", "a", "x");
-    const LOG: (&str, &str, &str, &str, &str, &str) = ("ann", "get", "", "pods/log", "a", "x");
-    const NODE: (&str, &str, &str, &str, &str, &str) = ("ann", "list", "", "nodes", "", "");
-    const METRICS: (&str, &str, &str, &str, &str, &str) = ("ann", "get", "", "/metrics", "", "");
-    const NOBODY: (&str, &str, &str, &str, &str, &str) = ("", "get", "", "pods", "a", "x");
-    let of = |resources: Value| json!({"resources": [{"group": "", "resources": resources}]});
+fn rules_match_like_upstream() {
+    const GET_POD: TestRequest<'_> = ("ann", "get", "", "pods", "a", "x");
+    const LOG: TestRequest<'_> = ("ann", "get", "", "pods/log", "a", "x");
+    const NODE: TestRequest<'_> = ("ann", "list", "", "nodes", "", "");
+    const METRICS: TestRequest<'_> = ("ann", "get", "", "/metrics", "", "");
+    const ANONYMOUS: TestRequest<'_> = ("", "get", "", "pods", "a", "x");
+    let with_resources =
+        |resources: Value| json!({"resources": [{"group": "", "resources": resources}]});
     for (rule, request, expected) in [
         (json!({}), GET_POD, true),
         (json!({}), METRICS, true),
-        (json!({}), NOBODY, true),
+        (json!({}), ANONYMOUS, true),
         (json!({"users": ["ann"]}), GET_POD, true),
         (json!({"users": ["bob"]}), GET_POD, false),
-        (json!({"users": ["ann"]}), NOBODY, false),
+        (json!({"users": ["ann"]}), ANONYMOUS, false),
         (json!({"userGroups": ["ops", "dev"]}), GET_POD, true),
-        (json!({"userGroups": ["dev"]}), NOBODY, false),
+        (json!({"userGroups": ["dev"]}), ANONYMOUS, false),
         (json!({"verbs": ["list", "get"]}), GET_POD, true),
         (json!({"verbs": ["*"]}), GET_POD, false),
         (json!({"namespaces": ["a"]}), GET_POD, true),
@@ -65,14 +68,14 @@ fn rules_match_as_upstreams() {
         (json!({"namespaces": [""]}), GET_POD, false),
         (json!({"resources": [{"group": ""}]}), LOG, true),
         (json!({"resources": [{"group": "apps"}]}), LOG, false),
-        (of(json!(["pods"])), GET_POD, true),
-        (of(json!(["pods"])), LOG, false),
-        (of(json!(["pods/log"])), LOG, true),
-        (of(json!(["pods/*"])), LOG, true),
-        (of(json!(["pods/*"])), GET_POD, true),
-        (of(json!(["*/log"])), LOG, true),
-        (of(json!(["*/log"])), GET_POD, false),
-        (of(json!(["*"])), LOG, true),
+        (with_resources(json!(["pods"])), GET_POD, true),
+        (with_resources(json!(["pods"])), LOG, false),
+        (with_resources(json!(["pods/log"])), LOG, true),
+        (with_resources(json!(["pods/*"])), LOG, true),
+        (with_resources(json!(["pods/*"])), GET_POD, true),
+        (with_resources(json!(["*/log"])), LOG, true),
+        (with_resources(json!(["*/log"])), GET_POD, false),
+        (with_resources(json!(["*"])), LOG, true),
         (
             json!({"resources": [{"resources": ["pods"], "resourceNames": ["x"]}]}),
             GET_POD,
@@ -99,7 +102,7 @@ fn rules_match_as_upstreams() {
 }
 
 #[test]
-fn the_first_rule_that_matches_decides_and_stages_add_up() {
+fn first_matching_rule_applies_and_omitted_stages_combine() {
     let policy = Policy::read(json!({
         "apiVersion": "audit.k8s.io/v1", "kind": "Policy", "metadata": {"name": "x"},
         "omitStages": ["RequestReceived"], "omitManagedFields": true,
@@ -118,9 +121,9 @@ fn the_first_rule_that_matches_decides_and_stages_add_up() {
         })
     };
     assert!(!decide("ann", "get").records(Stage::ResponseComplete));
-    let got = decide("bob", "get");
+    let decision = decide("bob", "get");
     assert_eq!(
-        (got.level, got.omit_managed_fields),
+        (decision.level, decision.omit_managed_fields),
         (Level::RequestResponse, false)
     );
     let stages = [
@@ -130,7 +133,7 @@ fn the_first_rule_that_matches_decides_and_stages_add_up() {
         Stage::Panic,
     ];
     assert_eq!(
-        stages.map(|stage| got.records(stage)),
+        stages.map(|stage| decision.records(stage)),
         [false, true, true, false]
     );
     let other = decide("bob", "list");
@@ -142,7 +145,7 @@ fn the_first_rule_that_matches_decides_and_stages_add_up() {
 }
 
 #[test]
-fn broken_policies_are_refused_by_field() {
+fn invalid_policies_are_rejected() {
     for (rule, expected) in [
         (json!({"level": "All"}), "unknown variant `All`"),
         (json!({"level": "None", "user": []}), "unknown field `user`"),

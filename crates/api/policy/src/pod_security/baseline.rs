@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{HTTPGetAction, PodSpec, SELinuxOptions, TCPSocketAction};
 
 use super::visit::{
-    Visited, containers, names_of, plural, quoted, quoted_set, setters, these, violation,
+    ContainerView, container_names_where, containers, describe_containers, describe_offenders,
+    plural, quoted, quoted_set, violation,
 };
 use super::{Check, Checked, Violation};
 
@@ -17,10 +18,7 @@ pub(super) const CHECKS: &[Check] = &[
     check("hostPorts", &[(0, host_ports)]),
     check("hostProbesAndHostLifecycle", &[(34, hosts)]),
     check("privileged", &[(0, privileged)]),
-    check(
-        "procMount",
-        &[(0, proc_mount), (35, proc_mount_unless_remapped)],
-    ),
+    check("procMount", &[(0, proc_mount), (35, proc_mount_35)]),
     check("seLinuxOptions", &[(0, selinux_0), (31, selinux_31)]),
     check(
         "seccompProfile_baseline",
@@ -38,7 +36,7 @@ pub(super) const CHECKS: &[Check] = &[
     check("windowsHostProcess", &[(0, host_process)]),
 ];
 
-const fn check(id: &'static str, versions: &'static [(u32, super::CheckPod)]) -> Check {
+const fn check(id: &'static str, versions: &'static [(u32, super::CheckFn)]) -> Check {
     Check {
         id,
         versions,
@@ -46,48 +44,56 @@ const fn check(id: &'static str, versions: &'static [(u32, super::CheckPod)]) ->
     }
 }
 
-type Found = Option<Violation>;
+type CheckResult = Option<Violation>;
 
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-fn app_armor(pod: &Checked<'_>) -> Found {
+fn app_armor(pod: &Checked<'_>) -> CheckResult {
     let is_bad = |kind: &str| !matches!(kind, "RuntimeDefault" | "Localhost");
-    let mut bad = BTreeSet::new();
+    let mut forbidden = BTreeSet::new();
     let security = pod.spec.security_context.as_ref();
-    let of_pod = security.and_then(|security| security.app_armor_profile.as_ref());
-    let of_pod = of_pod.filter(|profile| is_bad(&profile.type_));
-    bad.extend(of_pod.map(|profile| profile.type_.clone()));
-    let profile = |container: &Visited<'_>| {
+    let pod_level = security
+        .and_then(|security| security.app_armor_profile.as_ref())
+        .filter(|profile| is_bad(&profile.type_));
+    forbidden.extend(pod_level.map(|profile| profile.type_.clone()));
+    let profile = |container: &ContainerView<'_>| {
         let profile = container.security?.app_armor_profile.as_ref()?;
         is_bad(&profile.type_).then(|| profile.type_.clone())
     };
-    bad.extend(containers(pod.spec).filter_map(|container| profile(&container)));
-    let names = names_of(pod.spec, |container| profile(container).is_some());
+    forbidden.extend(containers(pod.spec).filter_map(|container| profile(&container)));
+    let names = container_names_where(pod.spec, |container| profile(container).is_some());
     let is_allowed = |value: &str| {
         value.is_empty() || value == "runtime/default" || value.starts_with("localhost/")
     };
-    let annotations = pod.annotations.iter();
-    let annotations: Vec<String> = annotations
+    let annotations: Vec<String> = pod
+        .annotations
+        .iter()
         .filter(|(key, value)| key.starts_with(APP_ARMOR_ANNOTATION) && !is_allowed(value))
         .map(|(key, value)| format!("{key}={value:?}"))
         .collect();
-    let mut who: Vec<String> = setters(of_pod.is_some(), &names).into_iter().collect();
+    let mut offenders: Vec<String> = describe_offenders(pod_level.is_some(), &names)
+        .into_iter()
+        .collect();
     if !annotations.is_empty() {
-        who.push(plural(annotations.len(), "annotation", "annotations").to_owned());
+        offenders.push(plural(annotations.len(), "annotation", "annotations").to_owned());
     }
-    if who.is_empty() {
+    if offenders.is_empty() {
         return None;
     }
-    let values: Vec<&str> = bad.iter().chain(&annotations).map(String::as_str).collect();
+    let values: Vec<&str> = forbidden
+        .iter()
+        .chain(&annotations)
+        .map(String::as_str)
+        .collect();
     let reason = plural(
         values.len(),
         "forbidden AppArmor profile",
         "forbidden AppArmor profiles",
     );
-    let (who, values) = (who.join(" and "), quoted(values));
+    let (offenders, values) = (offenders.join(" and "), quoted(values));
     violation(
         reason,
-        format!("{who} must not set AppArmor profile type to {values}"),
+        format!("{offenders} must not set AppArmor profile type to {values}"),
     )
 }
 
@@ -107,29 +113,34 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-fn capabilities(pod: &Checked<'_>) -> Found {
-    let added = |container: &Visited<'_>| -> Vec<String> {
-        let capabilities = container.security.and_then(|it| it.capabilities.as_ref());
-        let added = capabilities.and_then(|it| it.add.as_ref());
-        let added = added.into_iter().flatten();
-        added
+fn capabilities(pod: &Checked<'_>) -> CheckResult {
+    let added = |container: &ContainerView<'_>| -> Vec<String> {
+        let capabilities = container
+            .security
+            .and_then(|context| context.capabilities.as_ref());
+        capabilities
+            .and_then(|capabilities| capabilities.add.as_ref())
+            .into_iter()
+            .flatten()
             .filter(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str()))
             .cloned()
             .collect()
     };
-    let bad: BTreeSet<String> = containers(pod.spec).flat_map(|it| added(&it)).collect();
-    let names = names_of(pod.spec, |container| !added(container).is_empty());
+    let forbidden: BTreeSet<String> = containers(pod.spec)
+        .flat_map(|container| added(&container))
+        .collect();
+    let names = container_names_where(pod.spec, |container| !added(container).is_empty());
     if names.is_empty() {
         return None;
     }
-    let (who, bad) = (these(&names), quoted_set(&bad));
+    let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
     violation(
         "non-default capabilities",
-        format!("{who} must not include {bad} in securityContext.capabilities.add"),
+        format!("{offenders} must not include {forbidden} in securityContext.capabilities.add"),
     )
 }
 
-fn host_namespaces(pod: &Checked<'_>) -> Found {
+fn host_namespaces(pod: &Checked<'_>) -> CheckResult {
     let shared: Vec<&str> = [
         (pod.spec.host_network, "hostNetwork=true"),
         (pod.spec.host_pid, "hostPID=true"),
@@ -137,7 +148,7 @@ fn host_namespaces(pod: &Checked<'_>) -> Found {
     ]
     .into_iter()
     .filter(|(shared, _)| *shared == Some(true))
-    .map(|(_, told)| told)
+    .map(|(_, details)| details)
     .collect();
     if shared.is_empty() {
         return None;
@@ -145,9 +156,12 @@ fn host_namespaces(pod: &Checked<'_>) -> Found {
     violation("host namespaces", shared.join(", "))
 }
 
-fn host_paths(pod: &Checked<'_>) -> Found {
-    let volumes = pod.spec.volumes.iter().flatten();
-    let names: Vec<&str> = volumes
+fn host_paths(pod: &Checked<'_>) -> CheckResult {
+    let names: Vec<&str> = pod
+        .spec
+        .volumes
+        .iter()
+        .flatten()
         .filter(|volume| volume.host_path.is_some())
         .map(|volume| volume.name.as_str())
         .collect();
@@ -158,105 +172,123 @@ fn host_paths(pod: &Checked<'_>) -> Found {
     violation("hostPath volumes", format!("{noun} {}", quoted(names)))
 }
 
-fn host_ports(pod: &Checked<'_>) -> Found {
-    let ports = |container: &Visited<'_>| -> Vec<String> {
-        let ports = container.ports.iter().filter_map(|port| port.host_port);
-        ports
+fn host_ports(pod: &Checked<'_>) -> CheckResult {
+    let ports = |container: &ContainerView<'_>| -> Vec<String> {
+        container
+            .ports
+            .iter()
+            .filter_map(|port| port.host_port)
             .filter(|port| *port != 0)
             .map(|port| port.to_string())
             .collect()
     };
-    let bad: BTreeSet<String> = containers(pod.spec).flat_map(|it| ports(&it)).collect();
-    let names = names_of(pod.spec, |container| !ports(container).is_empty());
+    let forbidden: BTreeSet<String> = containers(pod.spec)
+        .flat_map(|container| ports(&container))
+        .collect();
+    let names = container_names_where(pod.spec, |container| !ports(container).is_empty());
     if names.is_empty() {
         return None;
     }
     let uses = plural(names.len(), "uses", "use");
-    let noun = plural(bad.len(), "hostPort", "hostPorts");
-    let ports: Vec<String> = bad.into_iter().collect();
-    let who = these(&names);
+    let noun = plural(forbidden.len(), "hostPort", "hostPorts");
+    let ports: Vec<String> = forbidden.into_iter().collect();
+    let offenders = describe_containers(&names);
     violation(
         "hostPort",
-        format!("{who} {uses} {noun} {}", ports.join(", ")),
+        format!("{offenders} {uses} {noun} {}", ports.join(", ")),
     )
 }
 
-fn hosts(pod: &Checked<'_>) -> Found {
+fn hosts(pod: &Checked<'_>) -> CheckResult {
     let named = |http: Option<&HTTPGetAction>, tcp: Option<&TCPSocketAction>| {
         let http = http.and_then(|action| action.host.clone());
         let tcp = tcp.and_then(|action| action.host.clone());
         [http, tcp]
     };
-    let hosts = |container: &Visited<'_>| -> Vec<String> {
-        let probes = container.probes.iter().flatten();
-        let probes = probes.flat_map(|it| named(it.http_get.as_ref(), it.tcp_socket.as_ref()));
-        let handlers = container.lifecycle.into_iter();
-        let handlers = handlers.flat_map(|it| [it.post_start.as_ref(), it.pre_stop.as_ref()]);
-        let handlers = handlers.flatten();
-        let handlers = handlers.flat_map(|it| named(it.http_get.as_ref(), it.tcp_socket.as_ref()));
-        let all = probes.chain(handlers).flatten();
-        all.filter(|host| !host.is_empty()).collect()
+    let hosts = |container: &ContainerView<'_>| -> Vec<String> {
+        let probes = container
+            .probes
+            .iter()
+            .flatten()
+            .flat_map(|handler| named(handler.http_get.as_ref(), handler.tcp_socket.as_ref()));
+        let handlers = container
+            .lifecycle
+            .into_iter()
+            .flat_map(|lifecycle| [lifecycle.post_start.as_ref(), lifecycle.pre_stop.as_ref()])
+            .flatten()
+            .flat_map(|handler| named(handler.http_get.as_ref(), handler.tcp_socket.as_ref()));
+        probes
+            .chain(handlers)
+            .flatten()
+            .filter(|host| !host.is_empty())
+            .collect()
     };
-    let bad: BTreeSet<String> = containers(pod.spec).flat_map(|it| hosts(&it)).collect();
-    let names = names_of(pod.spec, |container| !hosts(container).is_empty());
-    let names: BTreeSet<&str> = names.into_iter().collect();
+    let forbidden: BTreeSet<String> = containers(pod.spec)
+        .flat_map(|container| hosts(&container))
+        .collect();
+    let names: BTreeSet<&str> =
+        container_names_where(pod.spec, |container| !hosts(container).is_empty())
+            .into_iter()
+            .collect();
     if names.is_empty() {
         return None;
     }
     let names: Vec<&str> = names.into_iter().collect();
     let uses = plural(names.len(), "uses", "use");
     let noun = plural(
-        bad.len(),
+        forbidden.len(),
         "probe or lifecycle host",
         "probe or lifecycle hosts",
     );
-    let (who, bad) = (these(&names), quoted_set(&bad));
+    let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
     violation(
         "probe or lifecycle host",
-        format!("{who} {uses} {noun} {bad}"),
+        format!("{offenders} {uses} {noun} {forbidden}"),
     )
 }
 
-fn privileged(pod: &Checked<'_>) -> Found {
-    let names = names_of(pod.spec, |container| {
-        container.security.and_then(|it| it.privileged) == Some(true)
+fn privileged(pod: &Checked<'_>) -> CheckResult {
+    let names = container_names_where(pod.spec, |container| {
+        container.security.and_then(|context| context.privileged) == Some(true)
     });
     if names.is_empty() {
         return None;
     }
-    let who = these(&names);
+    let offenders = describe_containers(&names);
     violation(
         "privileged",
-        format!("{who} must not set securityContext.privileged=true"),
+        format!("{offenders} must not set securityContext.privileged=true"),
     )
 }
 
-pub(super) fn proc_mount(pod: &Checked<'_>) -> Found {
-    let mount = |container: &Visited<'_>| {
+pub(super) fn proc_mount(pod: &Checked<'_>) -> CheckResult {
+    let mount = |container: &ContainerView<'_>| {
         let mount = container.security?.proc_mount.clone()?;
         (mount != "Default").then_some(mount)
     };
-    let bad: BTreeSet<String> = containers(pod.spec).filter_map(|it| mount(&it)).collect();
-    let names = names_of(pod.spec, |container| mount(container).is_some());
+    let forbidden: BTreeSet<String> = containers(pod.spec)
+        .filter_map(|container| mount(&container))
+        .collect();
+    let names = container_names_where(pod.spec, |container| mount(container).is_some());
     if names.is_empty() {
         return None;
     }
-    let (who, bad) = (these(&names), quoted_set(&bad));
+    let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
     violation(
         "procMount",
-        format!("{who} must not set securityContext.procMount to {bad}"),
+        format!("{offenders} must not set securityContext.procMount to {forbidden}"),
     )
 }
 
-fn proc_mount_unless_remapped(pod: &Checked<'_>) -> Found {
-    if is_remapped(pod.spec) {
+fn proc_mount_35(pod: &Checked<'_>) -> CheckResult {
+    if has_user_namespace(pod.spec) {
         return None;
     }
     proc_mount(pod)
 }
 
-/// Whether the pod's users are none of the node's.
-pub(super) fn is_remapped(spec: &PodSpec) -> bool {
+/// Whether the pod runs in its own user namespace.
+pub(super) fn has_user_namespace(spec: &PodSpec) -> bool {
     spec.host_users == Some(false)
 }
 
@@ -268,15 +300,15 @@ const SELINUX_TYPES: [&str; 5] = [
     "container_engine_t",
 ];
 
-fn selinux_0(pod: &Checked<'_>) -> Found {
+fn selinux_0(pod: &Checked<'_>) -> CheckResult {
     selinux(pod, &SELINUX_TYPES[..4])
 }
 
-fn selinux_31(pod: &Checked<'_>) -> Found {
+fn selinux_31(pod: &Checked<'_>) -> CheckResult {
     selinux(pod, &SELINUX_TYPES)
 }
 
-fn selinux(pod: &Checked<'_>, allowed: &[&str]) -> Found {
+fn selinux(pod: &Checked<'_>, allowed: &[&str]) -> CheckResult {
     let bad_type = |options: &SELinuxOptions| {
         let kind = options.type_.clone().unwrap_or_default();
         (!allowed.contains(&kind.as_str())).then_some(kind)
@@ -286,88 +318,90 @@ fn selinux(pod: &Checked<'_>, allowed: &[&str]) -> Found {
         bad_type(options).is_some() || is_set(&options.user) || is_set(&options.role)
     };
     let security = pod.spec.security_context.as_ref();
-    let of_pod = security.and_then(|security| security.se_linux_options.as_ref());
-    let of_container = |container: &Visited<'_>| container.security?.se_linux_options.clone();
-    let names = names_of(pod.spec, |container| {
-        of_container(container).is_some_and(|options| is_bad(&options))
+    let pod_level = security.and_then(|security| security.se_linux_options.as_ref());
+    let container_level =
+        |container: &ContainerView<'_>| container.security?.se_linux_options.clone();
+    let names = container_names_where(pod.spec, |container| {
+        container_level(container).is_some_and(|options| is_bad(&options))
     });
-    let who = setters(of_pod.is_some_and(is_bad), &names)?;
+    let offenders = describe_offenders(pod_level.is_some_and(is_bad), &names)?;
     let all: Vec<SELinuxOptions> = containers(pod.spec)
-        .filter_map(|container| of_container(&container))
-        .chain(of_pod.cloned())
+        .filter_map(|container| container_level(&container))
+        .chain(pod_level.cloned())
         .collect();
     let types: BTreeSet<String> = all.iter().filter_map(bad_type).collect();
-    let mut told = Vec::new();
+    let mut details = Vec::new();
     if !types.is_empty() {
         let noun = plural(types.len(), "type", "types");
-        told.push(format!("{noun} {}", quoted_set(&types)));
+        details.push(format!("{noun} {}", quoted_set(&types)));
     }
     if all.iter().any(|options| is_set(&options.user)) {
-        told.push("user may not be set".to_owned());
+        details.push("user may not be set".to_owned());
     }
     if all.iter().any(|options| is_set(&options.role)) {
-        told.push("role may not be set".to_owned());
+        details.push("role may not be set".to_owned());
     }
-    let told = told.join("; ");
+    let details = details.join("; ");
     violation(
         "seLinuxOptions",
-        format!("{who} set forbidden securityContext.seLinuxOptions: {told}"),
+        format!("{offenders} set forbidden securityContext.seLinuxOptions: {details}"),
     )
 }
 
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
-fn seccomp_annotations(pod: &Checked<'_>) -> Found {
+fn seccomp_annotations(pod: &Checked<'_>) -> CheckResult {
     let is_allowed = |value: &str| {
         matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
     };
-    let keys = containers(pod.spec).map(|it| format!("{SECCOMP_CONTAINER}{}", it.name));
-    let keys = std::iter::once(SECCOMP_POD.to_owned()).chain(keys);
-    let bad: BTreeSet<String> = keys
+    let keys =
+        containers(pod.spec).map(|container| format!("{SECCOMP_CONTAINER}{}", container.name));
+    let forbidden: BTreeSet<String> = std::iter::once(SECCOMP_POD.to_owned())
+        .chain(keys)
         .filter_map(|key| {
             let value = pod.annotations.get(&key)?;
             (!is_allowed(value)).then(|| format!("{key}={value:?}"))
         })
         .collect();
-    if bad.is_empty() {
+    if forbidden.is_empty() {
         return None;
     }
-    let noun = plural(bad.len(), "annotation", "annotations");
-    let bad: Vec<String> = bad.into_iter().collect();
+    let noun = plural(forbidden.len(), "annotation", "annotations");
+    let forbidden: Vec<String> = forbidden.into_iter().collect();
     violation(
         "seccompProfile",
-        format!("forbidden {noun} {}", bad.join(", ")),
+        format!("forbidden {noun} {}", forbidden.join(", ")),
     )
 }
 
-/// Whether a type of seccomp profile may be chosen.
-pub(super) fn is_seccomp(kind: &str) -> bool {
+pub(super) fn is_allowed_seccomp_type(kind: &str) -> bool {
     matches!(kind, "RuntimeDefault" | "Localhost")
 }
 
-pub(super) fn seccomp(pod: &Checked<'_>) -> Found {
+pub(super) fn seccomp(pod: &Checked<'_>) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
-    let of_pod = security.and_then(|security| security.seccomp_profile.as_ref());
-    let of_pod = of_pod.filter(|profile| !is_seccomp(&profile.type_));
-    let of_container = |container: &Visited<'_>| {
+    let pod_level = security
+        .and_then(|security| security.seccomp_profile.as_ref())
+        .filter(|profile| !is_allowed_seccomp_type(&profile.type_));
+    let container_level = |container: &ContainerView<'_>| {
         let profile = container.security?.seccomp_profile.as_ref()?;
-        (!is_seccomp(&profile.type_)).then(|| profile.type_.clone())
+        (!is_allowed_seccomp_type(&profile.type_)).then(|| profile.type_.clone())
     };
-    let names = names_of(pod.spec, |container| of_container(container).is_some());
-    let who = setters(of_pod.is_some(), &names)?;
-    let mut bad: BTreeSet<String> = containers(pod.spec)
-        .filter_map(|container| of_container(&container))
+    let names = container_names_where(pod.spec, |container| container_level(container).is_some());
+    let offenders = describe_offenders(pod_level.is_some(), &names)?;
+    let mut forbidden: BTreeSet<String> = containers(pod.spec)
+        .filter_map(|container| container_level(&container))
         .collect();
-    bad.extend(of_pod.map(|profile| profile.type_.clone()));
-    let bad = quoted_set(&bad);
+    forbidden.extend(pod_level.map(|profile| profile.type_.clone()));
+    let forbidden = quoted_set(&forbidden);
     violation(
         "seccompProfile",
-        format!("{who} must not set securityContext.seccompProfile.type to {bad}"),
+        format!("{offenders} must not set securityContext.seccompProfile.type to {forbidden}"),
     )
 }
 
-/// Sysctls that are safe, in the order in which they came to be.
+/// The safe sysctls, in the order in which Kubernetes versions added them.
 const SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -383,46 +417,50 @@ const SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-fn sysctls_0(pod: &Checked<'_>) -> Found {
+fn sysctls_0(pod: &Checked<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS[..5])
 }
 
-fn sysctls_27(pod: &Checked<'_>) -> Found {
+fn sysctls_27(pod: &Checked<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS[..6])
 }
 
-fn sysctls_29(pod: &Checked<'_>) -> Found {
+fn sysctls_29(pod: &Checked<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS[..10])
 }
 
-fn sysctls_32(pod: &Checked<'_>) -> Found {
+fn sysctls_32(pod: &Checked<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS)
 }
 
-fn sysctls(pod: &Checked<'_>, allowed: &[&str]) -> Found {
+fn sysctls(pod: &Checked<'_>, allowed: &[&str]) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
-    let set = security.and_then(|security| security.sysctls.as_ref());
-    let set = set.into_iter().flatten().map(|sysctl| sysctl.name.as_str());
-    let bad: Vec<&str> = set.filter(|name| !allowed.contains(name)).collect();
-    if bad.is_empty() {
+    let set = security
+        .and_then(|security| security.sysctls.as_ref())
+        .into_iter()
+        .flatten()
+        .map(|sysctl| sysctl.name.as_str());
+    let forbidden: Vec<&str> = set.filter(|name| !allowed.contains(name)).collect();
+    if forbidden.is_empty() {
         return None;
     }
-    violation("forbidden sysctls", bad.join(", "))
+    violation("forbidden sysctls", forbidden.join(", "))
 }
 
-fn host_process(pod: &Checked<'_>) -> Found {
+fn host_process(pod: &Checked<'_>) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
-    let of_pod = security.and_then(|security| security.windows_options.as_ref());
-    let of_pod = of_pod.is_some_and(|windows| windows.host_process == Some(true));
-    let names = names_of(pod.spec, |container| {
+    let pod_level = security
+        .and_then(|security| security.windows_options.as_ref())
+        .is_some_and(|windows| windows.host_process == Some(true));
+    let names = container_names_where(pod.spec, |container| {
         let windows = container
             .security
-            .and_then(|it| it.windows_options.as_ref());
+            .and_then(|context| context.windows_options.as_ref());
         windows.is_some_and(|windows| windows.host_process == Some(true))
     });
-    let who = setters(of_pod, &names)?;
+    let offenders = describe_offenders(pod_level, &names)?;
     violation(
         "hostProcess",
-        format!("{who} must not set securityContext.windowsOptions.hostProcess=true"),
+        format!("{offenders} must not set securityContext.windowsOptions.hostProcess=true"),
     )
 }

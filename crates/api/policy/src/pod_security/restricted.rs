@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Volume;
 
-use super::baseline::{self, is_remapped, is_seccomp};
+use super::baseline::{self, has_user_namespace, is_allowed_seccomp_type};
 use super::visit::{
-    Visited, containers, names_of, plural, quoted, quoted_set, setters, these, violation,
+    ContainerView, container_names_where, containers, describe_containers, describe_offenders,
+    plural, quoted, quoted_set, violation,
 };
-use super::{Check, CheckPod, Checked, Violation};
+use super::{Check, CheckFn, Checked, Violation};
 
 pub(super) const CHECKS: &[Check] = &[
     check(
@@ -38,7 +39,7 @@ pub(super) const CHECKS: &[Check] = &[
 
 const fn check(
     id: &'static str,
-    versions: &'static [(u32, CheckPod)],
+    versions: &'static [(u32, CheckFn)],
     overrides: &'static [&'static str],
 ) -> Check {
     Check {
@@ -48,31 +49,31 @@ const fn check(
     }
 }
 
-type Found = Option<Violation>;
+type CheckResult = Option<Violation>;
 
-/// Validation keeps Windows pods from setting what they would have to set.
+/// Windows pods are exempt from some checks, because validation forbids the fields that those require.
 fn is_windows(pod: &Checked<'_>) -> bool {
     pod.spec.os.as_ref().is_some_and(|os| os.name == "windows")
 }
 
-fn escalation(pod: &Checked<'_>) -> Found {
-    let names = names_of(pod.spec, |container| {
+fn escalation(pod: &Checked<'_>) -> CheckResult {
+    let names = container_names_where(pod.spec, |container| {
         let allowed = container
             .security
-            .and_then(|it| it.allow_privilege_escalation);
+            .and_then(|context| context.allow_privilege_escalation);
         allowed != Some(false)
     });
     if names.is_empty() {
         return None;
     }
-    let who = these(&names);
+    let offenders = describe_containers(&names);
     violation(
         "allowPrivilegeEscalation != false",
-        format!("{who} must set securityContext.allowPrivilegeEscalation=false"),
+        format!("{offenders} must set securityContext.allowPrivilegeEscalation=false"),
     )
 }
 
-fn escalation_25(pod: &Checked<'_>) -> Found {
+fn escalation_25(pod: &Checked<'_>) -> CheckResult {
     if is_windows(pod) {
         None
     } else {
@@ -80,40 +81,51 @@ fn escalation_25(pod: &Checked<'_>) -> Found {
     }
 }
 
-fn capabilities(pod: &Checked<'_>) -> Found {
-    let of = |container: &Visited<'_>| container.security.and_then(|it| it.capabilities.clone());
-    let drops_all = |container: &Visited<'_>| {
-        let dropped = of(container).and_then(|it| it.drop).unwrap_or_default();
+fn capabilities(pod: &Checked<'_>) -> CheckResult {
+    let container_level = |container: &ContainerView<'_>| {
+        container
+            .security
+            .and_then(|context| context.capabilities.clone())
+    };
+    let drops_all = |container: &ContainerView<'_>| {
+        let dropped = container_level(container)
+            .and_then(|capabilities| capabilities.drop)
+            .unwrap_or_default();
         dropped.iter().any(|name| name == "ALL")
     };
-    let added = |container: &Visited<'_>| -> Vec<String> {
-        let added = of(container).and_then(|it| it.add).unwrap_or_default();
-        let added = added.into_iter();
-        added.filter(|name| name != "NET_BIND_SERVICE").collect()
+    let added = |container: &ContainerView<'_>| -> Vec<String> {
+        container_level(container)
+            .and_then(|capabilities| capabilities.add)
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|name| name != "NET_BIND_SERVICE")
+            .collect()
     };
-    let mut told = Vec::new();
-    let keeping = names_of(pod.spec, |container| !drops_all(container));
-    if !keeping.is_empty() {
-        let who = these(&keeping);
-        told.push(format!(
-            "{who} must set securityContext.capabilities.drop=[\"ALL\"]"
+    let mut details = Vec::new();
+    let not_dropping_all = container_names_where(pod.spec, |container| !drops_all(container));
+    if !not_dropping_all.is_empty() {
+        let offenders = describe_containers(&not_dropping_all);
+        details.push(format!(
+            "{offenders} must set securityContext.capabilities.drop=[\"ALL\"]"
         ));
     }
-    let adding = names_of(pod.spec, |container| !added(container).is_empty());
+    let adding = container_names_where(pod.spec, |container| !added(container).is_empty());
     if !adding.is_empty() {
-        let bad: BTreeSet<String> = containers(pod.spec).flat_map(|it| added(&it)).collect();
-        let (who, bad) = (these(&adding), quoted_set(&bad));
-        told.push(format!(
-            "{who} must not include {bad} in securityContext.capabilities.add"
+        let forbidden: BTreeSet<String> = containers(pod.spec)
+            .flat_map(|container| added(&container))
+            .collect();
+        let (offenders, forbidden) = (describe_containers(&adding), quoted_set(&forbidden));
+        details.push(format!(
+            "{offenders} must not include {forbidden} in securityContext.capabilities.add"
         ));
     }
-    if told.is_empty() {
+    if details.is_empty() {
         return None;
     }
-    violation("unrestricted capabilities", told.join("; "))
+    violation("unrestricted capabilities", details.join("; "))
 }
 
-fn capabilities_25(pod: &Checked<'_>) -> Found {
+fn capabilities_25(pod: &Checked<'_>) -> CheckResult {
     if is_windows(pod) {
         None
     } else {
@@ -121,32 +133,35 @@ fn capabilities_25(pod: &Checked<'_>) -> Found {
     }
 }
 
-fn volumes(pod: &Checked<'_>) -> Found {
-    let volumes = pod.spec.volumes.iter().flatten();
-    let bad: Vec<(&str, &str)> = volumes
+fn volumes(pod: &Checked<'_>) -> CheckResult {
+    let forbidden: Vec<(&str, &str)> = pod
+        .spec
+        .volumes
+        .iter()
+        .flatten()
         .filter_map(|volume| Some((volume.name.as_str(), restricted_type(volume)?)))
         .collect();
-    if bad.is_empty() {
+    if forbidden.is_empty() {
         return None;
     }
-    let types: BTreeSet<&str> = bad.iter().map(|(_, kind)| *kind).collect();
-    let noun = plural(bad.len(), "volume", "volumes");
-    let uses = plural(bad.len(), "uses", "use");
-    let what = plural(
+    let types: BTreeSet<&str> = forbidden.iter().map(|(_, kind)| *kind).collect();
+    let noun = plural(forbidden.len(), "volume", "volumes");
+    let uses = plural(forbidden.len(), "uses", "use");
+    let type_noun = plural(
         types.len(),
         "restricted volume type",
         "restricted volume types",
     );
-    let names = quoted(bad.iter().map(|(name, _)| *name));
+    let names = quoted(forbidden.iter().map(|(name, _)| *name));
     violation(
         "restricted volume types",
-        format!("{noun} {names} {uses} {what} {}", quoted(types)),
+        format!("{noun} {names} {uses} {type_noun} {}", quoted(types)),
     )
 }
 
 /// The type of a volume if it is not allowed.
 fn restricted_type(volume: &Volume) -> Option<&'static str> {
-    let is_fine = volume.config_map.is_some()
+    let is_allowed = volume.config_map.is_some()
         || volume.csi.is_some()
         || volume.downward_api.is_some()
         || volume.empty_dir.is_some()
@@ -155,10 +170,10 @@ fn restricted_type(volume: &Volume) -> Option<&'static str> {
         || volume.persistent_volume_claim.is_some()
         || volume.projected.is_some()
         || volume.secret.is_some();
-    if is_fine {
+    if is_allowed {
         return None;
     }
-    let known = [
+    let types = [
         (volume.host_path.is_some(), "hostPath"),
         (volume.gce_persistent_disk.is_some(), "gcePersistentDisk"),
         (
@@ -187,86 +202,104 @@ fn restricted_type(volume: &Volume) -> Option<&'static str> {
         (volume.scale_io.is_some(), "scaleIO"),
         (volume.storageos.is_some(), "storageos"),
     ];
-    let mut present = known.into_iter().filter(|(is_set, _)| *is_set);
+    let mut present = types.into_iter().filter(|(is_set, _)| *is_set);
     Some(present.next().map_or("unknown", |(_, kind)| kind))
 }
 
-fn non_root(pod: &Checked<'_>) -> Found {
-    let of_pod = pod.spec.security_context.as_ref();
-    let of_pod = of_pod.and_then(|security| security.run_as_non_root);
-    let of = |container: &Visited<'_>| container.security.and_then(|it| it.run_as_non_root);
+fn non_root(pod: &Checked<'_>) -> CheckResult {
+    let pod_level = pod
+        .spec
+        .security_context
+        .as_ref()
+        .and_then(|security| security.run_as_non_root);
+    let container_level = |container: &ContainerView<'_>| {
+        container
+            .security
+            .and_then(|context| context.run_as_non_root)
+    };
     let reason = "runAsNonRoot != true";
-    let explicit = names_of(pod.spec, |container| of(container) == Some(false));
-    if let Some(who) = setters(of_pod == Some(false), &explicit) {
-        let detail = format!("{who} must not set securityContext.runAsNonRoot=false");
+    let explicit = container_names_where(pod.spec, |container| {
+        container_level(container) == Some(false)
+    });
+    if let Some(offenders) = describe_offenders(pod_level == Some(false), &explicit) {
+        let detail = format!("{offenders} must not set securityContext.runAsNonRoot=false");
         return violation(reason, detail);
     }
-    let implicit = names_of(pod.spec, |container| {
-        of(container).is_none() && of_pod != Some(true)
+    let implicit = container_names_where(pod.spec, |container| {
+        container_level(container).is_none() && pod_level != Some(true)
     });
     if implicit.is_empty() {
         return None;
     }
-    let who = these(&implicit);
+    let offenders = describe_containers(&implicit);
     violation(
         reason,
-        format!("pod or {who} must set securityContext.runAsNonRoot=true"),
+        format!("pod or {offenders} must set securityContext.runAsNonRoot=true"),
     )
 }
 
-fn non_root_35(pod: &Checked<'_>) -> Found {
-    if is_remapped(pod.spec) {
+fn non_root_35(pod: &Checked<'_>) -> CheckResult {
+    if has_user_namespace(pod.spec) {
         None
     } else {
         non_root(pod)
     }
 }
 
-fn user(pod: &Checked<'_>) -> Found {
-    let of_pod = pod.spec.security_context.as_ref();
-    let of_pod = of_pod.and_then(|security| security.run_as_user);
-    let names = names_of(pod.spec, |container| {
-        container.security.and_then(|it| it.run_as_user) == Some(0)
+fn user(pod: &Checked<'_>) -> CheckResult {
+    let pod_level = pod
+        .spec
+        .security_context
+        .as_ref()
+        .and_then(|security| security.run_as_user);
+    let names = container_names_where(pod.spec, |container| {
+        container.security.and_then(|context| context.run_as_user) == Some(0)
     });
-    let who = setters(of_pod == Some(0), &names)?;
-    violation("runAsUser=0", format!("{who} must not set runAsUser=0"))
+    let offenders = describe_offenders(pod_level == Some(0), &names)?;
+    violation(
+        "runAsUser=0",
+        format!("{offenders} must not set runAsUser=0"),
+    )
 }
 
-fn user_35(pod: &Checked<'_>) -> Found {
-    if is_remapped(pod.spec) {
+fn user_35(pod: &Checked<'_>) -> CheckResult {
+    if has_user_namespace(pod.spec) {
         None
     } else {
         user(pod)
     }
 }
 
-fn seccomp(pod: &Checked<'_>) -> Found {
+fn seccomp(pod: &Checked<'_>) -> CheckResult {
     if let Some(explicit) = baseline::seccomp(pod) {
         return Some(explicit);
     }
-    let of_pod = pod.spec.security_context.as_ref();
-    let of_pod = of_pod.and_then(|security| security.seccomp_profile.as_ref());
-    if of_pod.is_some_and(|profile| is_seccomp(&profile.type_)) {
+    let pod_level = pod
+        .spec
+        .security_context
+        .as_ref()
+        .and_then(|security| security.seccomp_profile.as_ref());
+    if pod_level.is_some_and(|profile| is_allowed_seccomp_type(&profile.type_)) {
         return None;
     }
-    let implicit = names_of(pod.spec, |container| {
+    let implicit = container_names_where(pod.spec, |container| {
         let profile = container
             .security
-            .and_then(|it| it.seccomp_profile.as_ref());
+            .and_then(|context| context.seccomp_profile.as_ref());
         profile.is_none()
     });
     if implicit.is_empty() {
         return None;
     }
-    let who = these(&implicit);
+    let offenders = describe_containers(&implicit);
     violation(
         "seccompProfile",
         format!(
-            "pod or {who} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""
+            "pod or {offenders} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""
         ),
     )
 }
 
-fn seccomp_25(pod: &Checked<'_>) -> Found {
+fn seccomp_25(pod: &Checked<'_>) -> CheckResult {
     if is_windows(pod) { None } else { seccomp(pod) }
 }

@@ -1,10 +1,10 @@
-//! Tables: each check in upstream's words, by level and by version.
+//! The messages of each check, by level and version.
 
 use serde_json::json;
 
 use super::*;
 
-fn found(standard: &str, annotations: Value, spec: Value) -> String {
+fn violations_of(standard: &str, annotations: Value, spec: Value) -> String {
     let (level, version) = standard.split_once(':').unwrap();
     let standard = Standard {
         level: Level::parse(level).unwrap(),
@@ -20,22 +20,22 @@ fn found(standard: &str, annotations: Value, spec: Value) -> String {
 }
 
 /// A pod of one container.
-fn of(container: Value) -> Value {
+fn pod_with(container: Value) -> Value {
     let mut container = container;
     container["name"] = json!("a");
     json!({"containers": [container]})
 }
 
 #[test]
-fn each_check_of_baseline_speaks_upstreams_words() {
+fn baseline_messages_match_upstream() {
     for (spec, expected) in [
-        (of(json!({})), ""),
+        (pod_with(json!({})), ""),
         (
-            of(json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}})),
+            pod_with(json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}})),
             "forbidden AppArmor profile (container \"a\" must not set AppArmor profile type to \"Unconfined\")",
         ),
         (
-            of(
+            pod_with(
                 json!({"securityContext": {"capabilities": {"add": ["SYS_ADMIN", "NET_RAW", "CHOWN"]}}}),
             ),
             "non-default capabilities (container \"a\" must not include \"NET_RAW\", \"SYS_ADMIN\" in \
@@ -52,24 +52,24 @@ fn each_check_of_baseline_speaks_upstreams_words() {
             "hostPath volumes (volumes \"root\", \"docker\")",
         ),
         (
-            of(
+            pod_with(
                 json!({"ports": [{"containerPort": 1, "hostPort": 90}, {"containerPort": 2, "hostPort": 8}]}),
             ),
             "hostPort (container \"a\" uses hostPorts 8, 90)",
         ),
         (
-            of(
+            pod_with(
                 json!({"livenessProbe": {"httpGet": {"port": 1, "host": "evil"}},
                 "lifecycle": {"preStop": {"tcpSocket": {"port": 1, "host": "127.0.0.1"}}}}),
             ),
             "probe or lifecycle host (container \"a\" uses probe or lifecycle hosts \"127.0.0.1\", \"evil\")",
         ),
         (
-            of(json!({"securityContext": {"privileged": true}})),
+            pod_with(json!({"securityContext": {"privileged": true}})),
             "privileged (container \"a\" must not set securityContext.privileged=true)",
         ),
         (
-            of(json!({"securityContext": {"procMount": "Unmasked"}})),
+            pod_with(json!({"securityContext": {"procMount": "Unmasked"}})),
             "procMount (container \"a\" must not set securityContext.procMount to \"Unmasked\")",
         ),
         (
@@ -78,7 +78,7 @@ fn each_check_of_baseline_speaks_upstreams_words() {
              may not be set)",
         ),
         (
-            of(json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}})),
+            pod_with(json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}})),
             "seccompProfile (container \"a\" must not set securityContext.seccompProfile.type to \"Unconfined\")",
         ),
         (
@@ -92,11 +92,11 @@ fn each_check_of_baseline_speaks_upstreams_words() {
         ),
     ] {
         assert_eq!(
-            found("baseline:latest", json!({}), spec.clone()),
+            violations_of("baseline:latest", json!({}), spec.clone()),
             expected,
             "{spec}"
         );
-        assert_eq!(found("privileged:latest", json!({}), spec), "");
+        assert_eq!(violations_of("privileged:latest", json!({}), spec), "");
     }
 }
 
@@ -108,14 +108,14 @@ fn ephemeral_and_init_containers_are_checked_too() {
         "ephemeralContainers": [privileged("e")],
     });
     assert_eq!(
-        found("baseline:latest", json!({}), spec),
+        violations_of("baseline:latest", json!({}), spec),
         "privileged (containers \"i\", \"c\", \"e\" must not set securityContext.privileged=true)"
     );
 }
 
 #[test]
-fn restricted_asks_for_more_and_takes_the_place_of_weaker_checks() {
-    let bare = found("restricted:latest", json!({}), of(json!({})));
+fn restricted_adds_checks_and_overrides_baseline_ones() {
+    let bare = violations_of("restricted:latest", json!({}), pod_with(json!({})));
     assert_eq!(
         bare,
         "allowPrivilegeEscalation != false (container \"a\" must set \
@@ -127,11 +127,11 @@ fn restricted_asks_for_more_and_takes_the_place_of_weaker_checks() {
     let hardened = json!({"allowPrivilegeEscalation": false, "runAsNonRoot": true,
         "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"}});
     let with = |changes: Value| {
-        let mut spec = of(json!({"securityContext": hardened}));
+        let mut spec = pod_with(json!({"securityContext": hardened}));
         for (field, value) in changes.as_object().unwrap() {
             spec["containers"][0]["securityContext"][field] = value.clone();
         }
-        found("restricted:latest", json!({}), spec)
+        violations_of("restricted:latest", json!({}), spec)
     };
     assert_eq!(with(json!({})), "");
     assert_eq!(
@@ -155,26 +155,26 @@ fn restricted_asks_for_more_and_takes_the_place_of_weaker_checks() {
         with(json!({"seccompProfile": {"type": "Unconfined"}})),
         "seccompProfile (container \"a\" must not set securityContext.seccompProfile.type to \"Unconfined\")"
     );
-    let mut spec = of(json!({"securityContext": hardened}));
+    let mut spec = pod_with(json!({"securityContext": hardened}));
     spec["volumes"] = json!([
         {"name": "h", "hostPath": {"path": "/"}}, {"name": "n", "nfs": {"server": "s", "path": "/"}},
         {"name": "e", "emptyDir": {}},
     ]);
     assert_eq!(
-        found("restricted:latest", json!({}), spec),
+        violations_of("restricted:latest", json!({}), spec),
         "restricted volume types (volumes \"h\", \"n\" use restricted volume types \"hostPath\", \"nfs\")"
     );
 }
 
 #[test]
-fn versions_have_the_checks_of_their_time() {
+fn checks_depend_on_the_version() {
     let keepalive = json!({"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_keepalive_time", "value": "1"}]},
         "containers": []});
     let engine = json!({"securityContext": {"seLinuxOptions": {"type": "container_engine_t"}}, "containers": []});
     let unmasked = json!({"hostUsers": false,
         "containers": [{"name": "a", "securityContext": {"procMount": "Unmasked"}}]});
-    let probe = of(json!({"livenessProbe": {"tcpSocket": {"port": 1, "host": "h"}}}));
-    for (standard, spec, is_fine) in [
+    let probe = pod_with(json!({"livenessProbe": {"tcpSocket": {"port": 1, "host": "h"}}}));
+    for (standard, spec, is_allowed) in [
         ("baseline:v1.28", &keepalive, false),
         ("baseline:v1.29", &keepalive, true),
         ("baseline:v1.30", &engine, false),
@@ -186,21 +186,24 @@ fn versions_have_the_checks_of_their_time() {
         ("baseline:v1.99", &probe, false),
     ] {
         assert_eq!(
-            found(standard, json!({}), spec.clone()).is_empty(),
-            is_fine,
+            violations_of(standard, json!({}), spec.clone()).is_empty(),
+            is_allowed,
             "{standard} {spec}"
         );
     }
-    let told = found("restricted:latest", json!({}), unmasked);
-    assert!(told.contains("procMount (container \"a\""), "{told}");
+    let details = violations_of("restricted:latest", json!({}), unmasked);
+    assert!(details.contains("procMount (container \"a\""), "{details}");
     let windows = json!({"os": {"name": "windows"}, "securityContext": {"runAsNonRoot": true},
         "containers": [{"name": "a"}]});
-    assert_eq!(found("restricted:v1.25", json!({}), windows.clone()), "");
-    assert_ne!(found("restricted:v1.24", json!({}), windows), "");
+    assert_eq!(
+        violations_of("restricted:v1.25", json!({}), windows.clone()),
+        ""
+    );
+    assert_ne!(violations_of("restricted:v1.24", json!({}), windows), "");
 }
 
 #[test]
-fn old_annotations_are_checked() {
+fn legacy_annotations_are_checked() {
     let annotations = json!({
         "container.apparmor.security.beta.kubernetes.io/a": "unconfined",
         "container.apparmor.security.beta.kubernetes.io/b": "localhost/x",
@@ -208,7 +211,7 @@ fn old_annotations_are_checked() {
         "container.seccomp.security.alpha.kubernetes.io/a": "docker/default",
     });
     assert_eq!(
-        found("baseline:v1.18", annotations, of(json!({}))),
+        violations_of("baseline:v1.18", annotations, pod_with(json!({}))),
         "forbidden AppArmor profile (annotation must not set AppArmor profile type to \
          \"container.apparmor.security.beta.kubernetes.io/a=\"unconfined\"\"), seccompProfile (forbidden annotation \
          seccomp.security.alpha.kubernetes.io/pod=\"unconfined\")"
@@ -216,24 +219,24 @@ fn old_annotations_are_checked() {
 }
 
 #[test]
-fn labels_make_the_policy() {
+fn policy_is_parsed_from_namespace_labels() {
     let of_labels = |labels: Value| Policy::of_labels(&json!({"metadata": {"labels": labels}}));
-    let told = |labels: Value| {
+    let details = |labels: Value| {
         let (policy, errors) = of_labels(labels);
         assert_eq!(errors, []);
         format!("{} {} {}", policy.enforce, policy.audit, policy.warn)
     };
     let label = |mode: &str| format!("pod-security.kubernetes.io/{mode}");
     assert_eq!(
-        told(json!({})),
+        details(json!({})),
         "privileged:latest privileged:latest privileged:latest"
     );
     assert_eq!(
-        told(json!({label("enforce"): "baseline", label("enforce-version"): "v1.30"})),
+        details(json!({label("enforce"): "baseline", label("enforce-version"): "v1.30"})),
         "baseline:v1.30 privileged:latest baseline:v1.30"
     );
     assert_eq!(
-        told(
+        details(
             json!({label("enforce"): "restricted", label("warn"): "privileged", label("audit"): "baseline"})
         ),
         "restricted:latest baseline:latest privileged:latest"
@@ -257,8 +260,8 @@ fn labels_make_the_policy() {
              baseline, restricted",
         ]
     );
-    for odd in ["v1", "v1.01", "v2.1", "v1.+1", "v1.", "v1.x"] {
-        assert_eq!(Version::parse(odd), None, "{odd}");
+    for invalid in ["v1", "v1.01", "v2.1", "v1.+1", "v1.", "v1.x"] {
+        assert_eq!(Version::parse(invalid), None, "{invalid}");
     }
     assert_eq!(Version::parse("v1.0"), Some(Version::Minor(0)));
 }

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{
 
 use super::Violation;
 
-/// What checks read of a container of any sort.
-pub struct Visited<'a> {
+/// The fields that the checks read from a regular, init or ephemeral container.
+pub struct ContainerView<'a> {
     pub name: &'a str,
     pub security: Option<&'a SecurityContext>,
     pub ports: &'a [ContainerPort],
@@ -17,7 +17,7 @@ pub struct Visited<'a> {
     pub lifecycle: Option<&'a Lifecycle>,
 }
 
-impl<'a> From<&'a Container> for Visited<'a> {
+impl<'a> From<&'a Container> for ContainerView<'a> {
     fn from(container: &'a Container) -> Self {
         Self {
             name: &container.name,
@@ -34,28 +34,38 @@ impl<'a> From<&'a Container> for Visited<'a> {
 }
 
 /// Init containers, containers, ephemeral containers.
-pub fn containers(spec: &PodSpec) -> impl Iterator<Item = Visited<'_>> {
-    let ephemeral = spec.ephemeral_containers.iter().flatten();
-    let ephemeral = ephemeral.map(|container| Visited {
-        name: &container.name,
-        security: container.security_context.as_ref(),
-        ports: container.ports.as_deref().unwrap_or_default(),
-        probes: [
-            container.liveness_probe.as_ref(),
-            container.readiness_probe.as_ref(),
-            container.startup_probe.as_ref(),
-        ],
-        lifecycle: container.lifecycle.as_ref(),
-    });
-    let init = spec.init_containers.iter().flatten().map(Visited::from);
-    init.chain(spec.containers.iter().map(Visited::from))
+pub fn containers(spec: &PodSpec) -> impl Iterator<Item = ContainerView<'_>> {
+    let ephemeral = spec
+        .ephemeral_containers
+        .iter()
+        .flatten()
+        .map(|container| ContainerView {
+            name: &container.name,
+            security: container.security_context.as_ref(),
+            ports: container.ports.as_deref().unwrap_or_default(),
+            probes: [
+                container.liveness_probe.as_ref(),
+                container.readiness_probe.as_ref(),
+                container.startup_probe.as_ref(),
+            ],
+            lifecycle: container.lifecycle.as_ref(),
+        });
+    let init = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .map(ContainerView::from);
+    init.chain(spec.containers.iter().map(ContainerView::from))
         .chain(ephemeral)
 }
 
-/// Names of the containers that something holds for.
-pub fn names_of<'a>(spec: &'a PodSpec, holds: impl Fn(&Visited<'a>) -> bool) -> Vec<&'a str> {
+/// The names of the containers that satisfy `predicate`.
+pub fn container_names_where<'a>(
+    spec: &'a PodSpec,
+    predicate: impl Fn(&ContainerView<'a>) -> bool,
+) -> Vec<&'a str> {
     let all = containers(spec);
-    all.filter(|container| holds(container))
+    all.filter(|container| predicate(container))
         .map(|container| container.name)
         .collect()
 }
@@ -75,25 +85,25 @@ pub fn quoted_set(items: &BTreeSet<String>) -> String {
 }
 
 /// `container "a"` or `containers "a", "b"`.
-pub fn these(names: &[&str]) -> String {
+pub fn describe_containers(names: &[&str]) -> String {
     let noun = plural(names.len(), "container", "containers");
     format!("{noun} {}", quoted(names.iter().copied()))
 }
 
-/// Who sets something: the pod, containers, or both.
-pub fn setters(pod: bool, containers: &[&str]) -> Option<String> {
-    let mut setters = Vec::new();
+/// Names the offenders, such as `pod and container "a"`, or returns `None` if there are none.
+pub fn describe_offenders(pod: bool, containers: &[&str]) -> Option<String> {
+    let mut describe_offenders = Vec::new();
     if pod {
-        setters.push("pod".to_owned());
+        describe_offenders.push("pod".to_owned());
     }
     if !containers.is_empty() {
-        setters.push(these(containers));
+        describe_offenders.push(describe_containers(containers));
     }
-    (!setters.is_empty()).then(|| setters.join(" and "))
+    (!describe_offenders.is_empty()).then(|| describe_offenders.join(" and "))
 }
 
-pub const fn plural<'a>(count: usize, one: &'a str, more: &'a str) -> &'a str {
-    if count == 1 { one } else { more }
+pub const fn plural<'a>(count: usize, singular: &'a str, plural_form: &'a str) -> &'a str {
+    if count == 1 { singular } else { plural_form }
 }
 
 pub fn violation(reason: &str, detail: String) -> Option<Violation> {

@@ -1,11 +1,11 @@
-//! The names of quotas' limits, and the resources whose objects they limit.
+//! Quota resource names, and the API resources whose objects count against them.
 
 use std::collections::BTreeSet;
 
 use kontiki_apimachinery::pod::resources::is_hugepages;
 
-/// What a pod uses besides huge pages and devices.
-pub(super) const OF_PODS: [&str; 11] = [
+/// The quota resources of pods, except for huge pages and extended resources.
+pub(super) const POD_RESOURCES: [&str; 11] = [
     "count/pods",
     "pods",
     "cpu",
@@ -18,18 +18,18 @@ pub(super) const OF_PODS: [&str; 11] = [
     "limits.memory",
     "limits.ephemeral-storage",
 ];
-const OF_SERVICES: [&str; 4] = [
+const SERVICE_RESOURCES: [&str; 4] = [
     "count/services",
     "services",
     "services.nodeports",
     "services.loadbalancers",
 ];
-const OF_CLAIMS: [&str; 3] = [
+const CLAIM_RESOURCES: [&str; 3] = [
     "count/persistentvolumeclaims",
     "persistentvolumeclaims",
     "requests.storage",
 ];
-/// Follows the name of a storage class.
+/// The infix between a storage class name and a quota resource.
 pub(super) const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// Resources whose count had a name of its own before `count/` was introduced.
 const ALIASED: [&str; 4] = [
@@ -39,30 +39,37 @@ const ALIASED: [&str; 4] = [
     "configmaps",
 ];
 
-/// The name for the number of a resource's objects.
+/// The quota resource for the number of a resource's objects.
 pub(super) fn count_of(resource: &str) -> String {
     format!("count/{resource}")
 }
 
-/// The older name for the same.
+/// The legacy name for the same count, if there is one.
 pub(super) fn alias_of(resource: &str) -> Option<&str> {
     ALIASED.contains(&resource).then_some(resource)
 }
 
-/// Those of some names that objects of a resource count towards.
-pub fn matching<'a>(resource: &str, names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
+/// The subset of `names` that objects of `resource` count against.
+pub fn matching_names<'a>(
+    resource: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> BTreeSet<&'a str> {
     names.filter(|name| matches(resource, name)).collect()
 }
 
 fn matches(resource: &str, name: &str) -> bool {
     match resource {
-        "pods" => OF_PODS.contains(&name) || is_hugepages(of_requests(name)) || is_device(name),
-        "services" => OF_SERVICES.contains(&name),
+        "pods" => {
+            POD_RESOURCES.contains(&name)
+                || is_hugepages(without_requests_prefix(name))
+                || is_extended_resource(name)
+        }
+        "services" => SERVICE_RESOURCES.contains(&name),
         "persistentvolumeclaims" => {
-            let of_class = name.split_once(STORAGE_CLASS).map(|(_, rest)| rest);
-            OF_CLAIMS.contains(&name)
+            let class_resource = name.split_once(STORAGE_CLASS).map(|(_, rest)| rest);
+            CLAIM_RESOURCES.contains(&name)
                 || matches!(
-                    of_class,
+                    class_resource,
                     Some("persistentvolumeclaims" | "requests.storage")
                 )
         }
@@ -70,23 +77,24 @@ fn matches(resource: &str, name: &str) -> bool {
     }
 }
 
-fn of_requests(name: &str) -> &str {
+fn without_requests_prefix(name: &str) -> &str {
     name.strip_prefix("requests.").unwrap_or(name)
 }
 
-/// Devices are limited by their requests only.
-fn is_device(name: &str) -> bool {
-    let device = name.strip_prefix("requests.").unwrap_or_default();
-    device.contains('/') && !device.contains("kubernetes.io/")
+/// Extended resources can only be limited as `requests.<name>`.
+fn is_extended_resource(name: &str) -> bool {
+    let extended = name.strip_prefix("requests.").unwrap_or_default();
+    extended.contains('/') && !extended.contains("kubernetes.io/")
 }
 
-/// The resources whose objects are counted under these names.
+/// The API resources whose objects count against any of `names`.
+#[deprecated = "counted=>counted_resources later 592900125"]
 pub fn counted<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
     const TYPED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
     let resource = |name: &str| {
         let typed = TYPED.iter().find(|resource| matches(resource, name));
-        let of_number = name.strip_prefix("count/").or_else(|| alias_of(name));
-        typed.copied().or(of_number).map(str::to_owned)
+        let counted_resource = name.strip_prefix("count/").or_else(|| alias_of(name));
+        typed.copied().or(counted_resource).map(str::to_owned)
     };
     names.filter_map(resource).collect()
 }

@@ -8,27 +8,27 @@ use kontiki_kinds::core::pod::qos_class;
 
 use super::Subject;
 
-/// One condition of a quota.
+/// An entry of `spec.scopes` or a requirement of `spec.scopeSelector`.
 struct Scope<'a> {
     name: &'a str,
     operator: &'a str,
     values: &'a [String],
 }
 
-/// Whether all scopes of a quota cover an object. What is neither a pod nor a claim is in no scope.
-pub(super) fn cover(quota: &ResourceQuota, subject: &Subject<'_>) -> bool {
+/// Whether an object matches all scopes of a quota. Only pods and claims can match a scope.
+pub(super) fn matches_all(quota: &ResourceQuota, subject: &Subject<'_>) -> bool {
     let spec = quota.spec.as_ref();
     let plain = spec
         .and_then(|spec| spec.scopes.as_ref())
         .into_iter()
-        .flatten();
-    let plain = plain.map(|name| Scope {
-        name,
-        operator: "Exists",
-        values: &[],
-    });
+        .flatten()
+        .map(|name| Scope {
+            name,
+            operator: "Exists",
+            values: &[],
+        });
     let selector = spec.and_then(|spec| spec.scope_selector.as_ref());
-    let requirements = selector.and_then(|it| it.match_expressions.as_ref());
+    let requirements = selector.and_then(|selector| selector.match_expressions.as_ref());
     let selected = requirements.into_iter().flatten().map(|requirement| Scope {
         name: &requirement.scope_name,
         operator: &requirement.operator,
@@ -38,6 +38,8 @@ pub(super) fn cover(quota: &ResourceQuota, subject: &Subject<'_>) -> bool {
         Subject::Pod(pod) => covers_pod(&scope, pod),
         Subject::Claim(claim) => covers_claim(&scope, claim),
         Subject::Service(_) | Subject::Other(_) => false,
+        // Fail closed: the object might match.
+        Subject::Undecodable { .. } => true,
     })
 }
 
@@ -53,20 +55,22 @@ fn covers_pod(scope: &Scope<'_>, pod: &Pod) -> bool {
         "BestEffort" => is_best_effort(),
         "NotBestEffort" => !is_best_effort(),
         "PriorityClass" => selects(scope, spec.priority_class_name.given()),
-        "CrossNamespacePodAffinity" => reaches_other_namespaces(spec),
+        "CrossNamespacePodAffinity" => has_cross_namespace_affinity(spec),
         _ => false,
     }
 }
 
 fn covers_claim(scope: &Scope<'_>, claim: &PersistentVolumeClaim) -> bool {
-    let class = claim.spec.as_ref();
-    let class = class.and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let class = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_attributes_class_name.as_deref());
     scope.name == "VolumeAttributesClass" && selects(scope, class.unwrap_or_default())
 }
 
-/// As a label selector would, of one label that is there unless it is empty.
+/// Matches `value` like a label selector requirement, where an empty value is an absent label.
 fn selects(scope: &Scope<'_>, value: &str) -> bool {
-    let is_listed = scope.values.iter().any(|known| known == value);
+    let is_listed = scope.values.iter().any(|listed| listed == value);
     match scope.operator {
         "In" => !value.is_empty() && is_listed,
         "NotIn" => value.is_empty() || !is_listed,
@@ -75,37 +79,41 @@ fn selects(scope: &Scope<'_>, value: &str) -> bool {
     }
 }
 
-fn reaches_other_namespaces(spec: &PodSpec) -> bool {
+fn has_cross_namespace_affinity(spec: &PodSpec) -> bool {
     let Some(affinity) = &spec.affinity else {
         return false;
     };
-    let reaches = |term: &PodAffinityTerm| {
+    let crosses_namespaces = |term: &PodAffinityTerm| {
         !term.namespaces.given().is_empty() || term.namespace_selector.is_some()
     };
-    let attracted = affinity.pod_affinity.as_ref();
-    let repelled = affinity.pod_anti_affinity.as_ref();
-    let required = attracted
-        .and_then(|it| {
-            it.required_during_scheduling_ignored_during_execution
+    let pod_affinity = affinity.pod_affinity.as_ref();
+    let anti_affinity = affinity.pod_anti_affinity.as_ref();
+    let required = pod_affinity
+        .and_then(|affinity| {
+            affinity
+                .required_during_scheduling_ignored_during_execution
                 .as_ref()
         })
         .into_iter()
-        .chain(repelled.and_then(|it| {
-            it.required_during_scheduling_ignored_during_execution
+        .chain(anti_affinity.and_then(|affinity| {
+            affinity
+                .required_during_scheduling_ignored_during_execution
                 .as_ref()
         }));
-    let preferred = attracted
-        .and_then(|it| {
-            it.preferred_during_scheduling_ignored_during_execution
+    let preferred = pod_affinity
+        .and_then(|affinity| {
+            affinity
+                .preferred_during_scheduling_ignored_during_execution
                 .as_ref()
         })
         .into_iter()
-        .chain(repelled.and_then(|it| {
-            it.preferred_during_scheduling_ignored_during_execution
+        .chain(anti_affinity.and_then(|affinity| {
+            affinity
+                .preferred_during_scheduling_ignored_during_execution
                 .as_ref()
         }));
-    required.flatten().any(reaches)
+    required.flatten().any(crosses_namespaces)
         || preferred
             .flatten()
-            .any(|term| reaches(&term.pod_affinity_term))
+            .any(|term| crosses_namespaces(&term.pod_affinity_term))
 }

@@ -1,4 +1,4 @@
-//! Tables: what objects use, what fits, and which scopes cover what.
+//! Usage, charging and scopes of quotas.
 
 use serde_json::json;
 
@@ -12,11 +12,11 @@ fn quota(spec: Value, hard: Value, used: Value) -> ResourceQuota {
     serde_json::from_value(quota).unwrap()
 }
 
-fn told(amounts: &Amounts) -> String {
-    let told = amounts
+fn formatted(amounts: &Amounts) -> String {
+    let formatted = amounts
         .iter()
         .map(|(name, amount)| format!("{name}={amount}"));
-    told.collect::<Vec<_>>().join(" ")
+    formatted.collect::<Vec<_>>().join(" ")
 }
 
 fn create(quotas: &[ResourceQuota], resource: &str, object: &Value) -> Result<Vec<Charge>, String> {
@@ -44,7 +44,7 @@ fn pod(requests: Value, limits: Value) -> Value {
 }
 
 #[test]
-fn objects_use_what_upstream_counts() {
+fn usage_matches_upstream() {
     for (resource, object, expected) in [
         (
             "pods",
@@ -92,12 +92,12 @@ fn objects_use_what_upstream_counts() {
         ("jobs.batch", json!({}), "count/jobs.batch=1"),
     ] {
         let usage = Owned::of(resource, &object).subject().usage(NOW_MS);
-        assert_eq!(told(&usage), expected, "{object}");
+        assert_eq!(formatted(&usage), expected, "{object}");
     }
 }
 
 #[test]
-fn what_does_not_fit_is_refused_in_upstreams_words() {
+fn quota_errors_match_upstream() {
     let quota = quota(
         json!({}),
         json!({"pods": "2", "requests.cpu": "1"}),
@@ -105,7 +105,7 @@ fn what_does_not_fit_is_refused_in_upstreams_words() {
     );
     let quotas = [quota];
     let charges = create(&quotas, "pods", &pod(json!({"cpu": "200m"}), json!({}))).unwrap();
-    assert_eq!(told(&charges[0].used), "pods=2 requests.cpu=1");
+    assert_eq!(formatted(&charges[0].used), "pods=2 requests.cpu=1");
     assert_eq!(
         create(&quotas, "pods", &pod(json!({"cpu": "300m"}), json!({}))).unwrap_err(),
         "exceeded quota: q, requested: requests.cpu=300m, used: requests.cpu=800m, limited: requests.cpu=1"
@@ -118,7 +118,7 @@ fn what_does_not_fit_is_refused_in_upstreams_words() {
 }
 
 #[test]
-fn several_that_are_exceeded_are_told_together() {
+fn all_exceeded_resources_are_reported() {
     let quotas = [quota(
         json!({}),
         json!({"services": "1", "services.nodeports": "1", "services.loadbalancers": "5"}),
@@ -133,7 +133,7 @@ fn several_that_are_exceeded_are_told_together() {
 }
 
 #[test]
-fn a_quota_that_was_not_counted_yet_refuses() {
+fn quota_with_unknown_usage_denies() {
     let uncounted = [quota(
         json!({}),
         json!({"pods": "2", "count/pods": "1"}),
@@ -143,7 +143,7 @@ fn a_quota_that_was_not_counted_yet_refuses() {
         create(&uncounted, "pods", &pod(json!({}), json!({}))).unwrap_err(),
         "status unknown for quota: q, resources: count/pods,pods"
     );
-    // Before the controller has seen it there is nothing that it limits.
+    // A quota has no effect until the controller has set its status.
     let unseen: ResourceQuota =
         serde_json::from_value(json!({"spec": {"hard": {"pods": "0"}}})).unwrap();
     assert_eq!(
@@ -153,34 +153,52 @@ fn a_quota_that_was_not_counted_yet_refuses() {
 }
 
 #[test]
-fn updates_cost_the_difference() {
+fn undecodable_object_is_denied_unless_it_is_already_stored() {
+    let quotas = [quota(
+        json!({"scopes": ["BestEffort"]}),
+        json!({"pods": "1"}),
+        json!({"pods": "1"}),
+    )];
+    let broken = json!({"spec": {"containers": "a"}});
+    let error = create(&quotas, "pods", &broken).unwrap_err();
+    assert!(
+        error.starts_with("failed quota: q: failed to decode the object: "),
+        "{error}"
+    );
+    for new in [&broken, &pod(json!({}), json!({}))] {
+        assert_eq!(update(&quotas, "pods", new, Some(&broken)), Ok(Vec::new()));
+    }
+}
+
+#[test]
+fn updates_are_charged_the_difference() {
     let quotas = [quota(
         json!({}),
         json!({"services.loadbalancers": "1", "services": "1"}),
         json!({"services.loadbalancers": "0", "services": "1"}),
     )];
-    let of = |kind: &str| json!({"spec": {"type": kind, "ports": [{"port": 1}]}});
+    let service = |kind: &str| json!({"spec": {"type": kind, "ports": [{"port": 1}]}});
     let charges = update(
         &quotas,
         "services",
-        &of("LoadBalancer"),
-        Some(&of("ClusterIP")),
+        &service("LoadBalancer"),
+        Some(&service("ClusterIP")),
     )
     .unwrap();
     assert_eq!(
-        told(&charges[0].used),
+        formatted(&charges[0].used),
         "services=1 services.loadbalancers=1"
     );
     assert_eq!(
         update(
             &quotas,
             "services",
-            &of("ClusterIP"),
-            Some(&of("ClusterIP"))
+            &service("ClusterIP"),
+            Some(&service("ClusterIP"))
         ),
         Ok(Vec::new())
     );
-    // Less may always be.
+    // A decrease is allowed even over quota.
     let over = [quota(
         json!({}),
         json!({"requests.storage": "1"}),
@@ -194,11 +212,11 @@ fn updates_cost_the_difference() {
         Some(&claim("5")),
     )
     .unwrap();
-    assert_eq!(told(&charges[0].used), "requests.storage=6");
+    assert_eq!(formatted(&charges[0].used), "requests.storage=6");
 }
 
 #[test]
-fn scopes_choose_pods_and_claims() {
+fn scopes_select_pods() {
     let best_effort = pod(json!({}), json!({}));
     let burstable = pod(json!({"cpu": "1"}), json!({}));
     let with = |field: &str, value: Value| {
@@ -208,7 +226,7 @@ fn scopes_choose_pods_and_claims() {
     };
     let deadline = with("activeDeadlineSeconds", json!(5));
     let high = with("priorityClassName", json!("high"));
-    let reaching = with(
+    let cross_namespace = with(
         "affinity",
         json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
             {"topologyKey": "x", "namespaces": ["other"]}]}}),
@@ -239,7 +257,7 @@ fn scopes_choose_pods_and_claims() {
         (select("DoesNotExist", json!([])), &best_effort, true),
         (
             scopes(json!(["CrossNamespacePodAffinity"])),
-            &reaching,
+            &cross_namespace,
             true,
         ),
         (scopes(json!(["CrossNamespacePodAffinity"])), &high, false),
@@ -257,7 +275,7 @@ fn scopes_choose_pods_and_claims() {
 }
 
 #[test]
-fn names_lead_to_the_resources_that_they_count() {
+fn quota_names_map_to_counted_resources() {
     let names = [
         "requests.cpu",
         "gold.storageclass.storage.k8s.io/requests.storage",

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, Pod, Service, ServicePort};
+use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::pod::resources::is_hugepages;
 use kontiki_apimachinery::pod::totals::{Amounts, amounts, limits, requests};
 use kontiki_apimachinery::quantity::{Format, Quantity};
@@ -17,31 +18,30 @@ fn number(n: usize) -> Quantity {
     Quantity::units(i64::try_from(n).unwrap_or(i64::MAX), Format::DecimalSi)
 }
 
-/// Objects of which only the number counts.
-pub(super) fn of_any(resource: &str) -> Amounts {
+/// The usage of an object that is only counted.
+pub(super) fn object_count_usage(resource: &str) -> Amounts {
     let alias = names::alias_of(resource).map(str::to_owned);
-    let names = alias.into_iter().chain([count_of(resource)]);
-    names.map(|name| (name, number(1))).collect()
+    alias
+        .into_iter()
+        .chain([count_of(resource)])
+        .map(|name| (name, number(1)))
+        .collect()
 }
 
-/// A pod that has come to its end uses its place in the store only.
-pub(super) fn of_pod(pod: &Pod, now_ms: u64) -> Amounts {
+/// A terminated pod only counts against `count/pods`.
+pub(super) fn pod_usage(pod: &Pod, now_ms: u64) -> Amounts {
     let mut usage = Amounts::from([("count/pods".to_owned(), number(1))]);
     let Some(spec) = pod.spec.as_ref().filter(|_| is_charged(pod, now_ms)) else {
         return usage;
     };
     usage.insert("pods".to_owned(), number(1));
-    usage.extend(computed(&requests(spec), &limits(spec)));
+    usage.extend(compute_usage(&requests(spec), &limits(spec)));
     usage
 }
 
-/// Whether a pod uses anything still: it has not ended, nor is it stuck in its deletion.
+/// Whether a pod still uses resources: it is neither terminated nor stuck in deletion beyond its grace period.
 pub fn is_charged(pod: &Pod, now_ms: u64) -> bool {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    if matches!(phase, Some("Succeeded" | "Failed")) {
+    if pod.phase().is_terminal() {
         return false;
     }
     let metadata = &pod.metadata;
@@ -49,24 +49,24 @@ pub fn is_charged(pod: &Pod, now_ms: u64) -> bool {
         &metadata.deletion_timestamp,
         metadata.deletion_grace_period_seconds,
     ) {
-        (Some(at), Some(grace)) => {
-            let end = time::unix_ms(at).saturating_add(grace.max(0).unsigned_abs() * 1000);
+        (Some(deleted), Some(grace)) => {
+            let end = time::unix_ms(deleted).saturating_add(grace.max(0).unsigned_abs() * 1000);
             now_ms <= end
         }
         _ => true,
     }
 }
 
-/// Requests and limits by the names that quotas have for them.
-fn computed(requests: &Amounts, limits: &Amounts) -> Amounts {
+/// Translates requests and limits into quota resource names.
+fn compute_usage(requests: &Amounts, limits: &Amounts) -> Amounts {
     let mut usage = Amounts::new();
     for (name, amount) in requests {
-        let is_computed = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage");
-        let is_device = name.contains('/') && !name.contains("kubernetes.io/");
-        if is_computed || is_hugepages(name) {
+        let is_compute = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage");
+        let is_extended = name.contains('/') && !name.contains("kubernetes.io/");
+        if is_compute || is_hugepages(name) {
             usage.insert(name.clone(), *amount);
         }
-        if is_computed || is_hugepages(name) || is_device {
+        if is_compute || is_hugepages(name) || is_extended {
             usage.insert(format!("requests.{name}"), *amount);
         }
     }
@@ -78,8 +78,8 @@ fn computed(requests: &Amounts, limits: &Amounts) -> Amounts {
     usage
 }
 
-/// Names that each container of a pod has to say something about where a quota limits them.
-const SAID: [&str; 6] = [
+/// If a quota limits one of these, every container must specify it.
+const MUST_BE_SPECIFIED: [&str; 6] = [
     "cpu",
     "memory",
     "requests.cpu",
@@ -88,21 +88,26 @@ const SAID: [&str; 6] = [
     "limits.memory",
 ];
 
-/// Refuses a pod that leaves out what a quota limits.
-pub fn missing(pod: &Pod, required: &BTreeSet<&str>) -> Result<(), String> {
-    let required = || SAID.iter().copied().filter(|name| required.contains(name));
+/// Rejects a pod with a container that omits a request or limit that the quota constrains.
+pub fn require_constrained_resources(pod: &Pod, required: &BTreeSet<&str>) -> Result<(), String> {
+    let required = || {
+        MUST_BE_SPECIFIED
+            .iter()
+            .copied()
+            .filter(|name| required.contains(name))
+    };
     let Some(spec) = &pod.spec else { return Ok(()) };
-    let of_pod = spec.resources.as_ref();
-    let of_pod = computed(
-        &amounts(of_pod.and_then(|it| it.requests.as_ref())),
-        &amounts(of_pod.and_then(|it| it.limits.as_ref())),
+    let pod_level = spec.resources.as_ref();
+    let pod_level = compute_usage(
+        &amounts(pod_level.and_then(|resources| resources.requests.as_ref())),
+        &amounts(pod_level.and_then(|resources| resources.limits.as_ref())),
     );
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let init = spec.init_containers.iter().flatten();
     for container in spec.containers.iter().chain(init) {
-        let said = said_by(container);
-        for name in
-            required().filter(|name| !said.contains_key(*name) && !of_pod.contains_key(*name))
+        let specified = container_usage(container);
+        for name in required()
+            .filter(|name| !specified.contains_key(*name) && !pod_level.contains_key(*name))
         {
             missing.entry(name).or_default().insert(&container.name);
         }
@@ -110,25 +115,25 @@ pub fn missing(pod: &Pod, required: &BTreeSet<&str>) -> Result<(), String> {
     if missing.is_empty() {
         return Ok(());
     }
-    let told = missing.iter().map(|(name, containers)| {
+    let details = missing.iter().map(|(name, containers)| {
         let containers: Vec<&str> = containers.iter().copied().collect();
         format!("{name} for: {}", containers.join(","))
     });
     Err(format!(
         "must specify {}",
-        told.collect::<Vec<_>>().join("; ")
+        details.collect::<Vec<_>>().join("; ")
     ))
 }
 
-fn said_by(container: &Container) -> Amounts {
+fn container_usage(container: &Container) -> Amounts {
     let resources = container.resources.as_ref();
-    computed(
-        &amounts(resources.and_then(|it| it.requests.as_ref())),
-        &amounts(resources.and_then(|it| it.limits.as_ref())),
+    compute_usage(
+        &amounts(resources.and_then(|resources| resources.requests.as_ref())),
+        &amounts(resources.and_then(|resources| resources.limits.as_ref())),
     )
 }
 
-pub(super) fn of_service(service: &Service) -> Amounts {
+pub(super) fn service_usage(service: &Service) -> Amounts {
     let spec = service.spec.as_ref();
     let ports = spec
         .and_then(|spec| spec.ports.as_deref())
@@ -154,7 +159,7 @@ pub(super) fn of_service(service: &Service) -> Amounts {
     .into()
 }
 
-pub(super) fn of_claim(claim: &PersistentVolumeClaim) -> Amounts {
+pub(super) fn claim_usage(claim: &PersistentVolumeClaim) -> Amounts {
     let mut usage = Amounts::new();
     let mut put = |name: &str, amount| {
         usage.insert(name.to_owned(), amount);
@@ -170,24 +175,26 @@ pub(super) fn of_claim(claim: &PersistentVolumeClaim) -> Amounts {
     usage
 }
 
-/// What it asks for, or was given when that is more; in whole bytes.
+/// The larger of the requested and the allocated storage, rounded up to whole bytes.
 fn storage_of(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let spec = claim.spec.as_ref()?.resources.as_ref();
-    let asked = amounts(spec.and_then(|it| it.requests.as_ref()));
+    let requested = amounts(spec.and_then(|resources| resources.requests.as_ref()));
     let status = claim.status.as_ref();
-    let given = amounts(status.and_then(|it| it.allocated_resources.as_ref()));
-    let asked = *asked.get(STORAGE)?;
-    let most = given.get(STORAGE).map_or(asked, |given| asked.max(*given));
-    Some(most.round_up())
+    let allocated = amounts(status.and_then(|status| status.allocated_resources.as_ref()));
+    let requested = *requested.get(STORAGE)?;
+    let larger = allocated
+        .get(STORAGE)
+        .map_or(requested, |allocated| requested.max(*allocated));
+    Some(larger.round_up())
 }
 
 fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     let annotations = claim.metadata.annotations.as_ref();
-    let annotated = annotations.and_then(|it| it.get(CLASS_ANNOTATION));
+    let annotated = annotations.and_then(|annotations| annotations.get(CLASS_ANNOTATION));
     let named = claim
         .spec
         .as_ref()
-        .and_then(|it| it.storage_class_name.as_ref());
+        .and_then(|spec| spec.storage_class_name.as_ref());
     let class = annotated.or(named).map(String::as_str);
     class.filter(|class| !class.is_empty())
 }

@@ -1,7 +1,6 @@
-//! Whether the rules that a user has cover those that he wants to grant (upstream `validation.Covers`).
+//! Whether the rules that a user holds cover the rules that they want to grant (upstream `validation.Covers`).
 //!
-//! The rules given are broken down to one verb on one resource each; one that no single rule of the giver covers is
-//! missing.
+//! The granted rules are split into parts of one verb on one resource. A part is missing if no single held rule covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +9,9 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 use super::{ALL, list, url_covers};
 
 /// The maximum number of parts into which the rules of a role are split. Further rules must be covered as a whole.
-const PARTS: usize = 500_000;
-/// Once the missing parts have this many bytes, no more are looked for.
-const MISSING_BYTES: usize = 64 * 1024;
+const MAX_PARTS: usize = 500_000;
+/// Stop looking for missing parts once they amount to this many bytes.
+const MAX_MISSING_BYTES: usize = 64 * 1024;
 
 /// One verb on one resource or URL.
 #[derive(Debug, Clone, Copy)]
@@ -29,28 +28,27 @@ enum Part<'a> {
     },
 }
 
-/// Whether `owned` covers all of `given`.
-pub fn covers(owned: &[PolicyRule], given: &[PolicyRule]) -> bool {
-    missing(owned, given).is_empty()
+pub fn covers(owned: &[PolicyRule], granted: &[PolicyRule]) -> bool {
+    missing(owned, granted).is_empty()
 }
 
-/// What of `given` is not covered by `owned`, put together again by resource. If that is much, only its beginning.
-pub fn missing(owned: &[PolicyRule], given: &[PolicyRule]) -> Vec<PolicyRule> {
-    let (mut missing, mut n_bytes) = (Vec::new(), 0);
-    let mut n_parts_left = PARTS;
-    for rule in given {
-        if owned.iter().any(|known| covers_whole(known, rule)) {
+/// The parts of `granted` that `owned` does not cover, merged by resource. A long result is truncated.
+pub fn missing(owned: &[PolicyRule], granted: &[PolicyRule]) -> Vec<PolicyRule> {
+    let (mut missing, mut missing_bytes) = (Vec::new(), 0);
+    let mut parts_left = MAX_PARTS;
+    for rule in granted {
+        if owned.iter().any(|held| covers_whole(held, rule)) {
             continue;
         }
-        let Some(left) = n_parts_left.checked_sub(count_parts(rule)) else {
+        let Some(left) = parts_left.checked_sub(count_parts(rule)) else {
             missing.push(rule.clone());
             continue;
         };
-        n_parts_left = left;
-        for part in parts(rule).filter(|part| !owned.iter().any(|known| covers_part(known, part))) {
-            n_bytes += part.size_bytes();
+        parts_left = left;
+        for part in parts(rule).filter(|part| !owned.iter().any(|held| covers_part(held, part))) {
+            missing_bytes += part.size_bytes();
             missing.push(part.into_rule());
-            if n_bytes >= MISSING_BYTES {
+            if missing_bytes >= MAX_MISSING_BYTES {
                 return compact(missing);
             }
         }
@@ -61,22 +59,23 @@ pub fn missing(owned: &[PolicyRule], given: &[PolicyRule]) -> Vec<PolicyRule> {
 /// The steps that `parts` takes. An empty list yields no parts, but the lists around it are still walked.
 fn count_parts(rule: &PolicyRule) -> usize {
     let lists = [&rule.api_groups, &rule.resources, &rule.resource_names];
-    let n_resources = (lists.into_iter())
+    let resource_count = lists
+        .into_iter()
         .map(|values| list(values).len().max(1))
         .fold(1, usize::saturating_mul);
-    n_resources
+    resource_count
         .saturating_add(list(&rule.non_resource_urls).len())
         .saturating_mul(rule.verbs.len().max(1))
 }
 
-/// Whether one rule covers another without breaking it down: the common case of administrators.
+/// Whether one rule covers another without splitting it: the fast path for administrators.
 fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
-    let within = |known: &[String], asked: &[String]| {
-        let known: BTreeSet<&str> = known.iter().map(String::as_str).collect();
-        known.contains(ALL) || asked.iter().all(|value| known.contains(value.as_str()))
+    let within = |held: &[String], requested: &[String]| {
+        let held: BTreeSet<&str> = held.iter().map(String::as_str).collect();
+        held.contains(ALL) || requested.iter().all(|value| held.contains(value.as_str()))
     };
     let names = list(&owned.resource_names);
-    let asked_names = list(&rule.resource_names);
+    let requested_names = list(&rule.resource_names);
     within(&owned.verbs, &rule.verbs)
         && within(list(&owned.api_groups), list(&rule.api_groups))
         && within(list(&owned.resources), list(&rule.resources))
@@ -85,7 +84,7 @@ fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
                 .iter()
                 .any(|url| url_covers(url, path))
         })
-        && (names.is_empty() || (!asked_names.is_empty() && within(names, asked_names)))
+        && (names.is_empty() || (!requested_names.is_empty() && within(names, requested_names)))
 }
 
 fn parts(rule: &PolicyRule) -> impl Iterator<Item = Part<'_>> {
@@ -122,7 +121,7 @@ fn covers_part(owned: &PolicyRule, part: &Part<'_>) -> bool {
             has(&owned.verbs, verb)
                 && list(&owned.non_resource_urls)
                     .iter()
-                    .any(|known| url_covers(known, url))
+                    .any(|held| url_covers(held, url))
         }
         Part::Resource {
             verb,
@@ -139,7 +138,7 @@ fn covers_part(owned: &PolicyRule, part: &Part<'_>) -> bool {
                 && has(list(&owned.api_groups), group)
                 && (has(resources, resource) || any.is_some_and(|any| resources.contains(&any)))
                 && (names.is_empty()
-                    || name.is_some_and(|name| names.iter().any(|known| known == name)))
+                    || name.is_some_and(|name| names.iter().any(|held| held == name)))
         }
     }
 }
@@ -184,7 +183,7 @@ impl Part<'_> {
     }
 }
 
-/// Puts the verbs of one resource into one rule.
+/// Merges the rules for the same resource into one rule with all their verbs.
 fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
     let is_one = |values: &Option<Vec<String>>| list(values).len() == 1;
     let mut compacted = Vec::new();
@@ -205,7 +204,7 @@ fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
             name,
         );
         match by_resource.get_mut(&key) {
-            Some(known) => known.verbs.extend(rule.verbs),
+            Some(held) => held.verbs.extend(rule.verbs),
             None => {
                 by_resource.insert(key, rule);
             }
@@ -223,12 +222,12 @@ mod tests {
     use super::super::tests::rule;
     use super::*;
 
-    fn told(owned: &[PolicyRule], given: PolicyRule) -> Vec<String> {
-        missing(owned, &[given]).iter().map(describe).collect()
+    fn describe_missing(owned: &[PolicyRule], granted: PolicyRule) -> Vec<String> {
+        missing(owned, &[granted]).iter().map(describe).collect()
     }
 
     #[test]
-    fn a_role_of_millions_of_parts_is_refused_with_a_short_list() {
+    fn missing_list_is_truncated_for_huge_roles() {
         let names: Vec<String> = (0..40).map(|idx| format!("n{idx}")).collect();
         let wide = rule(json!({"verbs": names, "apiGroups": names, "resources": names}));
         let missing = missing(&[], &vec![wide; 1_000]);
@@ -236,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_are_covered_piece_by_piece() {
+    fn rules_are_covered_part_by_part() {
         let owned = [
             rule(json!({"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]})),
             rule(json!({"verbs": ["*"], "apiGroups": [""], "resources": ["*/scale"]})),
@@ -246,10 +245,10 @@ mod tests {
             ),
             rule(json!({"verbs": ["get"], "nonResourceURLs": ["/apis/*"]})),
         ];
-        let given =
+        let granted =
             json!({"verbs": ["get", "list", "watch"], "apiGroups": [""], "resources": ["pods"]});
         assert_eq!(
-            told(&owned, rule(given)),
+            describe_missing(&owned, rule(granted)),
             [r#"{APIGroups:[""], Resources:["pods"], Verbs:["watch"]}"#]
         );
         for covered in [
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_covers_everything_of_its_sort() {
+    fn resource_wildcard_does_not_cover_non_resource_urls() {
         let all = [rule(
             json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}),
         )];
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_of_too_many_parts_is_refused_whole() {
+    fn rule_with_too_many_parts_is_reported_whole() {
         let many: Vec<String> = (0..400).map(|n| n.to_string()).collect();
         let huge = rule(json!({"verbs": many, "apiGroups": many, "resources": many}));
         assert_eq!(missing(&[], std::slice::from_ref(&huge)), [huge]);

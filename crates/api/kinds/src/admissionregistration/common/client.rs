@@ -1,21 +1,20 @@
-//! The address of a webhook: a URL or a Service (upstream `apiserver/pkg/util/webhook`).
+//! Validation of a webhook's `clientConfig`: a URL or a Service reference (upstream `apiserver/pkg/util/webhook`).
 
 use k8s_openapi::api::admissionregistration::v1::{ServiceReference, WebhookClientConfig};
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::meta::names;
 
-const FORM: &str = "; desired format: https://host[/path]";
+const DESIRED_FORMAT: &str = "; desired format: https://host[/path]";
 
-/// Checks where a webhook is.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, config: &WebhookClientConfig) {
+pub fn validate(errors: &mut Errors, path: &Path<'_>, config: &WebhookClientConfig) {
     match (config.url.as_deref(), &config.service) {
-        (Some(text), None) => url(errors, at.child("url"), text),
-        (None, Some(found)) => service(errors, &at.child("service"), found),
-        _ => errors.required(*at, "exactly one of url or service is required"),
+        (Some(text), None) => validate_url(errors, path.child("url"), text),
+        (None, Some(value)) => validate_service(errors, &path.child("service"), value),
+        _ => errors.required(*path, "exactly one of url or service is required"),
     }
 }
 
-/// The parts of a URL that rules look at.
+/// The URL components that validation needs. Parsed by hand so that errors match Go's `net/url`.
 #[derive(Debug, PartialEq, Eq)]
 struct Url<'a> {
     scheme: &'a str,
@@ -75,71 +74,77 @@ impl<'a> Url<'a> {
     }
 }
 
-fn url(errors: &mut Errors, at: Path<'_>, text: &str) {
+fn validate_url(errors: &mut Errors, path: Path<'_>, text: &str) {
     let url = match Url::parse(text) {
         Ok(url) => url,
-        Err(why) => {
-            return errors.required(at, format!("url must be a valid URL: {why}{FORM}"));
+        Err(error) => {
+            return errors.required(
+                path,
+                format!("url must be a valid URL: {error}{DESIRED_FORMAT}"),
+            );
         }
     };
     if !url.scheme.eq_ignore_ascii_case("https") {
-        let detail = format!("'https' is the only allowed URL scheme{FORM}");
-        errors.invalid(at, url.scheme.to_lowercase(), detail);
+        let detail = format!("'https' is the only allowed URL scheme{DESIRED_FORMAT}");
+        errors.invalid(path, url.scheme.to_lowercase(), detail);
     }
     if url.host.is_empty() {
-        errors.invalid(at, "", format!("host must be specified{FORM}"));
+        errors.invalid(path, "", format!("host must be specified{DESIRED_FORMAT}"));
     }
     if let Some(user) = url.user {
-        errors.invalid(at, user, "user information is not permitted in the URL");
+        errors.invalid(path, user, "user information is not permitted in the URL");
     }
     for (part, detail) in [
         (url.fragment, "fragments are not permitted in the URL"),
         (url.query, "query parameters are not permitted in the URL"),
     ] {
         if !part.is_empty() {
-            errors.invalid(at, part, detail);
+            errors.invalid(path, part, detail);
         }
     }
 }
 
-fn service(errors: &mut Errors, at: &Path<'_>, service: &ServiceReference) {
+fn validate_service(errors: &mut Errors, field_path: &Path<'_>, service: &ServiceReference) {
     if service.name.is_empty() {
-        errors.required(at.child("name"), "service name is required");
+        errors.required(field_path.child("name"), "service name is required");
     }
     if service.namespace.is_empty() {
-        errors.required(at.child("namespace"), "service namespace is required");
+        errors.required(
+            field_path.child("namespace"),
+            "service namespace is required",
+        );
     }
     let port = service.port.unwrap_or_default();
     let messages = names::port_number(port.into());
     if !messages.is_empty() {
         let detail = format!("port is not valid: {}", messages.join(","));
-        errors.invalid(at.child("port"), port, detail);
+        errors.invalid(field_path.child("port"), port, detail);
     }
-    path(errors, at.child("path"), service.path.given());
+    validate_path(errors, field_path.child("path"), service.path.given());
 }
 
-fn path(errors: &mut Errors, at: Path<'_>, path: &str) {
+fn validate_path(errors: &mut Errors, field_path: Path<'_>, path: &str) {
     match path {
         "" | "/" => return,
-        "//" => return errors.invalid(at, path, "segment[0] may not be empty"),
+        "//" => return errors.invalid(field_path, path, "segment[0] may not be empty"),
         _ => {}
     }
-    let steps = match path.strip_prefix('/') {
-        Some(steps) => steps,
+    let segments = match path.strip_prefix('/') {
+        Some(segments) => segments,
         None => {
-            errors.invalid(at, path, "must start with a '/'");
+            errors.invalid(field_path, path, "must start with a '/'");
             let first = path.chars().next().map_or(0, char::len_utf8);
             &path[first..]
         }
     };
-    let steps = steps.strip_suffix('/').unwrap_or(steps);
-    for (i, step) in steps.split('/').enumerate() {
-        if step.is_empty() {
-            errors.invalid(at, path, format!("segment[{i}] may not be empty"));
+    let segments = segments.strip_suffix('/').unwrap_or(segments);
+    for (i, segment) in segments.split('/').enumerate() {
+        if segment.is_empty() {
+            errors.invalid(field_path, path, format!("segment[{i}] may not be empty"));
             continue;
         }
-        for message in names::dns1123_subdomain(step) {
-            errors.invalid(at, path, format!("segment[{i}]: {message}"));
+        for message in names::dns1123_subdomain(segment) {
+            errors.invalid(field_path, path, format!("segment[{i}]: {message}"));
         }
     }
 }
@@ -149,9 +154,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::first_error;
 
     #[test]
-    fn places_are_checked() {
+    fn client_config_errors_match_upstream() {
         for (config, expected) in [
             (
                 json!({}),
@@ -203,14 +209,9 @@ mod tests {
             ),
         ] {
             let mut errors = Errors::default();
-            let typed = kontiki_apimachinery::json::typed(Some(&config));
-            validate(&mut errors, &Path::root("c"), &typed);
-            let first = errors
-                .0
-                .first()
-                .map(ToString::to_string)
-                .unwrap_or_default();
-            assert_eq!(first, expected, "{config}");
+            let decoded = serde_json::from_value(config.clone()).unwrap();
+            validate(&mut errors, &Path::root("c"), &decoded);
+            assert_eq!(first_error(&errors.0), expected, "{config}");
         }
     }
 }

@@ -1,50 +1,48 @@
-//! Defaults of rules, of a policy's match constraints, and of webhooks.
+//! Defaults for match rules, a policy's match constraints, and webhooks.
 
 use kontiki_apimachinery::json::{Fields, child, each, ensure, or_pointer};
 use serde_json::Value;
 
-/// Seconds that a webhook may take.
 const TIMEOUT_SECONDS: i64 = 10;
 const HTTPS_PORT: i64 = 443;
 
-/// Defaults of each rule of a list.
-pub fn rules(parent: &mut Fields, list: &str) {
+/// Sets the defaults of each rule in the field `list`.
+pub fn default_rules(parent: &mut Fields, list: &str) {
     for rule in each(parent, list) {
         or_pointer(rule, "scope", "*");
     }
 }
 
-fn selectors(parent: &mut Fields) {
+fn default_selectors(parent: &mut Fields) {
     or_pointer(parent, "matchPolicy", "Equivalent");
     for selector in ["namespaceSelector", "objectSelector"] {
         ensure(parent, selector);
     }
 }
 
-/// Defaults of what a policy or its binding matches.
-pub fn match_resources(parent: &mut Fields, field: &str) {
+/// Sets the defaults of a policy's `matchConstraints` or a binding's `matchResources`.
+pub fn default_match_resources(parent: &mut Fields, field: &str) {
     if let Some(resources) = child(parent, field) {
-        selectors(resources);
+        default_selectors(resources);
         for list in ["resourceRules", "excludeResourceRules"] {
-            rules(resources, list);
+            default_rules(resources, list);
         }
     }
 }
 
-/// Defaults of a webhook of either kind.
-pub fn webhook(webhook: &mut Fields) {
+/// Sets the defaults that mutating and validating webhooks share.
+pub fn default_webhook(webhook: &mut Fields) {
     or_pointer(webhook, "failurePolicy", "Fail");
-    selectors(webhook);
+    default_selectors(webhook);
     or_pointer(webhook, "timeoutSeconds", TIMEOUT_SECONDS);
     let config = child(webhook, "clientConfig");
     if let Some(service) = config.and_then(|config| child(config, "service")) {
         or_pointer(service, "port", HTTPS_PORT);
     }
-    rules(webhook, "rules");
+    default_rules(webhook, "rules");
 }
 
-/// Each webhook of a configuration.
-pub fn webhooks(configuration: &mut Value) -> impl Iterator<Item = &mut Fields> {
+pub fn webhooks_mut(configuration: &mut Value) -> impl Iterator<Item = &mut Fields> {
     let fields = configuration.as_object_mut();
     fields
         .into_iter()

@@ -1,4 +1,4 @@
-//! Match conditions, which restrict rules further with CEL.
+//! Validation of match conditions: CEL expressions that narrow down the requests that rules match.
 
 use std::collections::BTreeSet;
 
@@ -9,33 +9,33 @@ use kontiki_cel::{Environment, admission};
 
 const MAX_CONDITIONS: usize = 64;
 
-/// Checks a list of conditions, which may name what the environment has.
+/// Validates `conditions`, which may refer to the variables of `environment`.
 pub fn validate(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     conditions: &[MatchCondition],
     environment: &Environment,
 ) {
     if conditions.len() > MAX_CONDITIONS {
-        errors.too_many(*at, conditions.len(), MAX_CONDITIONS);
+        errors.too_many(*path, conditions.len(), MAX_CONDITIONS);
     }
     let mut names = BTreeSet::new();
     for (i, condition) in conditions.iter().enumerate() {
-        let at = at.index(i);
+        let path = path.index(i);
         if condition.expression.trim().is_empty() {
-            errors.required(at.child("expression"), "");
-        } else if let Err(why) = admission::condition(&condition.expression, environment) {
+            errors.required(path.child("expression"), "");
+        } else if let Err(error) = admission::condition(&condition.expression, environment) {
             let expression = condition.expression.as_str();
-            errors.invalid(at.child("expression"), expression, why.detail());
+            errors.invalid(path.child("expression"), expression, error.detail());
         }
-        let name_at = at.child("name");
+        let name_path = path.child("name");
         if condition.name.is_empty() {
-            errors.required(name_at, "");
+            errors.required(name_path, "");
             continue;
         }
-        label_name(errors, name_at, &condition.name);
+        label_name(errors, name_path, &condition.name);
         if !names.insert(condition.name.as_str()) {
-            errors.duplicate(name_at, condition.name.as_str());
+            errors.duplicate(name_path, condition.name.as_str());
         }
     }
 }

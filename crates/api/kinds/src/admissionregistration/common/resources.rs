@@ -1,34 +1,34 @@
-//! The match constraints of a policy or of its binding.
+//! Validation of a policy's `matchConstraints` and a binding's `matchResources`.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{list, typed};
+use kontiki_apimachinery::json::list;
 use kontiki_apimachinery::selector::typed;
 use serde_json::Value;
 
 use super::rules;
+use crate::validation::decode_field;
 
 pub(super) const MATCH_POLICIES: &[&str] = &["Equivalent", "Exact"];
 
-/// Checks `matchConstraints` or `matchResources`.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, resources: &Value) {
+pub fn validate(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
     let policy = resources["matchPolicy"].as_str();
     match policy {
-        None => errors.required(at.child("matchPolicy"), ""),
-        policy => errors.one_of_if(at.child("matchPolicy"), policy, MATCH_POLICIES),
+        None => errors.required(path.child("matchPolicy"), ""),
+        policy => errors.one_of_if(path.child("matchPolicy"), policy, MATCH_POLICIES),
     }
     for field in ["namespaceSelector", "objectSelector"] {
-        match resources.get(field).filter(|found| !found.is_null()) {
-            None => errors.required(at.child(field), ""),
-            Some(found) => {
-                let selector = typed(Some(found));
-                typed::validate(errors, &at.child(field), Some(&selector));
+        match resources.get(field).filter(|value| !value.is_null()) {
+            None => errors.required(path.child(field), ""),
+            Some(value) => {
+                let selector = decode_field(errors, path.child(field), value);
+                typed::validate(errors, &path.child(field), selector.as_ref());
             }
         }
     }
     for field in ["resourceRules", "excludeResourceRules"] {
         rules::validate(
             errors,
-            &at.child(field),
+            &path.child(field),
             list(resources, &format!("/{field}")),
         );
     }

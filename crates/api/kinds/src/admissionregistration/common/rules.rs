@@ -1,110 +1,113 @@
-//! Rules that match requests by operation and resource.
+//! Validation of the rules that match requests by operation and resource.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::NamedRuleWithOperations;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::typed;
 use kontiki_apimachinery::meta::names;
 use serde_json::Value;
+
+use crate::validation::decode_field;
 
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const SCOPES: &[&str] = &["*", "Cluster", "Namespaced"];
 
-/// Checks a list of rules, with names of objects or without.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, rules: &[Value]) {
+/// Validates a list of `RuleWithOperations` or `NamedRuleWithOperations`.
+pub fn validate(errors: &mut Errors, path: &Path<'_>, rules: &[Value]) {
     for (i, rule) in rules.iter().enumerate() {
-        validate_rule(errors, &at.index(i), &typed(Some(rule)));
+        if let Some(rule) = decode_field(errors, path.index(i), rule) {
+            validate_rule(errors, &path.index(i), &rule);
+        }
     }
 }
 
-fn validate_rule(errors: &mut Errors, at: &Path<'_>, rule: &NamedRuleWithOperations) {
-    let names_at = at.child("resourceNames");
+fn validate_rule(errors: &mut Errors, path: &Path<'_>, rule: &NamedRuleWithOperations) {
+    let names_path = path.child("resourceNames");
     let mut seen = BTreeSet::new();
     for (i, name) in rule.resource_names.given().iter().enumerate() {
-        errors.invalid_each(names_at.index(i), name, names::path_segment(name, false));
+        errors.invalid_each(names_path.index(i), name, names::path_segment(name, false));
         if !seen.insert(name) {
-            errors.duplicate(names_at.index(i), name.as_str());
+            errors.duplicate(names_path.index(i), name.as_str());
         }
     }
-    let operations_at = at.child("operations");
+    let operations_path = path.child("operations");
     let operations = rule.operations.given();
-    wildcard_alone(errors, operations_at, operations, "operations");
+    validate_wildcard_alone(errors, operations_path, operations, "operations");
     for (i, operation) in operations.iter().enumerate() {
-        errors.one_of_if(operations_at.index(i), Some(operation), OPERATIONS);
+        errors.one_of_if(operations_path.index(i), Some(operation), OPERATIONS);
     }
-    wildcard_alone(
+    validate_wildcard_alone(
         errors,
-        at.child("apiGroups"),
+        path.child("apiGroups"),
         rule.api_groups.given(),
         "API groups",
     );
-    let versions_at = at.child("apiVersions");
+    let versions_path = path.child("apiVersions");
     let versions = rule.api_versions.given();
-    wildcard_alone(errors, versions_at, versions, "API versions");
+    validate_wildcard_alone(errors, versions_path, versions, "API versions");
     for (i, version) in versions.iter().enumerate() {
         if version.is_empty() {
-            errors.required(versions_at.index(i), "");
+            errors.required(versions_path.index(i), "");
         }
     }
-    resources(errors, &at.child("resources"), rule.resources.given());
-    errors.one_of_if(at.child("scope"), rule.scope.as_deref(), SCOPES);
+    validate_resources(errors, &path.child("resources"), rule.resources.given());
+    errors.one_of_if(path.child("scope"), rule.scope.as_deref(), SCOPES);
 }
 
-/// A list must not be empty, and `*` stands alone in it.
-fn wildcard_alone(errors: &mut Errors, at: Path<'_>, items: &[String], what: &str) {
+/// Requires a non-empty list in which `*`, if present, is the only item.
+fn validate_wildcard_alone(errors: &mut Errors, path: Path<'_>, items: &[String], noun: &str) {
     if items.is_empty() {
-        errors.required(at, "");
+        errors.required(path, "");
     }
     if items.len() > 1 && items.iter().any(|item| item == "*") {
         errors.invalid(
-            at,
+            path,
             items,
-            format!("if '*' is present, must not specify other {what}"),
+            format!("if '*' is present, must not specify other {noun}"),
         );
     }
 }
 
-fn resources(errors: &mut Errors, at: &Path<'_>, resources: &[String]) {
+fn validate_resources(errors: &mut Errors, path: &Path<'_>, resources: &[String]) {
     if resources.is_empty() {
-        errors.required(*at, "");
+        errors.required(*path, "");
     }
-    // What `x/*` and `*/x` cover already.
-    let (mut whole, mut everywhere) = (BTreeSet::new(), BTreeSet::new());
-    let mut plain = false;
+    // The `x` of each `x/*` and of each `*/x` seen so far.
+    let (mut all_subresources_of, mut on_all_resources) = (BTreeSet::new(), BTreeSet::new());
+    let mut has_plain_resource = false;
     for (i, resource) in resources.iter().enumerate() {
-        let at = at.index(i);
-        let Some((name, sub)) = resource.split_once('/') else {
+        let path = path.index(i);
+        let Some((name, subresource)) = resource.split_once('/') else {
             match resource.as_str() {
-                "" => errors.required(at, ""),
-                // Upstream looks at the last of them only.
-                resource => plain = resource != "*",
+                "" => errors.required(path, ""),
+                // Upstream only considers the last resource without a subresource.
+                resource => has_plain_resource = resource != "*",
             }
             continue;
         };
-        if whole.contains(name) {
+        if all_subresources_of.contains(name) {
             let detail = format!("if '{name}/*' is present, must not specify {resource}");
-            errors.invalid(at, resource.as_str(), detail);
+            errors.invalid(path, resource.as_str(), detail);
         }
-        if everywhere.contains(sub) {
-            let detail = format!("if '*/{sub}' is present, must not specify {resource}");
-            errors.invalid(at, resource.as_str(), detail);
+        if on_all_resources.contains(subresource) {
+            let detail = format!("if '*/{subresource}' is present, must not specify {resource}");
+            errors.invalid(path, resource.as_str(), detail);
         }
-        if sub == "*" {
-            whole.insert(name);
+        if subresource == "*" {
+            all_subresources_of.insert(name);
         }
         if name == "*" {
-            everywhere.insert(sub);
+            on_all_resources.insert(subresource);
         }
     }
     let has = |wildcard: &str| resources.iter().any(|resource| resource == wildcard);
     if resources.len() > 1 && has("*/*") {
         let detail = "if '*/*' is present, must not specify other resources";
-        errors.invalid(*at, resources, detail);
+        errors.invalid(*path, resources, detail);
     }
-    if has("*") && plain {
+    if has("*") && has_plain_resource {
         let detail = "if '*' is present, must not specify other resources without subresources";
-        errors.invalid(*at, resources, detail);
+        errors.invalid(*path, resources, detail);
     }
 }
 
@@ -113,9 +116,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::first_error;
 
     #[test]
-    fn rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         let good = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"],
             "resources": ["pods"], "scope": "*"});
         for (field, value, expected) in [
@@ -186,12 +190,7 @@ mod tests {
             rule[field] = value;
             let mut errors = Errors::default();
             validate(&mut errors, &Path::root("r"), &[rule]);
-            let first = errors
-                .0
-                .first()
-                .map(ToString::to_string)
-                .unwrap_or_default();
-            assert_eq!(first, expected);
+            assert_eq!(first_error(&errors.0), expected);
         }
     }
 }

@@ -4,52 +4,52 @@ use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicySpec;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_cel::{CompileError, Environment, Program, Type, admission};
 
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::SPEC;
 
-/// Checks variables, validations and audit annotations.
+/// Compiles the variables, validations and audit annotations.
 pub(super) fn validate(errors: &mut Errors, spec: &ValidatingAdmissionPolicySpec) {
     let environment = admission::policy(spec.param_kind.is_some());
-    let environment = variables(errors, spec, environment);
+    let environment = validate_variables(errors, spec, environment);
     let for_messages = admission::without_authorizer(&environment);
-    let list_at = SPEC.child("validations");
+    let list_path = SPEC.child("validations");
     for (i, validation) in spec.validations.given().iter().enumerate() {
-        let at = list_at.index(i);
+        let path = list_path.index(i);
         let source = validation.expression.as_str();
         let compiled = admission::condition(source, &environment);
-        check_compiled(errors, at.child("expression"), source, compiled);
+        check_compiled(errors, path.child("expression"), source, compiled);
         let source = validation.message_expression.given();
         let compiled = Program::compile_to(source, &for_messages, &[Type::String]);
-        check_compiled(errors, at.child("messageExpression"), source, compiled);
+        check_compiled(errors, path.child("messageExpression"), source, compiled);
     }
-    let list_at = SPEC.child("auditAnnotations");
+    let list_path = SPEC.child("auditAnnotations");
     for (i, annotation) in spec.audit_annotations.given().iter().enumerate() {
         let source = annotation.value_expression.as_str();
         let compiled = Program::compile_to(source, &environment, &[Type::String, Type::Null]);
-        let at = list_at.index(i);
-        check_compiled(errors, at.child("valueExpression"), source, compiled);
+        let path = list_path.index(i);
+        check_compiled(errors, path.child("valueExpression"), source, compiled);
     }
 }
 
-/// Each variable sees those before it; one that does not compile is of any type to those behind it.
-fn variables(
+/// Each variable can refer to earlier ones. A variable that fails to compile has type `dyn` in later expressions.
+fn validate_variables(
     errors: &mut Errors,
     spec: &ValidatingAdmissionPolicySpec,
     mut environment: Environment,
 ) -> Environment {
-    let list_at = SPEC.child("variables");
+    let list_path = SPEC.child("variables");
     for (i, variable) in spec.variables.given().iter().enumerate() {
         let compiled = Program::compile(&variable.expression, &environment);
-        let of = compiled
+        let result_type = compiled
             .as_ref()
             .map_or(Type::Dyn, |program| program.result().clone());
-        let at = list_at.index(i);
+        let path = list_path.index(i);
         check_compiled(
             errors,
-            at.child("expression"),
+            path.child("expression"),
             &variable.expression,
             compiled,
         );
-        environment.add_lazy(&variable.name, of);
+        environment.add_lazy(&variable.name, result_type);
     }
     environment
 }
@@ -57,14 +57,14 @@ fn variables(
 /// Missing expressions are reported elsewhere.
 fn check_compiled(
     errors: &mut Errors,
-    at: Path<'_>,
+    path: Path<'_>,
     source: &str,
     compiled: Result<Program, CompileError>,
 ) {
-    if let Err(why) = compiled
+    if let Err(error) = compiled
         && !source.trim().is_empty()
     {
-        errors.invalid(at, source, why.detail());
+        errors.invalid(path, source, error.detail());
     }
 }
 

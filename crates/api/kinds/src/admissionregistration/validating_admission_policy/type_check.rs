@@ -1,7 +1,7 @@
-//! Finds type errors in a policy's expressions, for the kinds that the policy matches. They are only reported in its status
-//! (upstream's `TypeChecker`).
+//! Type-checks a policy's expressions against the kinds that it matches (upstream's `TypeChecker`). Errors are only reported in
+//! the policy's status.
 //!
-//! Only kinds that its rules name are looked at, wildcards and subresources are not.
+//! Only kinds that the rules name explicitly are checked; wildcards and subresources are skipped.
 
 use kontiki_apimachinery::json::{list, text};
 use kontiki_cel::{Environment, Program, Type, admission, type_of};
@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 
 use crate::served::Kinds;
 
-/// Upstream's limit of kinds that are looked at for one policy.
+/// Upstream's limit on the kinds checked per policy.
 const MAX_KINDS: usize = 10;
 
-/// `status.typeChecking.expressionWarnings` of a policy, by the kinds that are served.
+/// Computes a policy's `status.typeChecking.expressionWarnings` against the served `kinds`.
 pub fn expression_warnings(policy: &Value, kinds: &Kinds) -> Vec<Value> {
-    let params = params_of(policy, kinds);
-    let kinds = kinds_of(policy, kinds);
+    let params = params_type(policy, kinds);
+    let kinds = matched_kinds(policy, kinds);
     let environments: Vec<(&Kind, Environment)> = kinds
         .into_iter()
         .map(|kind| (kind, environment(policy, kind, params.clone())))
@@ -28,17 +28,17 @@ pub fn expression_warnings(policy: &Value, kinds: &Kinds) -> Vec<Value> {
             if source.is_empty() {
                 continue;
             }
-            let told: Vec<String> = environments
+            let messages: Vec<String> = environments
                 .iter()
                 .filter_map(|(kind, environment)| {
-                    let why = Program::compile(source, environment).err()?;
+                    let message = Program::compile(source, environment).err()?;
                     let (group, version, kind) = (kind.group(), kind.version(), kind.kind());
-                    Some(format!("{group}/{version}, Kind={kind}: {why}\n"))
+                    Some(format!("{group}/{version}, Kind={kind}: {message}\n"))
                 })
                 .collect();
-            if !told.is_empty() {
-                let place = format!("spec.validations[{i}].{field}");
-                warnings.push(json!({"fieldRef": place, "warning": told.join("\n")}));
+            if !messages.is_empty() {
+                let field_ref = format!("spec.validations[{i}].{field}");
+                warnings.push(json!({"fieldRef": field_ref, "warning": messages.join("\n")}));
             }
         }
     }
@@ -46,8 +46,8 @@ pub fn expression_warnings(policy: &Value, kinds: &Kinds) -> Vec<Value> {
 }
 
 /// The kinds that the rules name, in order.
-fn kinds_of<'k>(policy: &Value, kinds: &'k Kinds) -> Vec<&'k Kind> {
-    let mut found: Vec<&Kind> = Vec::new();
+fn matched_kinds<'k>(policy: &Value, kinds: &'k Kinds) -> Vec<&'k Kind> {
+    let mut value: Vec<&Kind> = Vec::new();
     for rule in list(policy, "/spec/matchConstraints/resourceRules") {
         let names = |pointer: &str| -> Vec<&str> {
             let names: Vec<&str> = list(rule, pointer)
@@ -68,19 +68,19 @@ fn kinds_of<'k>(policy: &Value, kinds: &'k Kinds) -> Vec<&'k Kind> {
                 && resources.contains(&kind.plural())
         });
         for kind in named {
-            if found.len() < MAX_KINDS && !found.contains(&kind) {
-                found.push(kind);
+            if value.len() < MAX_KINDS && !value.contains(&kind) {
+                value.push(kind);
             }
         }
     }
-    found
+    value
 }
 
-/// The type of the parameters: any, where their kind is not served.
-fn params_of(policy: &Value, kinds: &Kinds) -> Option<Type> {
+/// The type of `params`, or `dyn` if the parameter kind is not served.
+fn params_type(policy: &Value, kinds: &Kinds) -> Option<Type> {
     let param = policy
         .pointer("/spec/paramKind")
-        .filter(|found| !found.is_null())?;
+        .filter(|value| !value.is_null())?;
     let kind = kinds.by_gvk(text(param, "/apiVersion"), text(param, "/kind"));
     Some(kind.map_or(Type::Dyn, |kind| type_of(kind.schema())))
 }
@@ -95,8 +95,8 @@ fn environment(policy: &Value, kind: &Kind, params: Option<Type>) -> Environment
     }
     for variable in list(policy, "/spec/variables") {
         let compiled = Program::compile(text(variable, "/expression"), &environment);
-        let of = compiled.map_or(Type::Dyn, |program| program.result().clone());
-        environment.add_lazy(text(variable, "/name"), of);
+        let result_type = compiled.map_or(Type::Dyn, |program| program.result().clone());
+        environment.add_lazy(text(variable, "/name"), result_type);
     }
     environment
 }
@@ -108,7 +108,7 @@ mod tests {
     fn warnings(expressions: &[&str]) -> Vec<Value> {
         let validations: Vec<Value> = expressions
             .iter()
-            .map(|it| json!({"expression": it}))
+            .map(|expression| json!({"expression": expression}))
             .collect();
         let policy = json!({"spec": {
             "matchConstraints": {"resourceRules": [
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn users_kinds_are_looked_at_too() {
+    fn custom_resources_are_type_checked() {
         let definition = json!({
             "metadata": {"name": "crontabs.example.com", "uid": "u"},
             "spec": {
@@ -147,46 +147,49 @@ mod tests {
                 {"expression": "params.spec.copies == 'x'"},
             ],
         }});
-        let told = expression_warnings(&policy, &kinds);
-        let places: Vec<&Value> = told.iter().map(|warning| &warning["fieldRef"]).collect();
+        let messages = expression_warnings(&policy, &kinds);
+        let field_refs: Vec<&Value> = messages
+            .iter()
+            .map(|warning| &warning["fieldRef"])
+            .collect();
         assert_eq!(
-            places,
+            field_refs,
             [
                 "spec.validations[1].expression",
                 "spec.validations[2].expression"
             ]
         );
-        let warning = told[0]["warning"].as_str().unwrap_or_default();
+        let warning = messages[0]["warning"].as_str().unwrap_or_default();
         let expected = "example.com/v1, Kind=CronTab: ERROR: <input>:1:12: undefined field 'copy'";
         assert!(warning.starts_with(expected), "{warning}");
     }
 
     #[test]
-    fn what_fits_the_kind_is_not_warned_of() {
-        let fine = [
+    fn well_typed_expressions_get_no_warnings() {
+        let valid = [
             "object.spec.replicas > 1 && variables.replicas < 5",
             "object.spec.template.spec.containers.all(c, c.image.startsWith('a'))",
             "object.metadata.labels['app'] == params.data.app",
             "!has(object.metadata.deletionTimestamp) || object.metadata.creationTimestamp < timestamp('2030-01-01T00:00:00Z')",
             "object.spec.strategy.rollingUpdate.maxSurge == 1 || object.metadata.__namespace__ == 'x'",
         ];
-        assert_eq!(warnings(&fine), Vec::<Value>::new());
+        assert_eq!(warnings(&valid), Vec::<Value>::new());
     }
 
     #[test]
-    fn what_does_not_fit_is_told_with_the_kind() {
-        let found = warnings(&[
+    fn type_errors_name_the_kind() {
+        let value = warnings(&[
             "object.spec.replicas > '1'",
             "true",
             "object.spec.replica == 1",
         ]);
-        assert_eq!(found.len(), 2);
-        assert_eq!(found[0]["fieldRef"], "spec.validations[0].expression");
+        assert_eq!(value.len(), 2);
+        assert_eq!(value[0]["fieldRef"], "spec.validations[0].expression");
         assert_eq!(
-            found[0]["warning"],
+            value[0]["warning"],
             "apps/v1, Kind=Deployment: ERROR: <input>:1:22: found no matching overload for '_>_' applied to '(int, \
              string)'\n | object.spec.replicas > '1'\n | .....................^\n"
         );
-        assert_eq!(found[1]["fieldRef"], "spec.validations[2].expression");
+        assert_eq!(value[1]["fieldRef"], "spec.validations[2].expression");
     }
 }

@@ -1,4 +1,4 @@
-//! Rules of a ValidatingAdmissionPolicy (upstream `ValidateValidatingAdmissionPolicy`).
+//! Validation of a ValidatingAdmissionPolicy (upstream `ValidateValidatingAdmissionPolicy`).
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use k8s_openapi::api::admissionregistration::v1::{
 use kontiki_apimachinery::conditions;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{list, same, text, typed};
+use kontiki_apimachinery::json::{list, same, text};
 use kontiki_apimachinery::meta::{Meta, names};
 use kontiki_apimachinery::names::label_name;
 use kontiki_cel::admission;
@@ -17,12 +17,12 @@ use serde_json::Value;
 use super::expressions;
 use crate::admissionregistration::common::webhooks::FAILURE_POLICIES;
 use crate::admissionregistration::common::{match_conditions, resources};
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
 const MAX_AUDIT_ANNOTATIONS: usize = 20;
 const MAX_VALUE_EXPRESSION_BYTES: usize = 5 * 1024;
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];
-/// Words that CEL keeps to itself.
+/// Reserved words of CEL.
 const RESERVED: &[&str] = &[
     "as",
     "break",
@@ -47,125 +47,138 @@ const RESERVED: &[&str] = &[
     "while",
 ];
 
-/// Rules of a create or an update.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: ValidatingAdmissionPolicySpec = typed(new.get("spec"));
-    let policy_at = SPEC.child("failurePolicy");
+    let Some(spec) = decode_new::<ValidatingAdmissionPolicySpec>(&mut errors, new, old, "/spec")
+    else {
+        return errors.0;
+    };
+    let policy_path = SPEC.child("failurePolicy");
     match spec.failure_policy.as_deref() {
-        None => errors.required(policy_at, ""),
-        policy => errors.one_of_if(policy_at, policy, FAILURE_POLICIES),
+        None => errors.required(policy_path, ""),
+        policy => errors.one_of_if(policy_path, policy, FAILURE_POLICIES),
     }
     if let Some(kind) = &spec.param_kind {
-        param_kind(&mut errors, &SPEC.child("paramKind"), kind);
+        validate_param_kind(&mut errors, &SPEC.child("paramKind"), kind);
     }
-    let constraints_at = SPEC.child("matchConstraints");
+    let constraints_path = SPEC.child("matchConstraints");
     match new
         .pointer("/spec/matchConstraints")
-        .filter(|found| !found.is_null())
+        .filter(|item| !item.is_null())
     {
-        None => errors.required(constraints_at, ""),
-        Some(found) => {
-            resources::validate(&mut errors, &constraints_at, found);
-            if list(found, "/resourceRules").is_empty() {
-                errors.required(constraints_at.child("resourceRules"), "");
+        None => errors.required(constraints_path, ""),
+        Some(item) => {
+            resources::validate(&mut errors, &constraints_path, item);
+            if list(item, "/resourceRules").is_empty() {
+                errors.required(constraints_path.child("resourceRules"), "");
             }
         }
     }
-    let touched = old.is_none_or(|old| {
+    let conditions_changed = old.is_none_or(|old| {
         let part = |policy: &Value, field: &str| policy["spec"][field].clone();
         ["paramKind", "matchConditions"]
             .iter()
             .any(|field| !same(&part(new, field), &part(old, field)))
     });
-    if touched {
-        let at = SPEC.child("matchConditions");
+    if conditions_changed {
+        let path = SPEC.child("matchConditions");
         let environment = admission::policy_conditions(spec.param_kind.is_some());
         let conditions = spec.match_conditions.given();
-        match_conditions::validate(&mut errors, &at, conditions, &environment);
+        match_conditions::validate(&mut errors, &path, conditions, &environment);
     }
-    let list_at = SPEC.child("variables");
-    for (i, found) in spec.variables.given().iter().enumerate() {
-        variable(&mut errors, &list_at.index(i), found);
+    let list_path = SPEC.child("variables");
+    for (i, item) in spec.variables.given().iter().enumerate() {
+        validate_variable(&mut errors, &list_path.index(i), item);
     }
-    checks(&mut errors, Meta::of(new).name(), &spec);
-    // What was let through once is not refused by an update that does not touch it.
+    validate_validations_and_audit_annotations(&mut errors, Meta::of(new).name(), &spec);
+    // An update that leaves the spec alone must not fail on expressions that were accepted earlier.
     if old.is_none_or(|old| !same(&old["spec"], &new["spec"])) {
         expressions::validate(&mut errors, &spec);
     }
     errors.0
 }
 
-/// Rules of a status.
 pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let warnings_at = Path::root("status.typeChecking.expressionWarnings");
+    let warnings_path = Path::root("status.typeChecking.expressionWarnings");
     let warnings = list(new, "/status/typeChecking/expressionWarnings");
     for (i, warning) in warnings.iter().enumerate() {
-        let at = warnings_at.index(i);
+        let path = warnings_path.index(i);
         for (field, value) in [
             ("warning", text(warning, "/warning")),
             ("fieldRef", text(warning, "/fieldRef").trim()),
         ] {
             if value.is_empty() {
-                errors.required(at.child(field), "");
+                errors.required(path.child(field), "");
             }
         }
     }
-    let at = Path::root("status.conditions");
-    conditions::validate(&mut errors, &at, new, "/status/conditions");
+    let path = Path::root("status.conditions");
+    conditions::validate(&mut errors, &path, new, "/status/conditions");
     errors.0
 }
 
-fn param_kind(errors: &mut Errors, at: &Path<'_>, param: &ParamKind) {
-    let version_at = at.child("apiVersion");
+fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, param: &ParamKind) {
+    let version_path = path.child("apiVersion");
     let api_version = param.api_version.given();
     let parts: Vec<&str> = api_version.split('/').collect();
     match parts.as_slice() {
-        [""] => errors.required(version_at, ""),
-        ["", ""] => errors.invalid(version_at, api_version, "version must be specified"),
-        [version] => group_version(errors, version_at, api_version, "", version),
-        [group, version] => group_version(errors, version_at, api_version, group, version),
+        [""] => errors.required(version_path, ""),
+        ["", ""] => errors.invalid(version_path, api_version, "version must be specified"),
+        [version] => validate_group_version(errors, version_path, api_version, "", version),
+        [group, version] => {
+            validate_group_version(errors, version_path, api_version, group, version)
+        }
         _ => {
             let detail = format!("unexpected GroupVersion string: {api_version}");
-            errors.invalid(version_at, api_version, detail);
+            errors.invalid(version_path, api_version, detail);
         }
     }
     let kind = param.kind.given();
     let messages = names::dns1035_label(&kind.to_lowercase());
     if kind.is_empty() {
-        errors.required(at.child("kind"), "");
+        errors.required(path.child("kind"), "");
     } else if !messages.is_empty() {
         let detail = format!(
             "may have mixed case, but should otherwise match: {}",
             messages.join(",")
         );
-        errors.invalid(at.child("kind"), kind, detail);
+        errors.invalid(path.child("kind"), kind, detail);
     }
 }
 
-fn group_version(errors: &mut Errors, at: Path<'_>, whole: &str, group: &str, version: &str) {
+fn validate_group_version(
+    errors: &mut Errors,
+    path: Path<'_>,
+    api_version: &str,
+    group: &str,
+    version: &str,
+) {
     let messages = names::dns1123_subdomain(group);
     if !group.is_empty() && !messages.is_empty() {
-        errors.invalid(at, group, messages.join(","));
+        errors.invalid(path, group, messages.join(","));
     }
     let messages = names::dns1035_label(version);
     if version.is_empty() {
-        errors.invalid(at, whole, "version must be specified");
+        errors.invalid(path, api_version, "version must be specified");
     } else if !messages.is_empty() {
-        errors.invalid(at, version, messages.join(","));
+        errors.invalid(path, version, messages.join(","));
     }
 }
 
-fn variable(errors: &mut Errors, at: &Path<'_>, variable: &Variable) {
+fn validate_variable(errors: &mut Errors, path: &Path<'_>, variable: &Variable) {
     let name = variable.name.as_str();
     if name.trim().is_empty() {
-        errors.required(at.child("name"), "name is not specified");
+        errors.required(path.child("name"), "name is not specified");
     } else if !is_identifier(name) {
-        errors.invalid(at.child("name"), name, "name is not a valid CEL identifier");
+        errors.invalid(
+            path.child("name"),
+            name,
+            "name is not a valid CEL identifier",
+        );
     }
     if variable.expression.trim().is_empty() {
-        errors.required(at.child("expression"), "expression is not specified");
+        errors.required(path.child("expression"), "expression is not specified");
     }
 }
 
@@ -177,70 +190,83 @@ fn is_identifier(name: &str) -> bool {
         && !RESERVED.contains(&name)
 }
 
-fn checks(errors: &mut Errors, name: &str, spec: &ValidatingAdmissionPolicySpec) {
+fn validate_validations_and_audit_annotations(
+    errors: &mut Errors,
+    name: &str,
+    spec: &ValidatingAdmissionPolicySpec,
+) {
     let (validations, annotations) = (spec.validations.given(), spec.audit_annotations.given());
-    let (validations_at, annotations_at) =
+    let (validations_path, annotations_path) =
         (SPEC.child("validations"), SPEC.child("auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
-        errors.required(validations_at, detail);
-        errors.required(annotations_at, detail);
+        errors.required(validations_path, detail);
+        errors.required(annotations_path, detail);
         return;
     }
-    for (i, found) in validations.iter().enumerate() {
-        validation(errors, &validations_at.index(i), found);
+    for (i, item) in validations.iter().enumerate() {
+        validate_validation(errors, &validations_path.index(i), item);
     }
     if annotations.len() > MAX_AUDIT_ANNOTATIONS {
         let detail = format!("must not have more than {MAX_AUDIT_ANNOTATIONS} auditAnnotations");
-        errors.invalid(annotations_at, to_value(&annotations), detail);
+        errors.invalid(annotations_path, to_value(&annotations), detail);
     }
     let mut keys = BTreeSet::new();
     for (i, annotation) in annotations.iter().enumerate() {
-        let at = annotations_at.index(i);
-        audit_annotation(errors, &at, name, annotation);
+        let path = annotations_path.index(i);
+        validate_audit_annotation(errors, &path, name, annotation);
         if !keys.insert(annotation.key.as_str()) {
-            errors.duplicate(at.child("key"), annotation.key.as_str());
+            errors.duplicate(path.child("key"), annotation.key.as_str());
         }
     }
 }
 
-fn validation(errors: &mut Errors, at: &Path<'_>, validation: &Validation) {
+fn validate_validation(errors: &mut Errors, path: &Path<'_>, validation: &Validation) {
     if validation.expression.trim().is_empty() {
-        errors.required(at.child("expression"), "expression is not specified");
+        errors.required(path.child("expression"), "expression is not specified");
     }
     let expression = validation.message_expression.given();
     if !expression.is_empty() && expression.trim().is_empty() {
         let detail = "must be non-empty if specified";
-        errors.invalid(at.child("messageExpression"), expression, detail);
+        errors.invalid(path.child("messageExpression"), expression, detail);
     }
-    let (message, message_at) = (validation.message.given(), at.child("message"));
+    let (message, message_path) = (validation.message.given(), path.child("message"));
     if !message.is_empty() && message.trim().is_empty() {
         errors.invalid(
-            message_at,
+            message_path,
             message,
             "message must be non-empty if specified",
         );
     } else if message.trim().contains(['\n', '\r']) {
-        errors.invalid(message_at, message, "message must not contain line breaks");
+        errors.invalid(
+            message_path,
+            message,
+            "message must not contain line breaks",
+        );
     }
-    errors.one_of_if(at.child("reason"), validation.reason.as_deref(), REASONS);
+    errors.one_of_if(path.child("reason"), validation.reason.as_deref(), REASONS);
 }
 
-fn audit_annotation(errors: &mut Errors, at: &Path<'_>, name: &str, annotation: &AuditAnnotation) {
-    let key_at = at.child("key");
+fn validate_audit_annotation(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    name: &str,
+    annotation: &AuditAnnotation,
+) {
+    let key_path = path.child("key");
     if name.is_empty() {
         let detail = "requires metadata.name be non-empty";
-        errors.invalid(key_at, annotation.key.as_str(), detail);
+        errors.invalid(key_path, annotation.key.as_str(), detail);
     } else {
-        label_name(errors, key_at, &format!("{name}/{}", annotation.key));
+        label_name(errors, key_path, &format!("{name}/{}", annotation.key));
     }
     let expression = annotation.value_expression.trim();
-    let expression_at = at.child("valueExpression");
+    let expression_path = path.child("valueExpression");
     if expression.is_empty() {
-        errors.required(expression_at, "valueExpression is not specified");
+        errors.required(expression_path, "valueExpression is not specified");
     } else if expression.len() > MAX_VALUE_EXPRESSION_BYTES {
         let detail = format!("must not exceed {MAX_VALUE_EXPRESSION_BYTES} bytes in length");
-        errors.required(expression_at, detail);
+        errors.required(expression_path, detail);
     }
 }
 
@@ -262,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &policy(),

@@ -1,6 +1,6 @@
 //! Parses PEM blocks: certificate requests, whose signatures are verified, and certificate chains.
 //!
-//! Texts come as the API carries them: PEM in base64. Errors are Go's words where clients may know them.
+//! String arguments are base64-encoded PEM, as in the API. Error texts become validation messages and follow Go's.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,25 +12,23 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const REQUEST_LABEL: &str = "CERTIFICATE REQUEST";
 const CERTIFICATE_LABEL: &str = "CERTIFICATE";
 
-/// What a request asks for, as far as signers judge it.
+/// The subject of a certificate request and the number of its subject alternative names by type, which signers check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
-    /// Common name of the subject.
     pub common_name: String,
-    /// Organizations of the subject.
     pub organizations: Vec<String>,
-    /// DNS names of the subject.
+    #[deprecated = "n_dns_names=>dns_name_count later 592900001"]
     pub n_dns_names: usize,
-    /// E-mail addresses of the subject.
+    #[deprecated = "n_emails=>email_count later 592900002"]
     pub n_emails: usize,
-    /// IP addresses of the subject.
+    #[deprecated = "n_ip_addresses=>ip_address_count later 592900003"]
     pub n_ip_addresses: usize,
-    /// URIs of the subject.
+    #[deprecated = "n_uris=>uri_count later 592900004"]
     pub n_uris: usize,
 }
 
 impl Request {
-    /// Reads a request in PEM and checks its signature.
+    /// Parses a PEM request and verifies its signature.
     pub fn from_pem(pem: &[u8]) -> Result<Self, String> {
         let block = first_request(pem)?;
         let request = parse(&block)?;
@@ -39,7 +37,7 @@ impl Request {
         let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
             value.as_str().map(str::to_owned).ok()
         };
-        let mut read = Self {
+        let mut parsed = Self {
             common_name: subject
                 .iter_common_name()
                 .last()
@@ -50,10 +48,13 @@ impl Request {
         };
         for extension in request.requested_extensions().into_iter().flatten() {
             if let ParsedExtension::SubjectAlternativeName(names) = extension {
-                names.general_names.iter().for_each(|name| read.count(name));
+                names
+                    .general_names
+                    .iter()
+                    .for_each(|name| parsed.count(name));
             }
         }
-        Ok(read)
+        Ok(parsed)
     }
 
     fn count(&mut self, name: &GeneralName<'_>) {
@@ -67,7 +68,8 @@ impl Request {
     }
 }
 
-/// The end of the first certificate of a chain in PEM, in Unix seconds.
+/// The `notAfter` time of the first certificate in a PEM chain, in Unix seconds.
+#[deprecated = "expiration_s=>not_after_unix_s later 592900005"]
 pub fn expiration_s(pem: &[u8]) -> Option<i64> {
     let block = Pem::iter_from_buffer(pem).next()?.ok()?;
     let (_, certificate) = X509Certificate::from_der(&block.contents).ok()?;
@@ -100,7 +102,7 @@ fn parse(block: &Pem) -> Result<X509CertificationRequest<'_>, String> {
     }
 }
 
-/// Checks a request for a certificate, its signature too.
+/// Validates a certificate request, including its signature.
 pub fn check_request(base64: &str) -> Result<(), String> {
     let block = first_block(base64)?;
     verify(&parse(&block)?)
@@ -126,7 +128,7 @@ pub fn check_certificates(base64: &str) -> Result<(), String> {
     if bytes.is_empty() {
         return Ok(());
     }
-    let mut n_blocks = 0;
+    let mut block_count = 0;
     for block in Pem::iter_from_buffer(&bytes).map_while(Result::ok) {
         if block.label != CERTIFICATE_LABEL {
             return Err(format!(
@@ -136,9 +138,9 @@ pub fn check_certificates(base64: &str) -> Result<(), String> {
         }
         X509Certificate::from_der(&block.contents)
             .map_err(|error| format!("x509: malformed certificate: {error}"))?;
-        n_blocks += 1;
+        block_count += 1;
     }
-    if n_blocks == 0 {
+    if block_count == 0 {
         return Err("must contain at least one CERTIFICATE PEM block".to_owned());
     }
     if has_headers(&bytes) {
@@ -169,7 +171,7 @@ mod tests {
     pub(super) const CERTIFICATE: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCk1JSUJiakNDQVJXZ0F3SUJBZ0lVRXMrRWVkS0ZoL0VBeHhYcDFUeStrdE5ISTFrd0NnWUlLb1pJemowRUF3SXcKRERFS01BZ0dBMVVFQXd3QmVEQWdGdzB5TmpFeE1qVXdNek00TWpsYUdBOHlNVEkyTVRFd01UQXpNemd5T1ZvdwpEREVLTUFnR0ExVUVBd3dCZURCWk1CTUdCeXFHU000OUFnRUdDQ3FHU000OUF3RUhBMElBQk5TZVc2VGVaQ1VlCjJFRVBEa2JyVisvbGJwQ09iT2taMzkrc04yOHloRWRqMGJaM0VJTjBTTk9VeCtycWlyUXNWSTlLdk9tTmVWZ3gKcEdEMlVwV2tFZWFqVXpCUk1CMEdBMVVkRGdRV0JCUzlFa3JGY0QvOFJML1hoZGx6ckdWOUdvazU5ekFmQmdOVgpIU01FR0RBV2dCUzlFa3JGY0QvOFJML1hoZGx6ckdWOUdvazU5ekFQQmdOVkhSTUJBZjhFQlRBREFRSC9NQW9HCkNDcUdTTTQ5QkFNQ0EwY0FNRVFDSUU1SDJvMHhiSWtzRnZkYmtldzFiaGFreDU5TmFTU3Q4R2FzS0MvL2lHTkcKQWlCaHNpeTgyR0x3aU1ubHBiZk1zM2VKUmVkV2VNSmRhSnZJVUxqa081ODRVUT09Ci0tLS0tRU5EIENFUlRJRklDQVRFLS0tLS0K";
 
     #[test]
-    fn requests_are_read_and_their_signatures_checked() {
+    fn requests_are_parsed_and_signatures_verified() {
         assert_eq!(check_request(NODE_REQUEST), Ok(()));
         assert_eq!(
             organizations(NODE_REQUEST),
@@ -185,7 +187,7 @@ mod tests {
         let wrong = "PEM block type must be CERTIFICATE REQUEST";
         assert_eq!(check_request(""), Err(wrong.to_owned()));
         assert_eq!(check_request(CERTIFICATE), Err(wrong.to_owned()));
-        // Another letter of the signature.
+        // Corrupt one character of the signature.
         let pem = String::from_utf8(STANDARD.decode(NODE_REQUEST).unwrap()).unwrap();
         let broken = pem.replace("IHM3euWspOEW", "IHM3euWspOEX");
         assert_ne!(pem, broken);

@@ -1,6 +1,6 @@
-//! Rules of a CertificateSigningRequest (upstream `ValidateCertificateSigningRequest`).
+//! Validation of a CertificateSigningRequest (upstream `ValidateCertificateSigningRequest`).
 //!
-//! What an old object got wrong already is let pass, as upstream does for data of earlier versions.
+//! As upstream does, an update may keep violating a rule that the old object already violated.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use kontiki_apimachinery::json::{difference, list, same, text};
 use kontiki_apimachinery::meta::names;
 use serde_json::Value;
 
-use super::{conditions_of, pem};
-use crate::pod_spec::scaled::SPEC;
+use super::{conditions_of_type, pem};
+use crate::validation::SPEC;
 
 const USAGES: &[&str] = &[
     "any",
@@ -38,35 +38,35 @@ const USAGES: &[&str] = &[
     "signing",
     "timestamping",
 ];
-const MIN_SECONDS: i64 = 600;
+const MIN_EXPIRATION_SECONDS: i64 = 600;
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const STATUS: Path<'static> = Path::root("status");
-/// Conditions that, once there, stay.
-const LASTING: [&str; 3] = ["Approved", "Denied", "Failed"];
+/// Condition types that cannot be removed once set.
+const PERMANENT_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 
-/// Rules of a create or of an update of labels and the like.
+/// Validates a create, or an update of the main resource.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    common(&mut errors, new, old);
+    validate_common_fields(&mut errors, new, old);
     if let Some(old) = old {
-        update(&mut errors, new, old, Writer::Anyone);
+        validate_update(&mut errors, new, old, Writer::Anyone);
     }
     errors.0
 }
 
-/// Rules of a signer's update.
+/// Validates a signer's update through `/status`.
 pub fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    common(&mut errors, new, Some(old));
-    update(&mut errors, new, old, Writer::Signer);
+    validate_common_fields(&mut errors, new, Some(old));
+    validate_update(&mut errors, new, old, Writer::Signer);
     errors.0
 }
 
-/// Rules of an approver's update.
+/// Validates an approver's update through `/approval`.
 pub fn validate_approval(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    common(&mut errors, new, Some(old));
-    update(&mut errors, new, old, Writer::Approver);
+    validate_common_fields(&mut errors, new, Some(old));
+    validate_update(&mut errors, new, old, Writer::Approver);
     errors.0
 }
 
@@ -77,43 +77,43 @@ enum Writer {
     Approver,
 }
 
-fn common(errors: &mut Errors, new: &Value, old: Option<&Value>) {
+fn validate_common_fields(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     let request = text(new, "/spec/request");
-    if let Err(why) = pem::check_request(request) {
-        errors.invalid(SPEC.child("request"), request, why);
+    if let Err(error) = pem::check_request(request) {
+        errors.invalid(SPEC.child("request"), request, error);
     }
-    usages(errors, new, old);
+    validate_usages(errors, new, old);
     let signer = text(new, "/spec/signerName");
-    let at = SPEC.child("signerName");
+    let path = SPEC.child("signerName");
     let was_legacy = old.is_some_and(|old| text(old, "/spec/signerName") == LEGACY_SIGNER);
     if signer == LEGACY_SIGNER && !was_legacy {
         let detail = "the legacy signerName is not allowed via this API version";
-        errors.invalid(at, signer, detail);
+        errors.invalid(path, signer, detail);
     } else {
-        signer_name(errors, at, signer);
+        validate_signer_name(errors, path, signer);
     }
     let seconds = new
         .pointer("/spec/expirationSeconds")
         .and_then(Value::as_i64);
-    if let Some(seconds) = seconds.filter(|seconds| *seconds < MIN_SECONDS) {
+    if let Some(seconds) = seconds.filter(|seconds| *seconds < MIN_EXPIRATION_SECONDS) {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
         errors.invalid(SPEC.child("expirationSeconds"), seconds, detail);
     }
-    conditions(errors, new, old);
+    validate_conditions(errors, new, old);
     let certificate = |request: &Value| text(request, "/status/certificate").to_owned();
-    let kept = old.is_some_and(|old| {
+    let skip_check = old.is_some_and(|old| {
         certificate(old) == certificate(new) || pem::check_certificates(&certificate(old)).is_err()
     });
-    if let Err(why) = pem::check_certificates(&certificate(new))
-        && !kept
+    if let Err(error) = pem::check_certificates(&certificate(new))
+        && !skip_check
     {
-        errors.invalid(STATUS.child("certificate"), "<certificate data>", why);
+        errors.invalid(STATUS.child("certificate"), "<certificate data>", error);
     }
 }
 
 fn strings<'a>(object: &'a Value, pointer: &str) -> Vec<&'a str> {
-    let items = list(object, pointer).iter();
-    items
+    list(object, pointer)
+        .iter()
         .map(|item| item.as_str().unwrap_or_default())
         .collect()
 }
@@ -123,52 +123,52 @@ fn has_duplicates(items: &[&str]) -> bool {
     unique.len() < items.len()
 }
 
-fn usages(errors: &mut Errors, new: &Value, old: Option<&Value>) {
-    let at = SPEC.child("usages");
+fn validate_usages(errors: &mut Errors, new: &Value, old: Option<&Value>) {
+    let path = SPEC.child("usages");
     let usages = strings(new, "/spec/usages");
-    let before = old
+    let previous = old
         .map(|old| strings(old, "/spec/usages"))
         .unwrap_or_default();
     if usages.is_empty() {
-        errors.required(at, "");
+        errors.required(path, "");
     }
-    if before.iter().all(|usage| USAGES.contains(usage)) {
+    if previous.iter().all(|usage| USAGES.contains(usage)) {
         for (i, usage) in usages.iter().enumerate() {
-            errors.one_of_if(at.index(i), Some(usage), USAGES);
+            errors.one_of_if(path.index(i), Some(usage), USAGES);
         }
     }
-    if !has_duplicates(&before) {
+    if !has_duplicates(&previous) {
         let mut seen = BTreeSet::new();
         for (i, usage) in usages.iter().enumerate() {
             if !seen.insert(usage) {
-                errors.duplicate(at.index(i), *usage);
+                errors.duplicate(path.index(i), *usage);
             }
         }
     }
 }
 
-/// A signer's name: a domain and a path of labels.
-fn signer_name(errors: &mut Errors, at: Path<'_>, name: &str) {
+/// A signer name has the form `domain/path`, both made of DNS labels.
+fn validate_signer_name(errors: &mut Errors, field_path: Path<'_>, name: &str) {
     const MAX_BYTES: usize = 253 + 1 + 253 + 63 + 1;
     if name.is_empty() {
-        return errors.required(at, "");
+        return errors.required(field_path, "");
     }
     let segments: Vec<&str> = name.split('/').collect();
     let [domain, path] = segments.as_slice() else {
         let detail =
             "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        return errors.invalid(at, name, detail);
+        return errors.invalid(field_path, name, detail);
     };
     if domain.len() > 253 {
-        errors.too_long(at, 253);
+        errors.too_long(field_path, 253);
     }
     let mut check = |whole: &str, rule: fn(&str) -> Vec<String>| {
-        // Messages of further labels would be the same.
+        // Stop at the first invalid label: later ones would repeat the messages.
         for label in whole.split('.') {
             let messages = rule(label);
             for message in &messages {
                 let detail = format!("validating label {}: {message}", go_quote(label));
-                errors.invalid(at, whole, detail);
+                errors.invalid(field_path, whole, detail);
             }
             if !messages.is_empty() {
                 break;
@@ -179,89 +179,97 @@ fn signer_name(errors: &mut Errors, at: Path<'_>, name: &str) {
     check(path, names::dns1123_subdomain);
     if !domain.contains('.') {
         let detail = "should be a domain with at least two segments separated by dots";
-        errors.invalid(at, *domain, detail);
+        errors.invalid(field_path, *domain, detail);
     }
     if name.len() > MAX_BYTES {
-        errors.too_long(at, MAX_BYTES);
+        errors.too_long(field_path, MAX_BYTES);
     }
 }
 
-fn conditions(errors: &mut Errors, new: &Value, old: Option<&Value>) {
+fn validate_conditions(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     const EXCLUSIVE: &str = "Approved and Denied conditions are mutually exclusive";
-    let types = |request: &Value| -> Vec<String> {
-        let conditions = list(request, "/status/conditions").iter();
-        conditions
-            .map(|one| text(one, "/type").to_owned())
-            .collect()
-    };
-    let before = old.map(types).unwrap_or_default();
-    let before: Vec<&str> = before.iter().map(String::as_str).collect();
-    let was_both = before.contains(&"Approved") && before.contains(&"Denied");
-    let (was_twice, was_empty) = (has_duplicates(&before), before.contains(&""));
-    let list_at = STATUS.child("conditions");
+    let old_conditions = old.map_or(&[][..], |old| list(old, "/status/conditions"));
+    let previous: Vec<&str> = old_conditions
+        .iter()
+        .map(|condition| text(condition, "/type"))
+        .collect();
+    let had_both = previous.contains(&"Approved") && previous.contains(&"Denied");
+    let (had_duplicates, had_empty_type) = (has_duplicates(&previous), previous.contains(&""));
+    let list_path = STATUS.child("conditions");
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for (i, condition) in list(new, "/status/conditions").iter().enumerate() {
-        let at = list_at.index(i);
+        let path = list_path.index(i);
         let (kind, status) = (text(condition, "/type"), text(condition, "/status"));
-        if kind.is_empty() && !was_empty {
-            errors.required(at.child("type"), "");
+        if kind.is_empty() && !had_empty_type {
+            errors.required(path.child("type"), "");
         }
-        let allowed: &[&str] = if LASTING.contains(&kind) {
+        let allowed: &[&str] = if PERMANENT_CONDITIONS.contains(&kind) {
             &["True"]
         } else {
             &["False", "True", "Unknown"]
         };
-        errors.one_of(at.child("status"), status, allowed);
+        errors.one_of(path.child("status"), status, allowed);
         let opposite = match kind {
             "Approved" => "Denied",
             "Denied" => "Approved",
             _ => "",
         };
-        if !opposite.is_empty() && seen.contains(&opposite) && !was_both {
-            errors.invalid(at.child("type"), kind, EXCLUSIVE);
+        if !opposite.is_empty() && seen.contains(&opposite) && !had_both {
+            errors.invalid(path.child("type"), kind, EXCLUSIVE);
         }
-        if seen.contains(&kind) && !was_twice {
-            errors.duplicate(at.child("type"), kind);
+        if seen.contains(&kind) && !had_duplicates {
+            errors.duplicate(path.child("type"), kind);
         }
         seen.insert(kind);
     }
 }
 
-fn update(errors: &mut Errors, new: &Value, old: &Value, writer: Writer) {
-    let at = STATUS.child("conditions");
-    for kind in LASTING {
-        if conditions_of(new, kind).len() < conditions_of(old, kind).len() {
+fn validate_update(errors: &mut Errors, new: &Value, old: &Value, writer: Writer) {
+    let path = STATUS.child("conditions");
+    for kind in PERMANENT_CONDITIONS {
+        if conditions_of_type(new, kind).len() < conditions_of_type(old, kind).len() {
             let detail = format!("updates may not remove a condition of type \"{kind}\"");
-            errors.forbidden(at, detail);
+            errors.forbidden(path, detail);
         }
     }
     if writer != Writer::Approver {
         for kind in ["Approved", "Denied"] {
-            approval_unchanged(errors, at, kind, new, old);
+            validate_approval_unchanged(errors, path, kind, new, old);
         }
     }
     let certificate = |request: &Value| text(request, "/status/certificate").to_owned();
     if certificate(new) != certificate(old) {
-        let at = STATUS.child("certificate");
+        let path = STATUS.child("certificate");
         if writer != Writer::Signer {
-            errors.forbidden(at, "updates may not set certificate content");
+            errors.forbidden(path, "updates may not set certificate content");
         } else if !certificate(old).is_empty() {
-            errors.forbidden(at, "updates may not modify existing certificate content");
+            errors.forbidden(path, "updates may not modify existing certificate content");
         }
     }
 }
 
-fn approval_unchanged(errors: &mut Errors, at: Path<'_>, kind: &str, new: &Value, old: &Value) {
-    let all = |request| -> Value { conditions_of(request, kind).into_iter().cloned().collect() };
+fn validate_approval_unchanged(
+    errors: &mut Errors,
+    path: Path<'_>,
+    kind: &str,
+    new: &Value,
+    old: &Value,
+) {
+    let all = |request| -> Value {
+        conditions_of_type(request, kind)
+            .into_iter()
+            .cloned()
+            .collect()
+    };
     let (new, old) = (all(new), all(old));
     let count = |conditions: &Value| conditions.as_array().map_or(0, Vec::len);
     if count(&new) > count(&old) {
         let detail = format!("updates may not add a condition of type \"{kind}\"");
-        errors.forbidden(at, detail);
+        errors.forbidden(path, detail);
     } else if count(&new) == count(&old) && !same(&new, &old) {
         let difference = difference(&old, &new);
         let detail = format!("updates may not modify a condition of type \"{kind}\"\n{difference}");
-        errors.forbidden(at, detail);
+        errors.forbidden(path, detail);
     }
 }
 
@@ -275,7 +283,7 @@ mod tests {
     use crate::testing::{check_creates, check_statuses, created, texts, with};
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &request(),
@@ -381,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn approvals_last_and_exclude_denials() {
+    fn approval_is_permanent_and_excludes_denial() {
         let mut old = created(&KIND, &request());
         let mut new = old.clone();
         new["status"] = json!({"conditions": [

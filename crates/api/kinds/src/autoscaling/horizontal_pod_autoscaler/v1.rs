@@ -1,4 +1,4 @@
-//! Converts the stored `autoscaling/v2` to `v1`. What v1 has no field for is kept in annotations, like upstream.
+//! Converts between the stored `autoscaling/v2` and `v1`. As upstream does, fields that v1 lacks are kept in annotations.
 //!
 //! A client that reads v1, changes a field and writes it back loses nothing. Annotations that do not parse are dropped.
 
@@ -32,13 +32,13 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 
-/// The types of metrics, with the names of their fields.
-const SOURCES: &[(&str, &str)] = &[
-    ("Object", "object"),
-    ("Pods", "pods"),
-    ("Resource", "resource"),
-    ("ContainerResource", "containerResource"),
-    ("External", "external"),
+/// The field name of each metric source.
+const SOURCES: [&str; 5] = [
+    "object",
+    "pods",
+    "resource",
+    "containerResource",
+    "external",
 ];
 
 fn default(object: &mut Value) {
@@ -47,31 +47,40 @@ fn default(object: &mut Value) {
 
 fn from_stored(object: &mut Value) {
     drop_annotations(object);
-    let mut kept: Vec<(&str, Value)> = Vec::new();
+    let mut preserved: Vec<(&str, Value)> = Vec::new();
     let spec = ensure(into_object(object), "spec");
-    let metrics = spec.remove("metrics").unwrap_or_default();
-    let metrics = metrics.as_array().cloned().unwrap_or_default();
+    let metrics = spec
+        .remove("metrics")
+        .unwrap_or_default()
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     let cpu = metrics.iter().find(|metric| is_cpu(metric));
     if let Some(percent) = cpu.and_then(|metric| utilization(metric, "target")) {
         spec.insert("targetCPUUtilizationPercentage".to_owned(), percent);
     }
-    // Every CPU utilization is left out, as if there could be only one.
-    let others = metrics
+    // Every CPU utilization metric is omitted, although v1 only has a field for the first.
+    let others: Vec<Value> = metrics
         .iter()
-        .filter(|metric| !is_cpu(metric) || utilization(metric, "target").is_none());
-    let others: Vec<Value> = others.map(|metric| to_old(metric, "target")).collect();
+        .filter(|metric| !is_cpu(metric) || utilization(metric, "target").is_none())
+        .map(|metric| metric_to_v1(metric, "target"))
+        .collect();
     if !others.is_empty() {
-        kept.push((METRICS, others.into()));
+        preserved.push((METRICS, others.into()));
     }
     if let Some(behavior) = spec
         .remove("behavior")
         .filter(|behavior| !behavior.is_null())
     {
-        kept.push((BEHAVIOR, rename_keys(&behavior, capitalized)));
+        preserved.push((BEHAVIOR, rename_keys(&behavior, capitalized)));
     }
     if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
-        let current = status.remove("currentMetrics").unwrap_or_default();
-        let current = current.as_array().cloned().unwrap_or_default();
+        let current = status
+            .remove("currentMetrics")
+            .unwrap_or_default()
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         let cpu = current
             .iter()
             .filter(|metric| is_cpu(metric))
@@ -80,53 +89,53 @@ fn from_stored(object: &mut Value) {
         if let Some(percent) = cpu {
             status.insert("currentCPUUtilizationPercentage".to_owned(), percent);
         }
-        // Kept even where it is the CPU's utilization alone: the raw value has no field.
+        // Keep the annotation even if CPU utilization is the only metric: v1 has no field for the raw value.
         let current: Vec<Value> = current
             .iter()
-            .map(|metric| to_old(metric, "current"))
+            .map(|metric| metric_to_v1(metric, "current"))
             .collect();
         if !current.is_empty() {
-            kept.push((CURRENT_METRICS, current.into()));
+            preserved.push((CURRENT_METRICS, current.into()));
         }
         if let Some(conditions) = status.remove("conditions")
             && conditions.as_array().is_some_and(|list| !list.is_empty())
         {
-            kept.push((CONDITIONS, conditions));
+            preserved.push((CONDITIONS, conditions));
         }
     }
-    if kept.is_empty() {
+    if preserved.is_empty() {
         return;
     }
     let annotations = ensure(metadata_mut(object), "annotations");
-    for (name, value) in kept {
+    for (name, value) in preserved {
         annotations.insert(name.to_owned(), value.to_string().into());
     }
 }
 
 fn to_stored(object: &mut Value) {
-    let kept = |name: &str| -> Value {
+    let preserved = |name: &str| -> Value {
         let annotations = object.pointer("/metadata/annotations");
         let text = annotations.and_then(|annotations| annotations.get(name)?.as_str());
         text.and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default()
     };
-    let (metrics, behavior) = (kept(METRICS), kept(BEHAVIOR));
-    let (current, conditions) = (kept(CURRENT_METRICS), kept(CONDITIONS));
+    let (metrics, behavior) = (preserved(METRICS), preserved(BEHAVIOR));
+    let (current, conditions) = (preserved(CURRENT_METRICS), preserved(CONDITIONS));
     drop_annotations(object);
     let spec = ensure(into_object(object), "spec");
-    let mut all: Vec<Value> = list(&metrics, "")
+    let mut v2_metrics: Vec<Value> = list(&metrics, "")
         .iter()
-        .map(|metric| to_new(metric, "target"))
+        .map(|metric| metric_to_v2(metric, "target"))
         .collect();
     if let Some(percent) = spec.remove("targetCPUUtilizationPercentage") {
         let mut cpu = default_metric();
         cpu["resource"]["target"]["averageUtilization"] = percent;
-        all.push(cpu);
+        v2_metrics.push(cpu);
     }
-    if all.is_empty() {
-        all.push(default_metric());
+    if v2_metrics.is_empty() {
+        v2_metrics.push(default_metric());
     }
-    spec.insert("metrics".to_owned(), all.into());
+    spec.insert("metrics".to_owned(), v2_metrics.into());
     if behavior.as_object().is_some_and(|rules| !rules.is_empty()) {
         spec.insert("behavior".to_owned(), rename_keys(&behavior, uncapitalized));
     }
@@ -137,7 +146,7 @@ fn to_stored(object: &mut Value) {
     let status = ensure(into_object(object), "status");
     let percent = status.remove("currentCPUUtilizationPercentage");
     if let Some(current) = current.as_array() {
-        let current = current.iter().map(|metric| to_new(metric, "current"));
+        let current = current.iter().map(|metric| metric_to_v2(metric, "current"));
         status.insert("currentMetrics".to_owned(), current.collect());
     } else if let Some(percent) = percent {
         let cpu = json!([{"type": "Resource", "resource": {
@@ -175,35 +184,35 @@ fn utilization(metric: &Value, part: &str) -> Option<Value> {
     percent.is_number().then(|| percent.clone())
 }
 
-/// A v2 metric in v1's flat form; `part` is `target` of a spec or `current` of a status.
-fn to_old(metric: &Value, part: &str) -> Value {
+/// Converts a v2 metric to v1's flat form. `part` is `target` for a spec and `current` for a status.
+fn metric_to_v1(metric: &Value, part: &str) -> Value {
     let mut old = json!({"type": metric["type"]});
-    for (_, source) in SOURCES {
-        let Some(given) = metric[source].as_object() else {
+    for source in &SOURCES {
+        let Some(fields) = metric[source].as_object() else {
             continue;
         };
         let empty = Value::Null;
-        let amounts = given.get(part).unwrap_or(&empty);
+        let values = fields.get(part).unwrap_or(&empty);
         let mut flat = Map::new();
         let mut set = |name: String, value: &Value| {
             if !value.is_null() {
                 flat.insert(name, value.clone());
             }
         };
-        // Amounts that are no pointers in v1 read 0 when absent.
+        // Quantities that are not pointers in v1's Go types read as 0 when absent.
         let or_zero = |amount: &Value| match amount {
             Value::Null => json!("0"),
             amount => amount.clone(),
         };
-        let (value, average) = (&amounts["value"], &amounts["averageValue"]);
+        let (value, average) = (&values["value"], &values["averageValue"]);
         let is_status = part == "current";
-        for (name, field) in [("name", "name"), ("container", "container")] {
-            set(name.to_owned(), given.get(field).unwrap_or(&empty));
+        for field in ["name", "container"] {
+            set(field.to_owned(), fields.get(field).unwrap_or(&empty));
         }
-        if let Some(object) = given.get("describedObject") {
+        if let Some(object) = fields.get("describedObject") {
             set("target".to_owned(), object);
         }
-        if let Some(id) = given.get("metric") {
+        if let Some(id) = fields.get("metric") {
             set("metricName".to_owned(), &id["name"]);
             let selector = if *source == "external" {
                 "metricSelector"
@@ -230,7 +239,7 @@ fn to_old(metric: &Value, part: &str) -> Value {
                     average
                 };
                 set(format!("{part}AverageValue"), average);
-                let percent = &amounts["averageUtilization"];
+                let percent = &values["averageUtilization"];
                 set(format!("{part}AverageUtilization"), percent);
             }
         }
@@ -239,14 +248,14 @@ fn to_old(metric: &Value, part: &str) -> Value {
     old
 }
 
-/// The way back of [`to_old`].
-fn to_new(metric: &Value, part: &str) -> Value {
+/// The inverse of [`metric_to_v1`].
+fn metric_to_v2(metric: &Value, part: &str) -> Value {
     let mut new = json!({"type": metric["type"]});
-    for (_, source) in SOURCES {
-        let Some(given) = metric[source].as_object() else {
+    for source in &SOURCES {
+        let Some(fields) = metric[source].as_object() else {
             continue;
         };
-        let get = |name: &str| given.get(name).filter(|value| !value.is_null());
+        let get = |name: &str| fields.get(name).filter(|value| !value.is_null());
         let mut nested = Map::new();
         for field in ["name", "container"] {
             if let Some(value) = get(field) {
@@ -260,10 +269,10 @@ fn to_new(metric: &Value, part: &str) -> Value {
             }
             nested.insert("metric".to_owned(), id);
         }
-        let mut amounts = Fields::new();
+        let mut values = Fields::new();
         let (value, average) = (format!("{part}Value"), format!("{part}AverageValue"));
         let percent = format!("{part}AverageUtilization");
-        for (field, found) in [
+        for (field, item) in [
             ("value", get(&value)),
             (
                 "averageValue",
@@ -271,34 +280,34 @@ fn to_new(metric: &Value, part: &str) -> Value {
             ),
             ("averageUtilization", get(&percent)),
         ] {
-            if let Some(found) = found {
-                amounts.insert(field.to_owned(), found.clone());
+            if let Some(item) = item {
+                values.insert(field.to_owned(), item.clone());
             }
         }
         if part == "target" {
             let kind = if *source == "object" && get("averageValue").is_none()
-                || *source == "external" && amounts.contains_key("value")
+                || *source == "external" && values.contains_key("value")
             {
                 "Value"
-            } else if amounts.contains_key("averageUtilization") {
+            } else if values.contains_key("averageUtilization") {
                 "Utilization"
             } else {
                 "AverageValue"
             };
-            amounts.insert("type".to_owned(), kind.into());
+            values.insert("type".to_owned(), kind.into());
         }
         if *source == "object"
             && let Some(object) = get("target")
         {
             nested.insert("describedObject".to_owned(), object.clone());
         }
-        nested.insert(part.to_owned(), amounts.into());
+        nested.insert(part.to_owned(), values.into());
         new[*source] = nested.into();
     }
     new
 }
 
-/// Upstream writes the behavior with the names of Go's fields.
+/// Upstream serializes the behavior annotation with Go's capitalized field names.
 fn rename_keys(value: &Value, rename: fn(&str) -> String) -> Value {
     match value {
         Value::Object(fields) => fields
@@ -313,15 +322,15 @@ fn rename_keys(value: &Value, rename: fn(&str) -> String) -> Value {
 }
 
 fn capitalized(name: &str) -> String {
-    let mut letters = name.chars();
-    let first = letters.next().map(|letter| letter.to_ascii_uppercase());
-    first.into_iter().chain(letters).collect()
+    let mut chars = name.chars();
+    let first = chars.next().map(|c| c.to_ascii_uppercase());
+    first.into_iter().chain(chars).collect()
 }
 
 fn uncapitalized(name: &str) -> String {
-    let mut letters = name.chars();
-    let first = letters.next().map(|letter| letter.to_ascii_lowercase());
-    first.into_iter().chain(letters).collect()
+    let mut chars = name.chars();
+    let first = chars.next().map(|c| c.to_ascii_lowercase());
+    first.into_iter().chain(chars).collect()
 }
 
 #[cfg(test)]
@@ -381,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_on_the_way_to_v1_and_back() {
+    fn round_trip_through_v1_is_lossless() {
         let mut object = stored();
         KIND.from_stored(&mut object);
         assert_eq!(object["apiVersion"], "autoscaling/v1");
@@ -423,13 +432,13 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_v1_object_aims_at_its_percentage_or_the_default() {
-        for (given, percent) in [
+    fn v1_cpu_target_converts_or_defaults() {
+        for (fields, percent) in [
             (json!({"targetCPUUtilizationPercentage": 50}), 50),
             (json!({}), 80),
         ] {
             let mut object =
-                json!({"metadata": {"annotations": {METRICS: "no json"}}, "spec": given});
+                json!({"metadata": {"annotations": {METRICS: "no json"}}, "spec": fields});
             KIND.default(&mut object);
             KIND.to_stored(&mut object);
             let target = &object["spec"]["metrics"][0]["resource"]["target"];

@@ -1,4 +1,4 @@
-//! Rules of autoscalers in their stored version (upstream `pkg/apis/autoscaling/validation`).
+//! Validation of a HorizontalPodAutoscaler in its storage version (upstream `pkg/apis/autoscaling/validation`).
 
 use k8s_openapi::api::autoscaling::v2::{
     CrossVersionObjectReference, HPAScalingRules, HorizontalPodAutoscalerSpec, MetricIdentifier,
@@ -6,12 +6,12 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{int, text, typed};
+use kontiki_apimachinery::json::{int, text};
 use kontiki_apimachinery::meta::names::{dns1123_label, path_segment};
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
 const METRIC_SOURCES: &[&str] = &[
     "ContainerResource",
@@ -20,78 +20,85 @@ const METRIC_SOURCES: &[&str] = &[
     "Pods",
     "Resource",
 ];
-/// Longest look back at recommendations.
 const MAX_STABILIZATION_SECONDS: i32 = 3600;
-/// Longest time that a policy looks back.
 const MAX_PERIOD_SECONDS: i32 = 1800;
 
-/// Rules of an autoscaler on create and on update: nothing is immutable.
+/// Validates a create or an update. No field is immutable.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: HorizontalPodAutoscalerSpec = typed(new.get("spec"));
-    let max_at = SPEC.child("maxReplicas");
+    let Some(spec) = decode_new::<HorizontalPodAutoscalerSpec>(&mut errors, new, old, "/spec")
+    else {
+        return errors.0;
+    };
+    let max_path = SPEC.child("maxReplicas");
     if let Some(min) = spec.min_replicas.filter(|min| *min < 1) {
         let detail = "must be greater than or equal to 1";
         errors.invalid(SPEC.child("minReplicas"), min, detail);
     }
     if spec.max_replicas < 1 {
-        errors.invalid(max_at, spec.max_replicas, "must be greater than 0");
+        errors.invalid(max_path, spec.max_replicas, "must be greater than 0");
     }
     if spec.min_replicas.is_some_and(|min| spec.max_replicas < min) {
         let detail = "must be greater than or equal to `minReplicas`";
-        errors.invalid(max_at, spec.max_replicas, detail);
+        errors.invalid(max_path, spec.max_replicas, detail);
     }
-    let target_at = SPEC.child("scaleTargetRef");
-    reference(&mut errors, &target_at, &spec.scale_target_ref);
-    // What was stored without a group stays as it is until someone changes it.
-    let was = |field: &str| old.map(|old| text(old, &format!("/spec/scaleTargetRef/{field}")));
+    let target_path = SPEC.child("scaleTargetRef");
+    validate_reference(&mut errors, &target_path, &spec.scale_target_ref);
+    // A target that was stored without an API group stays valid until it is changed.
+    let old_target =
+        |field: &str| old.map(|old| text(old, &format!("/spec/scaleTargetRef/{field}")));
     let target = &spec.scale_target_ref;
-    if was("kind") != Some(&target.kind) || was("apiVersion") != Some(target.api_version.given()) {
+    if old_target("kind") != Some(&target.kind)
+        || old_target("apiVersion") != Some(target.api_version.given())
+    {
         let needs_group = target.kind != "ReplicationController";
-        group_version(
+        validate_group_version(
             &mut errors,
-            target_at.child("apiVersion"),
+            target_path.child("apiVersion"),
             target,
             needs_group,
         );
     }
-    let list = SPEC.child("metrics");
+    let list_path = SPEC.child("metrics");
     for (i, metric) in spec.metrics.given().iter().enumerate() {
-        metric_spec(&mut errors, &list.index(i), metric);
+        validate_metric_spec(&mut errors, &list_path.index(i), metric);
     }
     if let Some(behavior) = &spec.behavior {
-        let at = SPEC.child("behavior");
+        let path = SPEC.child("behavior");
         for (field, rules) in [
             ("scaleUp", &behavior.scale_up),
             ("scaleDown", &behavior.scale_down),
         ] {
             if let Some(rules) = rules {
-                scaling_rules(&mut errors, &at.child(field), rules);
+                validate_scaling_rules(&mut errors, &path.child(field), rules);
             }
         }
     }
     errors.0
 }
 
-/// Rules of a status update.
 pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let at = Path::root("status");
+    let path = Path::root("status");
     for field in ["currentReplicas", "desiredReplicas"] {
-        errors.nonnegative(at.child(field), int(&new["status"], &format!("/{field}")));
+        errors.nonnegative(path.child(field), int(&new["status"], &format!("/{field}")));
     }
     errors.0
 }
 
-fn reference(errors: &mut Errors, at: &Path<'_>, reference: &CrossVersionObjectReference) {
+fn validate_reference(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    reference: &CrossVersionObjectReference,
+) {
     for (field, value) in [("kind", &reference.kind), ("name", &reference.name)] {
-        segment(errors, at.child(field), value, "");
+        validate_segment(errors, path.child(field), value, "");
     }
 }
 
-fn group_version(
+fn validate_group_version(
     errors: &mut Errors,
-    at: Path<'_>,
+    path: Path<'_>,
     reference: &CrossVersionObjectReference,
     needs_group: bool,
 ) {
@@ -99,28 +106,28 @@ fn group_version(
     let (group, _) = version.split_once('/').unwrap_or_default();
     if version.matches('/').count() > 1 {
         let detail = format!("unexpected GroupVersion string: {version}");
-        errors.invalid(at, version, detail);
+        errors.invalid(path, version, detail);
     } else if needs_group && group.is_empty() {
-        errors.invalid(at, version, "apiVersion must specify API group");
+        errors.invalid(path, version, "apiVersion must specify API group");
     }
 }
 
-/// A name that becomes a segment of a URL.
-fn segment(errors: &mut Errors, at: Path<'_>, value: &str, missing: &str) {
+/// Validates a name that becomes a URL path segment.
+fn validate_segment(errors: &mut Errors, path: Path<'_>, value: &str, required_detail: &str) {
     if value.is_empty() {
-        errors.required(at, missing);
+        errors.required(path, required_detail);
     } else {
-        errors.invalid_each(at, value, path_segment(value, false));
+        errors.invalid_each(path, value, path_segment(value, false));
     }
 }
 
-fn metric_spec(errors: &mut Errors, at: &Path<'_>, metric: &MetricSpec) {
-    let type_at = at.child("type");
+fn validate_metric_spec(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpec) {
+    let type_path = path.child("type");
     if metric.type_.is_empty() {
-        errors.required(type_at, "must specify a metric source type");
+        errors.required(type_path, "must specify a metric source type");
     }
     if !METRIC_SOURCES.contains(&metric.type_.as_str()) {
-        errors.not_supported(type_at, metric.type_.as_str(), METRIC_SOURCES);
+        errors.not_supported(type_path, metric.type_.as_str(), METRIC_SOURCES);
     }
     let present = [
         ("Object", "object", metric.object.is_some()),
@@ -133,118 +140,126 @@ fn metric_spec(errors: &mut Errors, at: &Path<'_>, metric: &MetricSpec) {
             metric.container_resource.is_some(),
         ),
     ];
-    // Only the first source is looked into: a second one is a mistake in any case.
+    // Only the first source is validated, since a second one is an error anyway.
     if let Some((_, first, _)) = present.iter().find(|(_, _, is_present)| *is_present) {
-        source(errors, &at.child(first), metric);
+        validate_source(errors, &path.child(first), metric);
     }
     for (kind, field, is_present) in present {
         if kind == metric.type_ && !is_present {
             let detail = "must populate information for the given metric source";
-            errors.required(at.child(field), detail);
+            errors.required(path.child(field), detail);
         }
     }
-    let n_present = present.iter().filter(|(_, _, present)| *present).count();
+    let source_count = present.iter().filter(|(_, _, present)| *present).count();
     for (kind, field, is_present) in present {
-        if n_present != 1 && is_present && kind != metric.type_ {
+        if source_count != 1 && is_present && kind != metric.type_ {
             let detail = "must populate the given metric source only";
-            errors.forbidden(at.child(field), detail);
+            errors.forbidden(path.child(field), detail);
         }
     }
 }
 
-/// The first source that is given.
-fn source(errors: &mut Errors, at: &Path<'_>, metric: &MetricSpec) {
-    let target_at = at.child("target");
+/// Validates the first source that is set.
+fn validate_source(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpec) {
+    let target_path = path.child("target");
     if let Some(source) = &metric.object {
-        reference(
+        validate_reference(
             errors,
-            &at.child("describedObject"),
+            &path.child("describedObject"),
             &source.described_object,
         );
-        let at = at.child("describedObject");
-        group_version(
+        let path = path.child("describedObject");
+        validate_group_version(
             errors,
-            at.child("apiVersion"),
+            path.child("apiVersion"),
             &source.described_object,
             false,
         );
-        identifier(errors, &at.child("metric"), &source.metric);
-        target(errors, &target_at, &source.target);
+        validate_identifier(errors, &path.child("metric"), &source.metric);
+        validate_target(errors, &target_path, &source.target);
         if source.target.value.is_none() && source.target.average_value.is_none() {
             let detail = "must set either a target value or averageValue";
-            errors.required(target_at.child("averageValue"), detail);
+            errors.required(target_path.child("averageValue"), detail);
         }
     } else if let Some(source) = &metric.external {
-        identifier(errors, &at.child("metric"), &source.metric);
-        target(errors, &target_at, &source.target);
+        validate_identifier(errors, &path.child("metric"), &source.metric);
+        validate_target(errors, &target_path, &source.target);
         match (&source.target.value, &source.target.average_value) {
             (None, None) => {
                 let detail = "must set either a target value for metric or a per-pod target";
-                errors.required(target_at.child("averageValue"), detail);
+                errors.required(target_path.child("averageValue"), detail);
             }
             (Some(_), Some(_)) => {
                 let detail = "may not set both a target value for metric and a per-pod target";
-                errors.forbidden(target_at.child("value"), detail);
+                errors.forbidden(target_path.child("value"), detail);
             }
             _ => {}
         }
     } else if let Some(source) = &metric.pods {
-        identifier(errors, &at.child("metric"), &source.metric);
-        target(errors, &target_at, &source.target);
+        validate_identifier(errors, &path.child("metric"), &source.metric);
+        validate_target(errors, &target_path, &source.target);
         let average = source.target.average_value.as_ref().and_then(parse);
         if average.is_none_or(|average| average.sign() < 1) {
             let detail = "must specify a positive target averageValue";
-            errors.required(target_at.child("averageValue"), detail);
+            errors.required(target_path.child("averageValue"), detail);
         }
     } else if let Some(source) = &metric.resource {
-        resource(errors, at, &source.name, &source.target);
+        validate_resource(errors, path, &source.name, &source.target);
     } else if let Some(source) = &metric.container_resource {
         if source.container.is_empty() {
-            errors.required(at.child("container"), "must specify a container");
+            errors.required(path.child("container"), "must specify a container");
         } else {
             let messages = dns1123_label(&source.container);
-            errors.invalid_each(at.child("container"), &source.container, messages);
+            errors.invalid_each(path.child("container"), &source.container, messages);
         }
-        resource(errors, at, &source.name, &source.target);
+        validate_resource(errors, path, &source.name, &source.target);
     }
 }
 
-fn resource(errors: &mut Errors, at: &Path<'_>, name: &str, wanted: &MetricTarget) {
+fn validate_resource(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    name: &str,
+    metric_target: &MetricTarget,
+) {
     if name.is_empty() {
-        errors.required(at.child("name"), "must specify a resource name");
+        errors.required(path.child("name"), "must specify a resource name");
     }
-    let target_at = at.child("target");
-    target(errors, &target_at, wanted);
-    match (wanted.average_utilization, &wanted.average_value) {
+    let target_path = path.child("target");
+    validate_target(errors, &target_path, metric_target);
+    match (
+        metric_target.average_utilization,
+        &metric_target.average_value,
+    ) {
         (None, None) => {
             let detail = "must set either a target raw value or a target utilization";
-            errors.required(target_at.child("averageUtilization"), detail);
+            errors.required(target_path.child("averageUtilization"), detail);
         }
         (Some(_), Some(_)) => {
             let detail = "may not set both a target raw value and a target utilization";
-            errors.forbidden(target_at.child("averageValue"), detail);
+            errors.forbidden(target_path.child("averageValue"), detail);
         }
         _ => {}
     }
 }
 
-fn identifier(errors: &mut Errors, at: &Path<'_>, metric: &MetricIdentifier) {
-    segment(
+fn validate_identifier(errors: &mut Errors, path: &Path<'_>, metric: &MetricIdentifier) {
+    validate_segment(
         errors,
-        at.child("name"),
+        path.child("name"),
         &metric.name,
         "must specify a metric name",
     );
 }
 
-fn target(errors: &mut Errors, at: &Path<'_>, target: &MetricTarget) {
+fn validate_target(errors: &mut Errors, path: &Path<'_>, target: &MetricTarget) {
     let kind = target.type_.as_str();
     if kind.is_empty() {
-        errors.required(at.child("type"), "must specify a metric target type");
+        errors.required(path.child("type"), "must specify a metric target type");
     }
     if !matches!(kind, "Utilization" | "Value" | "AverageValue") {
         let detail = "must be either Utilization, Value, or AverageValue";
-        errors.invalid(at.child("type"), kind, detail);
+        errors.invalid(path.child("type"), kind, detail);
     }
     for (field, amount) in [
         ("value", &target.value),
@@ -252,59 +267,63 @@ fn target(errors: &mut Errors, at: &Path<'_>, target: &MetricTarget) {
     ] {
         let Some(amount) = amount else { continue };
         if parse(amount).is_some_and(|value| value.sign() < 1) {
-            errors.invalid(at.child(field), amount.0.as_str(), "must be positive");
+            errors.invalid(path.child(field), amount.0.as_str(), "must be positive");
         }
     }
     if let Some(percent) = target.average_utilization.filter(|percent| *percent < 1) {
         let detail = "must be greater than 0";
-        errors.invalid(at.child("averageUtilization"), percent, detail);
+        errors.invalid(path.child("averageUtilization"), percent, detail);
     }
 }
 
-fn scaling_rules(errors: &mut Errors, at: &Path<'_>, rules: &HPAScalingRules) {
-    let window_at = at.child("stabilizationWindowSeconds");
+fn validate_scaling_rules(errors: &mut Errors, path: &Path<'_>, rules: &HPAScalingRules) {
+    let window_path = path.child("stabilizationWindowSeconds");
     if let Some(seconds) = rules.stabilization_window_seconds {
         if seconds < 0 {
             let detail = "must be greater than or equal to zero";
-            errors.invalid(window_at, seconds, detail);
+            errors.invalid(window_path, seconds, detail);
         }
         if seconds > MAX_STABILIZATION_SECONDS {
             let detail = format!("must be less than or equal to {MAX_STABILIZATION_SECONDS}");
-            errors.invalid(window_at, seconds, detail);
+            errors.invalid(window_path, seconds, detail);
         }
     }
     let select = rules.select_policy.as_deref();
     let supported = &["Disabled", "Max", "Min"];
-    errors.one_of_if(at.child("selectPolicy"), select, supported);
-    let list = at.child("policies");
+    errors.one_of_if(path.child("selectPolicy"), select, supported);
+    let list_path = path.child("policies");
     if rules.policies.given().is_empty() {
-        errors.required(list, "must specify at least one Policy");
+        errors.required(list_path, "must specify at least one Policy");
     }
     for (i, policy) in rules.policies.given().iter().enumerate() {
-        let at = list.index(i);
+        let path = list_path.index(i);
         let supported = &["Percent", "Pods"];
-        errors.one_of_if(at.child("type"), Some(&policy.type_), supported);
+        errors.one_of_if(path.child("type"), Some(&policy.type_), supported);
         if policy.value <= 0 {
-            errors.invalid(at.child("value"), policy.value, "must be greater than zero");
+            errors.invalid(
+                path.child("value"),
+                policy.value,
+                "must be greater than zero",
+            );
         }
-        let period_at = at.child("periodSeconds");
+        let period_path = path.child("periodSeconds");
         if policy.period_seconds <= 0 {
             errors.invalid(
-                period_at,
+                period_path,
                 policy.period_seconds,
                 "must be greater than zero",
             );
         }
         if policy.period_seconds > MAX_PERIOD_SECONDS {
             let detail = format!("must be less than or equal to {MAX_PERIOD_SECONDS}");
-            errors.invalid(period_at, policy.period_seconds, detail);
+            errors.invalid(period_path, policy.period_seconds, detail);
         }
     }
     if let Some(tolerance) = &rules.tolerance
         && parse(tolerance).is_some_and(|tolerance| tolerance.sign() < 0)
     {
         let detail = "must be greater than or equal to 0";
-        errors.invalid(at.child("tolerance"), tolerance.0.as_str(), detail);
+        errors.invalid(path.child("tolerance"), tolerance.0.as_str(), detail);
     }
 }
 
@@ -329,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         assert_eq!(validate(&autoscaler(), None), []);
         for (pointer, value, expected) in [
             (
@@ -412,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn one_source_a_metric() {
+    fn metric_must_have_exactly_one_source() {
         let mut object = autoscaler();
         object["spec"]["metrics"][0]["pods"] = json!({"metric": {"name": "x"}, "target": {"type": "AverageValue", "averageValue": "1"}});
         assert_eq!(

@@ -1,40 +1,45 @@
-//! Validates the status of a Job: contradictions, and changes that are not allowed.
+//! Validation of a Job's status: internal consistency and allowed transitions.
 
-use k8s_openapi::api::batch::v1::{Job, JobStatus};
+use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::typed;
 use serde_json::Value;
+
+use crate::validation::{decode_new, decode_old};
 
 const STATUS: Path<'static> = Path::root("status");
 
-/// Rules of a status update.
 pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (job, old): (Job, Job) = (typed(Some(new)), typed(Some(old)));
-    let (status, old_status) = (
-        job.status.clone().unwrap_or_default(),
-        old.status.unwrap_or_default(),
-    );
-    counts(&mut errors, &status, &old_status);
-    conditions(&mut errors, &status, &old_status);
+    let Some(status) = decode_new::<JobStatus>(&mut errors, new, Some(old), "/status") else {
+        return errors.0;
+    };
+    // An empty old status allows every transition.
+    let old_status: JobStatus = decode_old(old, "/status").unwrap_or_default();
+    validate_counts(&mut errors, &status, &old_status);
+    validate_conditions(&mut errors, &status, &old_status);
     if is_finished(&status) {
-        finished(&mut errors, &status);
+        validate_finished(&mut errors, &status);
     }
-    indexes(&mut errors, &job, &status);
+    if let Some(spec) = decode_old::<Option<JobSpec>>(old, "/spec").flatten() {
+        validate_indexes(&mut errors, &spec, &status);
+    }
     errors.0
 }
 
-fn is_true(status: &JobStatus, kind: &str) -> bool {
-    let mut conditions = status.conditions.given().iter();
-    conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+pub(super) fn is_true(status: &JobStatus, kind: &str) -> bool {
+    status
+        .conditions
+        .given()
+        .iter()
+        .any(|condition| condition.type_ == kind && condition.status == "True")
 }
 
 fn is_finished(status: &JobStatus) -> bool {
     is_true(status, "Complete") || is_true(status, "Failed")
 }
 
-fn counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
+fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
     for (field, value) in [
         ("active", status.active),
         ("succeeded", status.succeeded),
@@ -64,8 +69,8 @@ fn counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
     }
 }
 
-fn conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
-    let at = STATUS.child("conditions");
+fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
+    let path = STATUS.child("conditions");
     for (one, other, detail) in [
         (
             "Complete",
@@ -89,10 +94,10 @@ fn conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
         ),
     ] {
         if is_true(status, one) && is_true(status, other) {
-            errors.invalid_without_value(at, detail);
+            errors.invalid_without_value(path, detail);
         }
     }
-    for (kind, first, detail) in [
+    for (kind, prerequisite, detail) in [
         (
             "Failed",
             "FailureTarget",
@@ -104,46 +109,46 @@ fn conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
             "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
         ),
     ] {
-        if is_true(status, kind) && !is_true(status, first) {
-            errors.invalid_without_value(at, detail);
+        if is_true(status, kind) && !is_true(status, prerequisite) {
+            errors.invalid_without_value(path, detail);
         }
     }
     for kind in ["Failed", "Complete", "FailureTarget"] {
         if is_true(old, kind) && !is_true(status, kind) {
             let detail = format!("cannot disable the terminal {kind}=True condition");
-            errors.invalid_without_value(at, detail);
+            errors.invalid_without_value(path, detail);
         }
     }
     if is_true(old, "SuccessCriteriaMet") && !is_true(status, "SuccessCriteriaMet") {
-        errors.invalid_without_value(at, "cannot disable the SuccessCriteriaMet=True condition");
+        errors.invalid_without_value(path, "cannot disable the SuccessCriteriaMet=True condition");
     }
-    let completion_at = STATUS.child("completionTime");
+    let completion_path = STATUS.child("completionTime");
     match &status.completion_time {
         None if is_true(status, "Complete") => {
             errors.required(
-                completion_at,
+                completion_path,
                 "completionTime is required for Complete jobs",
             );
         }
         Some(time) if !is_true(status, "Complete") => {
             let detail = "cannot set completionTime when there is no Complete=True condition";
-            errors.invalid(completion_at, to_value(time), detail);
+            errors.invalid(completion_path, to_value(time), detail);
         }
         Some(time) if status.start_time.as_ref().is_some_and(|start| time < start) => {
             errors.invalid(
-                completion_at,
+                completion_path,
                 to_value(time),
                 "must be equal to or after `startTime`",
             );
         }
         Some(time) if old.completion_time.as_ref().is_some_and(|old| old != time) => {
-            errors.invalid(completion_at, to_value(time), "field is immutable");
+            errors.invalid(completion_path, to_value(time), "field is immutable");
         }
         _ => {}
     }
 }
 
-fn finished(errors: &mut Errors, status: &JobStatus) {
+fn validate_finished(errors: &mut Errors, status: &JobStatus) {
     let (active, terminating) = (
         status.active.unwrap_or_default(),
         status.terminating.unwrap_or_default(),
@@ -168,13 +173,12 @@ fn finished(errors: &mut Errors, status: &JobStatus) {
     if let Some(uncounted) = &status.uncounted_terminated_pods
         && !(uncounted.failed.given().is_empty() && uncounted.succeeded.given().is_empty())
     {
-        let at = STATUS.child("uncountedTerminatedPods");
-        errors.invalid(at, to_value(uncounted), "must be empty for finished job");
+        let path = STATUS.child("uncountedTerminatedPods");
+        errors.invalid(path, to_value(uncounted), "must be empty for finished job");
     }
 }
 
-fn indexes(errors: &mut Errors, job: &Job, status: &JobStatus) {
-    let Some(spec) = &job.spec else { return };
+fn validate_indexes(errors: &mut Errors, spec: &JobSpec, status: &JobStatus) {
     let completed = status.completed_indexes.given();
     if !completed.is_empty() && spec.completion_mode.given() != "Indexed" {
         let detail = "cannot set non-empty completedIndexes when non-indexed completion mode";
@@ -201,7 +205,7 @@ fn indexes(errors: &mut Errors, job: &Job, status: &JobStatus) {
     }
 }
 
-/// The number of indexes in a list such as `1,3-5`, which must ascend and stay below `completions`.
+/// Counts the indexes in a list such as `1,3-5`. They must be ascending and below `completions`.
 pub fn parse_indexes(text: &str, completions: i32) -> Result<i32, String> {
     let mut total = 0;
     let mut last: Option<i32> = None;
@@ -223,8 +227,7 @@ pub fn parse_indexes(text: &str, completions: i32) -> Result<i32, String> {
             ));
         }
         let (from, to) = (number(from)?, number(to)?);
-        if last.is_some_and(|last| last >= from) {
-            let last = last.unwrap_or_default();
+        if let Some(last) = last.filter(|last| *last >= from) {
             return Err(format!(
                 "non-increasing order, previous: {last}, current: {from}"
             ));
@@ -245,9 +248,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn indexes_are_counted() {
+    fn parse_indexes_counts_and_rejects_bad_lists() {
         assert_eq!(parse_indexes("0,2-4,7", 8), Ok(5));
         assert_eq!(parse_indexes("", 8), Ok(0));
         assert_eq!(parse_indexes("8", 8).unwrap_err(), "too large index: \"8\"");
@@ -259,14 +263,11 @@ mod tests {
     }
 
     #[test]
-    fn a_status_does_not_contradict_itself() {
+    fn inconsistent_status_is_rejected() {
         let old = json!({"spec": {}, "status": {"failed": 2}});
         let new = json!({"spec": {}, "status": {"failed": 1, "conditions": [
             {"type": "Failed", "status": "True"}]}});
-        let errors: Vec<String> = validate(&new, &old)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let errors = texts(&validate(&new, &old));
         assert_eq!(
             errors,
             [

@@ -1,11 +1,11 @@
-//! Rules of a Job's spec, its own or in a CronJob's template (upstream `pkg/apis/batch/validation`).
+//! Validation of the spec of a Job or of a CronJob's job template (upstream `pkg/apis/batch/validation`).
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::batch::v1::JobSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{same, typed};
+use kontiki_apimachinery::json::same;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::selector::typed;
@@ -15,26 +15,28 @@ use super::{
     CONTROLLER_UID_LABEL, JOB_NAME_LABEL, LEGACY_CONTROLLER_UID_LABEL, LEGACY_JOB_NAME_LABEL,
     policies,
 };
-use crate::pod_spec::scaled::{SPEC, template_matches, unchanged};
-use crate::pod_spec::validate as podspec;
+use crate::pod_spec::validate as pod_validation;
+use crate::pod_spec::workload::validate_template_matches;
+use crate::validation::{SPEC, decode_new, validate_immutable};
 
-const MAX_INDEXED: i32 = 100_000;
+const MAX_INDEXED_PARALLELISM: i32 = 100_000;
 const MAX_FAILED_INDEXES: i32 = 100_000;
 const COMPLETIONS_SOFT_LIMIT: i32 = 100_000;
 const HIGH_COMPLETIONS_LIMIT: i32 = 10_000;
 
-/// Rules of a Job on create, or on update when there is an old one.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: JobSpec = typed(new.get("spec"));
+    let Some(spec) = decode_new::<JobSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     if let Some(old) = old {
-        own_spec(&mut errors, &spec);
-        update(&mut errors, new, old, &spec);
+        validate_spec_with_selector(&mut errors, &spec);
+        validate_update(&mut errors, new, old, &spec);
         return errors.0;
     }
     let meta = Meta::of(new);
-    generated_selector(&mut errors, &spec, meta);
-    own_spec(&mut errors, &spec);
+    validate_generated_selector(&mut errors, &spec, meta);
+    validate_spec_with_selector(&mut errors, &spec);
     if is_indexed(&spec)
         && let Some(completions) = spec.completions.filter(|n| *n > 0)
     {
@@ -47,13 +49,12 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-/// Whether each of the Job's pods has an index.
 pub fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.given() == "Indexed"
 }
 
-/// Unless the user selects pods, the labels that make the selector unique must be on the template.
-fn generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'_>) {
+/// Unless `manualSelector` is set, the template must carry the labels that make the selector unique.
+fn validate_generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'_>) {
     if spec.manual_selector == Some(true) {
         return;
     }
@@ -72,15 +73,18 @@ fn generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'_>) {
         (CONTROLLER_UID_LABEL.to_owned(), meta.uid().to_owned()),
         (JOB_NAME_LABEL.to_owned(), meta.name().to_owned()),
     ]);
-    let template = spec.template.metadata.as_ref();
-    let labels = template.and_then(|metadata| metadata.labels.as_ref());
-    let at = SPEC.child("template.metadata.labels");
+    let labels = spec
+        .template
+        .metadata
+        .as_ref()
+        .and_then(|metadata| metadata.labels.as_ref());
+    let path = SPEC.child("template.metadata.labels");
     for (label, value) in &expected {
         let detail = format!("must be '{value}'");
         match labels.and_then(|labels| labels.get(label)) {
-            None => errors.required(at.key(label), detail),
-            Some(found) if found != value => {
-                errors.invalid(at.key(label), to_value(&labels), detail);
+            None => errors.required(path.key(label), detail),
+            Some(item) if item != value => {
+                errors.invalid(path.key(label), to_value(&labels), detail);
             }
             Some(_) => {}
         }
@@ -91,13 +95,13 @@ fn generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'_>) {
     }
 }
 
-fn own_spec(errors: &mut Errors, spec: &JobSpec) {
-    common(errors, &SPEC, spec);
+fn validate_spec_with_selector(errors: &mut Errors, spec: &JobSpec) {
+    validate_common_fields(errors, &SPEC, spec);
     match &spec.selector {
         None => errors.required(SPEC.child("selector"), ""),
         selector => typed::validate(errors, &SPEC.child("selector"), selector.as_ref()),
     }
-    template_matches(
+    validate_template_matches(
         errors,
         &SPEC.child("template"),
         &spec.template,
@@ -105,97 +109,102 @@ fn own_spec(errors: &mut Errors, spec: &JobSpec) {
     );
 }
 
-/// Rules of the Job that a CronJob makes, at the path of its template.
-pub fn template_spec(errors: &mut Errors, at: &Path<'_>, spec: &JobSpec) {
-    let at = at.child("spec");
-    common(errors, &at, spec);
+/// Validates the Job spec of a CronJob. `path` is that of the job template.
+pub fn validate_template_spec(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
+    let path = path.child("spec");
+    validate_common_fields(errors, &path, spec);
     if let Some(selector) = &spec.selector {
         let detail = "`selector` will be auto-generated";
-        errors.invalid(at.child("selector"), to_value(selector), detail);
+        errors.invalid(path.child("selector"), to_value(selector), detail);
     }
     if spec.manual_selector == Some(true) {
-        errors.not_supported(at.child("manualSelector"), true, &["nil", "false"]);
+        errors.not_supported(path.child("manualSelector"), true, &["nil", "false"]);
     }
 }
 
-fn common(errors: &mut Errors, at: &Path<'_>, spec: &JobSpec) {
-    errors.nonnegative_if(at.child("parallelism"), spec.parallelism);
-    errors.nonnegative_if(at.child("completions"), spec.completions);
+fn validate_common_fields(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
+    errors.nonnegative_if(path.child("parallelism"), spec.parallelism);
+    errors.nonnegative_if(path.child("completions"), spec.completions);
     errors.nonnegative_if(
-        at.child("activeDeadlineSeconds"),
+        path.child("activeDeadlineSeconds"),
         spec.active_deadline_seconds,
     );
-    errors.nonnegative_if(at.child("backoffLimit"), spec.backoff_limit);
+    errors.nonnegative_if(path.child("backoffLimit"), spec.backoff_limit);
     errors.nonnegative_if(
-        at.child("ttlSecondsAfterFinished"),
+        path.child("ttlSecondsAfterFinished"),
         spec.ttl_seconds_after_finished,
     );
     errors.nonnegative_if(
-        at.child("backoffLimitPerIndex"),
+        path.child("backoffLimitPerIndex"),
         spec.backoff_limit_per_index,
     );
-    errors.nonnegative_if(at.child("maxFailedIndexes"), spec.max_failed_indexes);
+    errors.nonnegative_if(path.child("maxFailedIndexes"), spec.max_failed_indexes);
     if spec.max_failed_indexes.is_some() && spec.backoff_limit_per_index.is_none() {
         errors.required(
-            at.child("backoffLimitPerIndex"),
+            path.child("backoffLimitPerIndex"),
             "when maxFailedIndexes is specified",
         );
     }
-    managed_by(errors, at.child("managedBy"), spec.managed_by.as_deref());
+    validate_managed_by(errors, path.child("managedBy"), spec.managed_by.as_deref());
     let mode = spec.completion_mode.as_deref();
-    errors.one_of_if(at.child("completionMode"), mode, &["NonIndexed", "Indexed"]);
+    errors.one_of_if(
+        path.child("completionMode"),
+        mode,
+        &["NonIndexed", "Indexed"],
+    );
     if is_indexed(spec) {
-        indexed(errors, at, spec);
+        validate_indexed(errors, path, spec);
     } else {
         for (field, limit) in [
             ("backoffLimitPerIndex", spec.backoff_limit_per_index),
             ("maxFailedIndexes", spec.max_failed_indexes),
         ] {
             if let Some(limit) = limit {
-                errors.invalid(at.child(field), limit, "requires indexed completion mode");
+                errors.invalid(path.child(field), limit, "requires indexed completion mode");
             }
         }
     }
-    policies::validate(errors, at, spec);
-    podspec::template(errors, &at.child("template"), &spec.template);
-    restart_policy(errors, at.child("template.spec.restartPolicy"), spec);
+    policies::validate(errors, path, spec);
+    pod_validation::template(errors, &path.child("template"), &spec.template);
+    validate_restart_policy(errors, path.child("template.spec.restartPolicy"), spec);
 }
 
-fn managed_by(errors: &mut Errors, at: Path<'_>, manager: Option<&str>) {
+fn validate_managed_by(errors: &mut Errors, field_path: Path<'_>, manager: Option<&str>) {
     let Some(manager) = manager else { return };
     if manager.is_empty() {
-        errors.required(at, "");
+        errors.required(field_path, "");
     } else if let Some((domain, path)) = manager.split_once('/') {
-        errors.invalid_each(at, domain, names::dns1123_subdomain(domain));
+        errors.invalid_each(field_path, domain, names::dns1123_subdomain(domain));
         if path.is_empty() || path.contains('%') {
-            errors.invalid(at, path, "Invalid path");
+            errors.invalid(field_path, path, "Invalid path");
         }
     } else {
         let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-        errors.invalid(at, manager, detail);
+        errors.invalid(field_path, manager, detail);
     }
     if manager.len() > 63 {
-        errors.too_long(at, 63);
+        errors.too_long(field_path, 63);
     }
 }
 
-fn indexed(errors: &mut Errors, at: &Path<'_>, spec: &JobSpec) {
+fn validate_indexed(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
     let Some(completions) = spec.completions else {
-        return errors.required(at.child("completions"), "when completion mode is Indexed");
+        return errors.required(path.child("completions"), "when completion mode is Indexed");
     };
-    if let Some(n) = spec.parallelism.filter(|n| *n > MAX_INDEXED) {
-        let detail =
-            format!("must be less than or equal to {MAX_INDEXED} when completion mode is Indexed");
-        errors.invalid(at.child("parallelism"), n, detail);
+    if let Some(n) = spec.parallelism.filter(|n| *n > MAX_INDEXED_PARALLELISM) {
+        let detail = format!(
+            "must be less than or equal to {MAX_INDEXED_PARALLELISM} when completion mode is Indexed"
+        );
+        errors.invalid(path.child("parallelism"), n, detail);
     }
-    let failed_at = at.child("maxFailedIndexes");
+    let failed_path = path.child("maxFailedIndexes");
     if let Some(n) = spec.max_failed_indexes {
         if n > completions {
-            errors.invalid(failed_at, n, "must be less than or equal to completions");
+            errors.invalid(failed_path, n, "must be less than or equal to completions");
         }
         if n > MAX_FAILED_INDEXES {
             let detail = format!("must be less than or equal to {MAX_FAILED_INDEXES}");
-            errors.invalid(failed_at, n, detail);
+            errors.invalid(failed_path, n, detail);
         }
     }
     if completions <= COMPLETIONS_SOFT_LIMIT || spec.backoff_limit_per_index.is_none() {
@@ -204,7 +213,7 @@ fn indexed(errors: &mut Errors, at: &Path<'_>, spec: &JobSpec) {
     if spec.max_failed_indexes.is_none() {
         let detail =
             format!("must be specified when completions is above {COMPLETIONS_SOFT_LIMIT}");
-        errors.required(failed_at, detail);
+        errors.required(failed_path, detail);
     }
     for (field, value) in [
         ("parallelism", spec.parallelism),
@@ -215,49 +224,44 @@ fn indexed(errors: &mut Errors, at: &Path<'_>, spec: &JobSpec) {
                 "must be less than or equal to {HIGH_COMPLETIONS_LIMIT} when completions are above \
                  {COMPLETIONS_SOFT_LIMIT} and used with backoff limit per index"
             );
-            errors.invalid(at.child(field), n, detail);
+            errors.invalid(path.child(field), n, detail);
         }
     }
 }
 
-fn restart_policy(errors: &mut Errors, at: Path<'_>, spec: &JobSpec) {
+fn validate_restart_policy(errors: &mut Errors, path: Path<'_>, spec: &JobSpec) {
     let pod = spec.template.spec.as_ref();
     match pod.map_or("", |pod| pod.restart_policy.given()) {
-        "" | "Always" => errors.required(at, "valid values: \"OnFailure\", \"Never\""),
+        "" | "Always" => errors.required(path, "valid values: \"OnFailure\", \"Never\""),
         "OnFailure" if spec.pod_failure_policy.is_some() => {
             let detail = "only \"Never\" is supported when podFailurePolicy is specified";
-            errors.invalid(at, "OnFailure", detail);
+            errors.invalid(path, "OnFailure", detail);
         }
-        policy => errors.one_of_if(at, Some(policy), &["OnFailure", "Never"]),
+        policy => errors.one_of_if(path, Some(policy), &["OnFailure", "Never"]),
     }
 }
 
-/// What of a running Job must stay as it was.
-fn update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec) {
-    let part = |object: &Value, field: &str| {
-        object
-            .pointer(&format!("/spec/{field}"))
-            .cloned()
-            .unwrap_or_default()
-    };
-    let completions_at = SPEC.child("completions");
-    let (completions, before) = (part(new, "completions"), part(old, "completions"));
+/// Rejects changes to immutable fields.
+fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec) {
+    let part = |object: &Value, field: &str| object["spec"][field].clone();
+    let completions_path = SPEC.child("completions");
+    let (completions, old_completions) = (part(new, "completions"), part(old, "completions"));
     if !is_indexed(spec) {
-        unchanged(errors, completions_at, &completions, &before);
-    } else if !same(&completions, &before)
+        validate_immutable(errors, completions_path, &completions, &old_completions);
+    } else if !same(&completions, &old_completions)
         && !completions.is_null()
         && spec.completions != spec.parallelism
     {
         let detail = "can only be modified in tandem with spec.parallelism";
-        errors.invalid(completions_at, completions, detail);
+        errors.invalid(completions_path, completions, detail);
     }
-    unchanged(
+    validate_immutable(
         errors,
         SPEC.child("selector"),
         &part(new, "selector"),
         &part(old, "selector"),
     );
-    template_unchanged(errors, new, old);
+    validate_template_unchanged(errors, new, old);
     for field in [
         "completionMode",
         "podFailurePolicy",
@@ -265,7 +269,7 @@ fn update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec) {
         "managedBy",
         "successPolicy",
     ] {
-        unchanged(
+        validate_immutable(
             errors,
             SPEC.child(field),
             &part(new, field),
@@ -274,14 +278,9 @@ fn update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec) {
     }
 }
 
-/// The scheduling directives of a Job can be changed until it starts.
-fn template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
-    let template = |object: &Value| {
-        object
-            .pointer("/spec/template")
-            .cloned()
-            .unwrap_or_default()
-    };
+/// The template is immutable, except for the scheduling directives of a suspended Job that has not started.
+fn validate_template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
+    let template = |object: &Value| object["spec"]["template"].clone();
     let (new_template, mut old_template) = (template(new), template(old));
     let suspended = old.pointer("/spec/suspend") == Some(&Value::Bool(true));
     if suspended && old.pointer("/status/startTime").is_none_or(Value::is_null) {
@@ -296,7 +295,7 @@ fn template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
             old_template["spec"]["affinity"]["nodeAffinity"] = affinity;
         }
     }
-    unchanged(errors, SPEC.child("template"), &new_template, &old_template);
+    validate_immutable(errors, SPEC.child("template"), &new_template, &old_template);
 }
 
 #[cfg(test)]
@@ -305,6 +304,7 @@ mod tests {
 
     use super::super::KIND;
     use super::*;
+    use crate::testing::texts;
 
     fn job() -> Value {
         let mut job = json!({
@@ -319,12 +319,12 @@ mod tests {
         job
     }
 
-    fn texts(new: &Value, old: Option<&Value>) -> Vec<String> {
-        validate(new, old).iter().map(ToString::to_string).collect()
+    fn errors_for(new: &Value, old: Option<&Value>) -> Vec<String> {
+        texts(&validate(new, old))
     }
 
     #[test]
-    fn specs_are_checked() {
+    fn validation_errors_match_upstream() {
         for (field, value, expected) in [
             (
                 "/template/spec/restartPolicy",
@@ -348,20 +348,20 @@ mod tests {
         ] {
             let mut job = job();
             *job.pointer_mut(&format!("/spec{field}")).unwrap() = value;
-            assert_eq!(texts(&job, None)[0], expected);
+            assert_eq!(errors_for(&job, None)[0], expected);
         }
     }
 
     #[test]
-    fn templates_change_only_before_the_start() {
+    fn template_is_mutable_only_before_the_job_starts() {
         let old = job();
         let mut new = old.clone();
         new["spec"]["parallelism"] = json!(3);
         new["spec"]["template"]["spec"]["nodeSelector"] = json!({"disk": "ssd"});
-        assert_eq!(texts(&new, Some(&old)), [""; 0]);
+        assert_eq!(errors_for(&new, Some(&old)), [""; 0]);
         let mut started = old.clone();
         started["spec"]["suspend"] = json!(false);
-        let errors = texts(&new, Some(&started));
+        let errors = errors_for(&new, Some(&started));
         assert!(
             errors[0].starts_with("spec.template: Invalid value: "),
             "{errors:?}"

@@ -10,7 +10,7 @@ use kontiki_scheme::kind::{BuiltIn, Conversion, Hooks, Kind};
 use serde_json::Value;
 
 use super::{COLUMNS, HOOKS};
-use crate::pod_spec::scaled::unchanged;
+use crate::validation::validate_immutable;
 
 /// Event of `events.k8s.io/v1`.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -53,7 +53,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<Event>()
 });
 
-/// Fields that bear two names: (here, as stored).
+/// Renamed fields: (name in this version, stored name).
 const RENAMED: &[(&str, &str)] = &[
     ("regarding", "involvedObject"),
     ("note", "message"),
@@ -66,17 +66,17 @@ const RENAMED: &[(&str, &str)] = &[
 
 fn from_stored(object: &mut Value) {
     let fields = into_object(object);
-    for (here, stored) in RENAMED {
+    for (served, stored) in RENAMED {
         if let Some(value) = fields.remove(*stored) {
-            fields.insert((*here).to_owned(), value);
+            fields.insert((*served).to_owned(), value);
         }
     }
 }
 
 fn to_stored(object: &mut Value) {
     let fields = into_object(object);
-    for (here, stored) in RENAMED {
-        if let Some(value) = fields.remove(*here) {
+    for (served, stored) in RENAMED {
+        if let Some(value) = fields.remove(*served) {
             fields.insert((*stored).to_owned(), value);
         }
     }
@@ -85,15 +85,15 @@ fn to_stored(object: &mut Value) {
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors((super::HOOKS.validate)(new, old));
     match old {
-        None => created(&mut errors, new),
-        Some(old) => updated(&mut errors, new, old),
+        None => validate_create(&mut errors, new),
+        Some(old) => validate_update(&mut errors, new, old),
     }
     errors.0
 }
 
-fn created(errors: &mut Errors, new: &Value) {
-    (errors.0).extend(meta::validate(new, true, names::subdomain));
-    series(errors, new);
+fn validate_create(errors: &mut Errors, new: &Value) {
+    errors.0.extend(meta::validate(new, true, names::subdomain));
+    validate_series(errors, new);
     if text(new, "/eventTime").is_empty() {
         errors.required(Path::root("eventTime"), "");
     }
@@ -117,11 +117,11 @@ fn created(errors: &mut Errors, new: &Value) {
     }
 }
 
-/// Only the series and the metadata of a reported event may change.
-fn updated(errors: &mut Errors, new: &Value, old: &Value) {
+/// An update may only change the series and the metadata.
+fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let part = |object: &Value, field: &str| object.get(field).cloned().unwrap_or_default();
     if part(new, "series") != part(old, "series") {
-        series(errors, new);
+        validate_series(errors, new);
     }
     for field in [
         "involvedObject",
@@ -136,7 +136,7 @@ fn updated(errors: &mut Errors, new: &Value, old: &Value) {
         "action",
         "related",
     ] {
-        unchanged(
+        validate_immutable(
             errors,
             Path::root(field),
             &part(new, field),
@@ -147,7 +147,7 @@ fn updated(errors: &mut Errors, new: &Value, old: &Value) {
         ("reportingController", "reportingComponent"),
         ("reportingInstance", "reportingInstance"),
     ] {
-        unchanged(
+        validate_immutable(
             errors,
             Path::root(field),
             &part(new, stored),
@@ -156,7 +156,7 @@ fn updated(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-fn series(errors: &mut Errors, event: &Value) {
+fn validate_series(errors: &mut Errors, event: &Value) {
     if event.get("series").is_none_or(Value::is_null) {
         return;
     }
@@ -173,6 +173,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     fn event() -> Value {
         json!({
@@ -190,18 +191,17 @@ mod tests {
         })
     }
 
-    fn texts(new: &Value, old: Option<&Value>) -> Vec<String> {
+    fn errors_for(new: &Value, old: Option<&Value>) -> Vec<String> {
         let stored = |object: &Value| {
             let mut object = object.clone();
             KIND.to_stored(&mut object);
             object
         };
-        let errors = validate(&stored(new), old.map(stored).as_ref());
-        errors.iter().map(ToString::to_string).collect()
+        texts(&validate(&stored(new), old.map(stored).as_ref()))
     }
 
     #[test]
-    fn names_change_on_the_way() {
+    fn conversion_renames_fields() {
         let mut object = event();
         KIND.to_stored(&mut object);
         assert_eq!(object["apiVersion"], "v1");
@@ -213,8 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn creates_are_checked_strictly() {
-        assert_eq!(texts(&event(), None), [""; 0]);
+    fn create_validation_is_strict() {
+        assert_eq!(errors_for(&event(), None), [""; 0]);
         for (pointer, value, expected) in [
             (
                 "/type",
@@ -250,19 +250,19 @@ mod tests {
         ] {
             let mut object = event();
             object[&pointer[1..]] = value;
-            assert_eq!(texts(&object, None)[0], expected);
+            assert_eq!(errors_for(&object, None)[0], expected);
         }
     }
 
     #[test]
-    fn updates_change_the_series_alone() {
+    fn update_may_only_change_the_series() {
         let mut new = event();
         new["series"] = json!({"count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z"});
-        assert_eq!(texts(&new, Some(&event())), [""; 0]);
+        assert_eq!(errors_for(&new, Some(&event())), [""; 0]);
         new["note"] = json!("else");
         new["reportingController"] = json!("example.com/y");
         assert_eq!(
-            texts(&new, Some(&event())),
+            errors_for(&new, Some(&event())),
             [
                 "message: Invalid value: \"else\": field is immutable",
                 "reportingController: Invalid value: \"example.com/y\": field is immutable",

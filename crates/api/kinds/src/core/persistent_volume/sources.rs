@@ -3,7 +3,7 @@
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::names as words;
+use kontiki_apimachinery::names as path_rules;
 use serde_json::Value;
 
 use crate::pod_spec::{sources, volumes};
@@ -34,9 +34,8 @@ const SOURCES: &[&str] = &[
     "csi",
 ];
 
-/// Longest name of a CSI driver.
-const DRIVER_BYTES: usize = 63;
-/// References to Secrets that a CSI source may have.
+const MAX_DRIVER_NAME_BYTES: usize = 63;
+/// The Secret references of a CSI source.
 const CSI_SECRETS: &[&str] = &[
     "controllerPublishSecretRef",
     "controllerExpandSecretRef",
@@ -45,7 +44,7 @@ const CSI_SECRETS: &[&str] = &[
     "nodeExpandSecretRef",
 ];
 
-/// The source alone of a volume's spec.
+/// Extracts the volume source fields from a spec.
 pub fn source_of(spec: &Value) -> Value {
     let fields = SOURCES
         .iter()
@@ -53,64 +52,67 @@ pub fn source_of(spec: &Value) -> Value {
     Value::Object(fields.collect())
 }
 
-/// Checks the one source of a spec.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, spec: &Value) {
-    let mut given = SOURCES.iter().filter(|field| spec[**field].is_object());
-    let Some(field) = given.next() else {
-        return errors.required(*at, "must specify a volume type");
+pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    let mut present = SOURCES.iter().filter(|field| spec[**field].is_object());
+    let Some(field) = present.next() else {
+        return errors.required(*path, "must specify a volume type");
     };
-    source(errors, &at.child(field), field, &spec[*field]);
-    for extra in given {
-        errors.forbidden(at.child(extra), "may not specify more than 1 volume type");
+    validate_source(errors, &path.child(field), field, &spec[*field]);
+    for extra in present {
+        errors.forbidden(path.child(extra), "may not specify more than 1 volume type");
     }
     if spec["local"].is_object() && !spec["nodeAffinity"].is_object() {
         let detail = "Local volume requires node affinity";
-        errors.required(at.child("nodeAffinity"), detail);
+        errors.required(path.child("nodeAffinity"), detail);
     }
 }
 
-fn source(errors: &mut Errors, at: &Path<'_>, field: &str, source: &Value) {
+fn validate_source(errors: &mut Errors, field_path: &Path<'_>, field: &str, source: &Value) {
     let path = text(source, "/path");
     match field {
         "hostPath" | "local" => {
             if path.is_empty() {
-                errors.required(at.child("path"), "");
+                errors.required(field_path.child("path"), "");
             }
-            words::no_backsteps(errors, at.child("path"), path);
-            volumes::host_path_type(errors, at.child("type"), source["type"].as_str());
+            path_rules::no_backsteps(errors, field_path.child("path"), path);
+            volumes::validate_host_path_type(
+                errors,
+                field_path.child("type"),
+                source["type"].as_str(),
+            );
         }
-        "csi" => csi(errors, at, source),
-        _ => sources::validate(errors, at, field, source),
+        "csi" => validate_csi(errors, field_path, source),
+        _ => sources::validate(errors, field_path, field, source),
     }
 }
 
-fn csi(errors: &mut Errors, at: &Path<'_>, source: &Value) {
+fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     let driver = text(source, "/driver");
-    let driver_at = at.child("driver");
+    let driver_path = path.child("driver");
     if driver.is_empty() {
-        errors.required(driver_at, "");
+        errors.required(driver_path, "");
     } else {
-        if driver.len() > DRIVER_BYTES {
-            errors.too_long(driver_at, DRIVER_BYTES);
+        if driver.len() > MAX_DRIVER_NAME_BYTES {
+            errors.too_long(driver_path, MAX_DRIVER_NAME_BYTES);
         }
         let messages = names::dns1123_subdomain(&driver.to_lowercase());
-        errors.invalid_each(driver_at, driver, messages);
+        errors.invalid_each(driver_path, driver, messages);
     }
     if text(source, "/volumeHandle").is_empty() {
-        errors.required(at.child("volumeHandle"), "");
+        errors.required(path.child("volumeHandle"), "");
     }
     for field in CSI_SECRETS {
         let Some(secret) = source[*field].as_object() else {
             continue;
         };
-        let at = at.child(field);
+        let path = path.child(field);
         for part in ["name", "namespace"] {
             if secret
                 .get(part)
                 .and_then(Value::as_str)
                 .is_none_or(str::is_empty)
             {
-                errors.required(at.child(part), "");
+                errors.required(path.child(part), "");
             }
         }
     }

@@ -1,44 +1,45 @@
-//! Rules of persistent volumes (upstream `ValidatePersistentVolumeSpec` and `ValidatePersistentVolumeUpdate`).
+//! Validation of a PersistentVolume (upstream `ValidatePersistentVolumeSpec` and `ValidatePersistentVolumeUpdate`).
 
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{difference, into_object, same, typed};
+use kontiki_apimachinery::json::{difference, into_object, same};
 use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 
 use super::sources;
-use crate::core::persistent_volume_claim::{VOLUME_MODES, access_modes};
+use crate::core::persistent_volume_claim::{VOLUME_MODES, validate_access_modes};
 use crate::pod_spec::placement;
-use crate::pod_spec::scaled::{SPEC, unchanged};
+use crate::validation::{SPEC, decode_new, validate_immutable};
 
 const RECLAIM_POLICIES: &[&str] = &["Delete", "Recycle", "Retain"];
 
-/// Rules of a volume on create, and on update when there is an old one.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let spec: PersistentVolumeSpec = typed(new.get("spec"));
-    let tree = new.get("spec").cloned().unwrap_or_default();
-    let modes_at = SPEC.child("accessModes");
+    let Some(spec) = decode_new::<PersistentVolumeSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
+    let raw_spec = new.get("spec").cloned().unwrap_or_default();
+    let modes_path = SPEC.child("accessModes");
     if spec.access_modes.given().is_empty() {
-        errors.required(modes_at, "");
+        errors.required(modes_path, "");
     }
-    access_modes(&mut errors, modes_at, spec.access_modes.given());
-    capacity(&mut errors, &spec);
+    validate_access_modes(&mut errors, modes_path, spec.access_modes.given());
+    validate_capacity(&mut errors, &spec);
     let policy = spec.persistent_volume_reclaim_policy.given();
-    let policy_at = SPEC.child("persistentVolumeReclaimPolicy");
+    let policy_path = SPEC.child("persistentVolumeReclaimPolicy");
     if !policy.is_empty() {
-        errors.one_of_if(policy_at, Some(policy), RECLAIM_POLICIES);
+        errors.one_of_if(policy_path, Some(policy), RECLAIM_POLICIES);
     }
     if let Some(affinity) = &spec.node_affinity {
-        let at = SPEC.child("nodeAffinity.required");
+        let field_path = SPEC.child("nodeAffinity.required");
         match &affinity.required {
-            Some(selector) => placement::node_selector(&mut errors, &at, selector),
-            None => errors.required(at, "must specify required node constraints"),
+            Some(selector) => placement::validate_node_selector(&mut errors, &field_path, selector),
+            None => errors.required(field_path, "must specify required node constraints"),
         }
     }
-    sources::validate(&mut errors, &SPEC, &tree);
+    sources::validate(&mut errors, &SPEC, &raw_spec);
     let is_root = |path: &str| {
         let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
         path.starts_with('/') && parts.next().is_none()
@@ -50,40 +51,40 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         && policy == "Recycle"
     {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
-        errors.forbidden(policy_at, detail);
+        errors.forbidden(policy_path, detail);
     }
-    classes(&mut errors, &spec);
+    validate_classes(&mut errors, &spec);
     let mode = spec.volume_mode.as_deref();
     errors.one_of_if(SPEC.child("volumeMode"), mode, VOLUME_MODES);
     if let Some(old) = old {
-        update(&mut errors, new, old);
+        validate_update(&mut errors, new, old);
     }
     errors.0
 }
 
-fn capacity(errors: &mut Errors, spec: &PersistentVolumeSpec) {
-    let at = SPEC.child("capacity");
+fn validate_capacity(errors: &mut Errors, spec: &PersistentVolumeSpec) {
+    let path = SPEC.child("capacity");
     let capacity = spec.capacity.clone().unwrap_or_default();
     if capacity.is_empty() {
-        errors.required(at, "");
+        errors.required(path, "");
     }
     if !capacity.contains_key("storage") || capacity.len() > 1 {
-        errors.not_supported(at, to_value(&capacity), &["storage"]);
+        errors.not_supported(path, to_value(&capacity), &["storage"]);
     }
     for (name, amount) in &capacity {
         let Some(value) = parse(amount) else { continue };
         if value.sign() < 0 {
             let detail = "must be a valid resource quantity";
-            errors.invalid(at.key(name), amount.0.as_str(), detail);
+            errors.invalid(path.key(name), amount.0.as_str(), detail);
         }
         if value.sign() < 1 {
             let detail = "must be greater than zero";
-            errors.invalid(at.key(name), amount.0.as_str(), detail);
+            errors.invalid(path.key(name), amount.0.as_str(), detail);
         }
     }
 }
 
-fn classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
+fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     let class = spec.storage_class_name.given();
     if !class.is_empty() {
         let messages = names::dns1123_subdomain(class);
@@ -92,11 +93,11 @@ fn classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     let Some(class) = &spec.volume_attributes_class_name else {
         return;
     };
-    let at = SPEC.child("volumeAttributesClassName");
+    let path = SPEC.child("volumeAttributesClassName");
     if class.is_empty() {
-        errors.required(at, "an empty string is disallowed");
+        errors.required(path, "an empty string is disallowed");
     } else {
-        errors.invalid_each(at, class, names::dns1123_subdomain(class));
+        errors.invalid_each(path, class, names::dns1123_subdomain(class));
     }
     if spec.csi.is_none() {
         let detail = "has to be specified when using volumeAttributesClassName";
@@ -104,53 +105,56 @@ fn classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     }
 }
 
-/// What a volume is made of stays for its life.
-fn update(errors: &mut Errors, new: &Value, old: &Value) {
+/// The source, volume mode and node affinity are immutable.
+fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let part = |object: &Value, pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
     let mut source = sources::source_of(&new["spec"]);
-    let was = sources::source_of(&old["spec"]);
-    // The secret for growing may be given once.
-    if was["csi"].is_object() && was["csi"]["controllerExpandSecretRef"].is_null() {
+    let old_source = sources::source_of(&old["spec"]);
+    // `controllerExpandSecretRef` may be set once.
+    if old_source["csi"].is_object() && old_source["csi"]["controllerExpandSecretRef"].is_null() {
         into_object(&mut source["csi"]).remove("controllerExpandSecretRef");
     }
-    if !same(&source, &was) {
+    if !same(&source, &old_source) {
         let detail = format!(
             "spec.persistentvolumesource is immutable after creation\n{}",
-            difference(&was, &source)
+            difference(&old_source, &source)
         );
         errors.forbidden(SPEC.child("persistentvolumesource"), detail);
     }
-    unchanged(
+    validate_immutable(
         errors,
         Path::root("volumeMode"),
         &part(new, "/spec/volumeMode"),
         &part(old, "/spec/volumeMode"),
     );
     let affinity = part(old, "/spec/nodeAffinity");
-    let given = part(new, "/spec/nodeAffinity");
+    let specified = part(new, "/spec/nodeAffinity");
     if !affinity.is_null()
         && !same(
-            &with_present_labels(&affinity),
-            &with_present_labels(&given),
+            &with_current_labels(&affinity),
+            &with_current_labels(&specified),
         )
     {
-        unchanged(errors, Path::root("nodeAffinity"), &given, &affinity);
+        validate_immutable(errors, Path::root("nodeAffinity"), &specified, &affinity);
     }
 }
 
-/// Node labels that were renamed may be renamed in a volume's affinity as well.
-fn with_present_labels(affinity: &Value) -> Value {
-    let text = affinity.to_string();
-    let text = text
-        .replace(
-            "\"failure-domain.beta.kubernetes.io/zone\"",
-            "\"topology.kubernetes.io/zone\"",
-        )
-        .replace(
-            "\"failure-domain.beta.kubernetes.io/region\"",
-            "\"topology.kubernetes.io/region\"",
-        );
-    serde_json::from_str(&text).unwrap_or_default()
+/// Replaces deprecated topology labels with their successors, a change that an update may make to the node affinity.
+fn with_current_labels(affinity: &Value) -> Value {
+    match affinity {
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| (name.as_str(), with_current_labels(value)))
+            .collect(),
+        Value::Array(items) => items.iter().map(with_current_labels).collect(),
+        label if label == "failure-domain.beta.kubernetes.io/zone" => {
+            "topology.kubernetes.io/zone".into()
+        }
+        label if label == "failure-domain.beta.kubernetes.io/region" => {
+            "topology.kubernetes.io/region".into()
+        }
+        other => other.clone(),
+    }
 }
 
 #[cfg(test)]
@@ -159,6 +163,7 @@ mod tests {
 
     use super::super::KIND;
     use super::*;
+    use crate::testing::texts;
 
     fn volume() -> Value {
         let mut volume = json!({
@@ -173,13 +178,13 @@ mod tests {
         volume
     }
 
-    fn texts(new: &Value, old: Option<&Value>) -> Vec<String> {
-        validate(new, old).iter().map(ToString::to_string).collect()
+    fn errors_for(new: &Value, old: Option<&Value>) -> Vec<String> {
+        texts(&validate(new, old))
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
-        assert_eq!(texts(&volume(), None), [""; 0]);
+    fn validation_errors_match_upstream() {
+        assert_eq!(errors_for(&volume(), None), [""; 0]);
         for (field, value, expected) in [
             ("accessModes", json!([]), "spec.accessModes: Required value"),
             ("capacity", json!({}), "spec.capacity: Required value"),
@@ -228,13 +233,13 @@ mod tests {
         ] {
             let mut object = volume();
             object["spec"][field] = value;
-            assert_eq!(texts(&object, None)[0], expected);
+            assert_eq!(errors_for(&object, None)[0], expected);
         }
     }
 
     #[test]
     fn sources_need_their_fields() {
-        for (source, given, expected) in [
+        for (source, input, expected) in [
             (
                 "local",
                 json!({"path": "/mnt"}),
@@ -268,21 +273,21 @@ mod tests {
         ] {
             let mut object = volume();
             object["spec"]["hostPath"] = json!(null);
-            object["spec"][source] = given;
-            assert_eq!(texts(&object, None)[0], expected);
+            object["spec"][source] = input;
+            assert_eq!(errors_for(&object, None)[0], expected);
         }
     }
 
     #[test]
-    fn the_source_stays_and_root_is_not_recycled() {
+    fn source_is_immutable_and_root_host_path_cannot_be_recycled() {
         let old = volume();
         let mut new = volume();
         new["spec"]["capacity"]["storage"] = json!("6Gi");
-        assert_eq!(texts(&new, Some(&old)), [""; 0]);
+        assert_eq!(errors_for(&new, Some(&old)), [""; 0]);
         new["spec"]["hostPath"]["path"] = json!("/other");
         new["spec"]["volumeMode"] = json!("Block");
         assert_eq!(
-            texts(&new, Some(&old)),
+            errors_for(&new, Some(&old)),
             [
                 "spec.persistentvolumesource: Forbidden: spec.persistentvolumesource is immutable \
                  after creation\n  - hostPath.path: \"/data\"\n  + hostPath.path: \"/other\"\n",
@@ -293,7 +298,7 @@ mod tests {
         new["spec"]["hostPath"]["path"] = json!("/");
         new["spec"]["persistentVolumeReclaimPolicy"] = json!("Recycle");
         assert_eq!(
-            texts(&new, None),
+            errors_for(&new, None),
             [
                 "spec.persistentVolumeReclaimPolicy: Forbidden: may not be 'recycle' for a hostPath \
                  mount of '/'"

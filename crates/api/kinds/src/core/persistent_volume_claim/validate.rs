@@ -1,9 +1,9 @@
-//! Rules of claims (upstream `ValidatePersistentVolumeClaimSpec` and `ValidatePersistentVolumeClaimUpdate`).
+//! Validation of a PersistentVolumeClaim (upstream `ValidatePersistentVolumeClaimSpec` and `ValidatePersistentVolumeClaimUpdate`).
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaimSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{difference, into_object, list, same, text, typed};
+use kontiki_apimachinery::json::{difference, into_object, list, same, text};
 use kontiki_apimachinery::meta::{Meta, names};
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
@@ -12,127 +12,136 @@ use kontiki_apimachinery::selector::typed;
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
-use crate::pod_spec::scaled::{SPEC, unchanged};
+use crate::validation::{SPEC, decode_new, validate_immutable};
 
-/// How volumes can be mounted.
 const ACCESS_MODES: &[&str] = &[
     "ReadOnlyMany",
     "ReadWriteMany",
     "ReadWriteOnce",
     "ReadWriteOncePod",
 ];
-/// What volumes can be to a container.
 pub const VOLUME_MODES: &[&str] = &["Block", "Filesystem"];
 
 const STORAGE: &str = "/spec/resources/requests/storage";
 const ATTRIBUTES: &str = "/spec/volumeAttributesClassName";
 
-/// Rules of a claim on create, and on update when there is an old one.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    validate_spec(&mut errors, &SPEC, &typed(new.get("spec")));
+    if let Some(spec) = decode_new(&mut errors, new, old, "/spec") {
+        validate_spec(&mut errors, &SPEC, &spec);
+    }
     if let Some(old) = old {
-        update(&mut errors, new, old);
+        validate_update(&mut errors, new, old);
     }
     errors.0
 }
 
-/// Rules of a spec, of a claim or of a template for some.
-pub fn validate_spec(errors: &mut Errors, at: &Path<'_>, spec: &PersistentVolumeClaimSpec) {
+/// Validates the spec of a claim or claim template.
+pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolumeClaimSpec) {
     let modes = spec.access_modes.given();
-    let modes_at = at.child("accessModes");
+    let modes_path = path.child("accessModes");
     if modes.is_empty() {
-        errors.required(modes_at, "at least 1 access mode is required");
+        errors.required(modes_path, "at least 1 access mode is required");
     }
-    typed::validate(errors, &at.child("selector"), spec.selector.as_ref());
-    access_modes(errors, modes_at, modes);
+    typed::validate(errors, &path.child("selector"), spec.selector.as_ref());
+    validate_access_modes(errors, modes_path, modes);
     let requests = spec.resources.as_ref().and_then(|r| r.requests.as_ref());
-    let resources_at = at.child("resources");
-    let storage_at = resources_at.key("storage");
+    let resources_path = path.child("resources");
+    let storage_path = resources_path.key("storage");
     match requests.and_then(|requests| requests.get("storage")) {
-        None => errors.required(storage_at, ""),
+        None => errors.required(storage_path, ""),
         Some(storage) => {
-            resources::amount(errors, storage_at, "storage", storage);
+            resources::amount(errors, storage_path, "storage", storage);
             if parse(storage).is_some_and(|storage| storage.sign() < 1) {
-                errors.invalid(storage_at, storage.0.as_str(), "must be greater than zero");
+                errors.invalid(
+                    storage_path,
+                    storage.0.as_str(),
+                    "must be greater than zero",
+                );
             }
         }
     }
     let class = spec.storage_class_name.given();
     if !class.is_empty() {
         let messages = names::dns1123_subdomain(class);
-        errors.invalid_each(at.child("storageClassName"), class, messages);
+        errors.invalid_each(path.child("storageClassName"), class, messages);
     }
     let mode = spec.volume_mode.as_deref();
-    errors.one_of_if(at.child("volumeMode"), mode, VOLUME_MODES);
-    sources(errors, at, spec);
+    errors.one_of_if(path.child("volumeMode"), mode, VOLUME_MODES);
+    validate_sources(errors, path, spec);
     let class = spec.volume_attributes_class_name.given();
     if !class.is_empty() {
         let messages = names::dns1123_subdomain(class);
-        errors.invalid_each(at.child("volumeAttributesClassName"), class, messages);
+        errors.invalid_each(path.child("volumeAttributesClassName"), class, messages);
     }
 }
 
-/// Modes of a claim or volume: known ones, and the exclusive one alone.
-pub fn access_modes(errors: &mut Errors, at: Path<'_>, modes: &[String]) {
+/// Access modes must be supported, and `ReadWriteOncePod` excludes all others.
+pub fn validate_access_modes(errors: &mut Errors, path: Path<'_>, modes: &[String]) {
     for mode in modes {
-        errors.one_of_if(at, Some(mode), ACCESS_MODES);
+        errors.one_of_if(path, Some(mode), ACCESS_MODES);
     }
-    let n_exclusive = modes
+    let exclusive_count = modes
         .iter()
         .filter(|mode| *mode == "ReadWriteOncePod")
         .count();
-    if n_exclusive > 0 && n_exclusive < modes.len() {
+    if exclusive_count > 0 && exclusive_count < modes.len() {
         let detail = "may not use ReadWriteOncePod with other access modes";
-        errors.forbidden(at, detail);
+        errors.forbidden(path, detail);
     }
 }
 
-fn sources(errors: &mut Errors, at: &Path<'_>, spec: &PersistentVolumeClaimSpec) {
-    let source_at = at.child("dataSource");
-    if let Some(given) = &spec.data_source {
-        let group = given.api_group.given();
-        source(errors, &source_at, group, &given.kind, &given.name);
+fn validate_sources(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolumeClaimSpec) {
+    let source_path = path.child("dataSource");
+    if let Some(specified) = &spec.data_source {
+        let group = specified.api_group.given();
+        validate_source(
+            errors,
+            &source_path,
+            group,
+            &specified.kind,
+            &specified.name,
+        );
     }
     let Some(reference) = &spec.data_source_ref else {
         return;
     };
-    let ref_at = at.child("dataSourceRef");
+    let ref_path = path.child("dataSourceRef");
     let group = reference.api_group.given();
-    source(errors, &ref_at, group, &reference.kind, &reference.name);
+    validate_source(errors, &ref_path, group, &reference.kind, &reference.name);
     let namespace = reference.namespace.given();
     if !namespace.is_empty() {
         let messages = names::dns1123_label(namespace);
-        errors.invalid_each(ref_at.child("namespace"), namespace, messages);
+        errors.invalid_each(ref_path.child("namespace"), namespace, messages);
     }
-    let Some(given) = &spec.data_source else {
+    let Some(specified) = &spec.data_source else {
         return;
     };
-    let is_same = given.kind == reference.kind
-        && given.name == reference.name
-        && given.api_group.given() == group;
+    let is_same = specified.kind == reference.kind
+        && specified.name == reference.name
+        && specified.api_group.given() == group;
     if !namespace.is_empty() {
         let detail = "may not be specified when dataSourceRef.namespace is specified";
-        errors.invalid(*at, source_at.to_string(), detail);
+        errors.invalid(*path, source_path.to_string(), detail);
     } else if !is_same {
-        errors.invalid(*at, source_at.to_string(), "must match dataSourceRef");
+        errors.invalid(*path, source_path.to_string(), "must match dataSourceRef");
     }
 }
 
-fn source(errors: &mut Errors, at: &Path<'_>, group: &str, kind: &str, name: &str) {
+fn validate_source(errors: &mut Errors, path: &Path<'_>, group: &str, kind: &str, name: &str) {
     if name.is_empty() {
-        errors.required(at.child("name"), "");
+        errors.required(path.child("name"), "");
     }
     if kind.is_empty() {
-        errors.required(at.child("kind"), "");
+        errors.required(path.child("kind"), "");
     }
     if group.is_empty() && kind != "PersistentVolumeClaim" {
         let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-        errors.invalid(*at, kind, detail);
+        errors.invalid(*path, kind, detail);
     }
     if !group.is_empty() {
         let messages = names::dns1123_subdomain(group);
-        errors.invalid_each(at.child("apiGroup"), group, messages);
+        errors.invalid_each(path.child("apiGroup"), group, messages);
     }
 }
 
@@ -140,36 +149,36 @@ fn amount(object: &Value, pointer: &str) -> Option<Quantity> {
     text(object, pointer).parse().ok()
 }
 
-/// A claim's spec stays, but for the volume that it gets once, the size that it grows to, and its attributes.
-fn update(errors: &mut Errors, new: &Value, old: &Value) {
+/// The spec is immutable, except that `volumeName` may be set once and a bound claim's size and attributes class may change.
+fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let mut spec = new.get("spec").cloned().unwrap_or_default();
-    let mut was = old.get("spec").cloned().unwrap_or_default();
+    let mut previous = old.get("spec").cloned().unwrap_or_default();
     if class_may_change(errors, new, old) {
-        copy(&mut was, &spec, "storageClassName");
+        copy_field(&mut previous, &spec, "storageClassName");
     }
-    if text(&was, "/volumeName").is_empty() {
-        copy(&mut was, &spec, "volumeName");
+    if text(&previous, "/volumeName").is_empty() {
+        copy_field(&mut previous, &spec, "volumeName");
     }
     let is_bound = text(new, "/status/phase") == "Bound";
     if is_bound {
-        copy(&mut was, &spec, "volumeAttributesClassName");
+        copy_field(&mut previous, &spec, "volumeAttributesClassName");
     }
     let requests = spec.pointer_mut("/resources/requests");
     if is_bound && let Some(requests) = requests.filter(|requests| requests.is_object()) {
         requests["storage"] = old.pointer(STORAGE).cloned().unwrap_or_default();
     }
-    if !same(&spec, &was) {
+    if !same(&spec, &previous) {
         let detail = format!(
             "spec is immutable after creation except resources.requests and \
              volumeAttributesClassName for bound claims\n{}",
-            difference(&was, &spec)
+            difference(&previous, &spec)
         );
         errors.forbidden(SPEC, detail);
     }
     if let (Some(size), Some(old_size)) = (amount(new, STORAGE), amount(old, STORAGE))
         && size < old_size
     {
-        // A growth that failed may be called back, down to what the volume has: volumes do not shrink.
+        // A failed expansion may be rolled back, but not below the volume's capacity: volumes do not shrink.
         let status = amount(old, "/status/capacity/storage");
         if status.is_none_or(|status| size <= status) {
             let detail = "field can not be less than status.capacity";
@@ -177,17 +186,17 @@ fn update(errors: &mut Errors, new: &Value, old: &Value) {
         }
     }
     let part = |object: &Value, pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
-    unchanged(
+    validate_immutable(
         errors,
         SPEC.child("volumeMode"),
         &part(new, "/spec/volumeMode"),
         &part(old, "/spec/volumeMode"),
     );
-    // Once a volume has attributes, they can be replaced but not removed.
+    // Once an attributes class is applied, it can be replaced but not removed.
     let has_attributes = !part(old, "/status/currentVolumeAttributesClassName").is_null();
-    let wanted = part(new, ATTRIBUTES);
-    if has_attributes && wanted != part(old, ATTRIBUTES) {
-        let to = match wanted.as_str() {
+    let new_class = part(new, ATTRIBUTES);
+    if has_attributes && new_class != part(old, ATTRIBUTES) {
+        let to = match new_class.as_str() {
             None => "nil",
             Some("") => "empty string",
             Some(_) => return,
@@ -199,25 +208,30 @@ fn update(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// The class may move from the old annotation to its field, and be set once where there was none. Otherwise the
-/// annotation stays.
+/// `storageClassName` may be set once if there was no class, or to the value of the deprecated annotation. Except for that
+/// migration, the annotation is immutable.
 fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     let annotation = |object: &Value| {
         let class = Meta::of(object).annotation(CLASS_ANNOTATION);
         class.map(str::to_owned)
     };
-    let (class, was) = (annotation(new), annotation(old));
+    let (class, previous) = (annotation(new), annotation(old));
     let field = text(new, "/spec/storageClassName");
     let had_field = !text(old, "/spec/storageClassName").is_empty();
-    let is_kept = class.is_none() || class == was;
-    if was.as_deref().is_some_and(|was| was == field) && !had_field && is_kept {
+    let is_kept = class.is_none() || class == previous;
+    if previous
+        .as_deref()
+        .is_some_and(|previous| previous == field)
+        && !had_field
+        && is_kept
+    {
         return true;
     }
-    let is_first = was.is_none() && old["spec"]["storageClassName"].is_null();
-    if class != was {
-        let at = Path::root("metadata.annotations");
+    let is_first = previous.is_none() && old["spec"]["storageClassName"].is_null();
+    if class != previous {
+        let path = Path::root("metadata.annotations");
         errors.invalid(
-            at.key(CLASS_ANNOTATION),
+            path.key(CLASS_ANNOTATION),
             class.unwrap_or_default(),
             "field is immutable",
         );
@@ -225,11 +239,10 @@ fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     is_first
 }
 
-fn copy(to: &mut Value, from: &Value, field: &str) {
+fn copy_field(to: &mut Value, from: &Value, field: &str) {
     into_object(to).insert(field.to_owned(), from[field].clone());
 }
 
-/// Rules of a status update.
 pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     if list(new, "/spec/accessModes").is_empty() {
@@ -237,7 +250,7 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     }
     let status = Path::root("status");
     for field in ["capacity", "allocatedResources"] {
-        let at = status.child(field);
+        let path = status.child(field);
         let amounts = new.pointer(&format!("/status/{field}"));
         for (name, amount) in amounts.and_then(Value::as_object).into_iter().flatten() {
             let value = amount
@@ -245,7 +258,7 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
                 .and_then(|text| text.parse::<Quantity>().ok());
             if value.is_some_and(|value| value.sign() < 0) {
                 let detail = "must be a valid resource quantity";
-                errors.invalid(at.key(name), amount.clone(), detail);
+                errors.invalid(path.key(name), amount.clone(), detail);
             }
         }
     }
@@ -258,6 +271,7 @@ mod tests {
 
     use super::super::KIND;
     use super::*;
+    use crate::testing::texts;
 
     fn claim() -> Value {
         let mut claim = json!({
@@ -272,13 +286,13 @@ mod tests {
         claim
     }
 
-    fn texts(new: &Value, old: Option<&Value>) -> Vec<String> {
-        validate(new, old).iter().map(ToString::to_string).collect()
+    fn errors_for(new: &Value, old: Option<&Value>) -> Vec<String> {
+        texts(&validate(new, old))
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
-        assert_eq!(texts(&claim(), None), [""; 0]);
+    fn validation_errors_match_upstream() {
+        assert_eq!(errors_for(&claim(), None), [""; 0]);
         for (pointer, value, expected) in [
             (
                 "/accessModes",
@@ -322,24 +336,24 @@ mod tests {
             let mut object = claim();
             let (parent, field) = pointer.rsplit_once('/').unwrap();
             object.pointer_mut(&format!("/spec{parent}")).unwrap()[field] = value;
-            assert_eq!(texts(&object, None)[0], expected);
+            assert_eq!(errors_for(&object, None)[0], expected);
         }
     }
 
     #[test]
-    fn claims_are_bound_once_and_only_grow() {
+    fn volume_name_is_set_once_and_size_only_grows() {
         let old = claim();
         let mut new = claim();
         new["spec"]["volumeName"] = json!("pv1");
-        assert_eq!(texts(&new, Some(&old)), [""; 0]);
+        assert_eq!(errors_for(&new, Some(&old)), [""; 0]);
         let mut bound = new.clone();
         bound["status"] = json!({"phase": "Bound", "capacity": {"storage": "2Gi"}});
         let mut new = bound.clone();
         new["spec"]["resources"]["requests"]["storage"] = json!("3Gi");
-        assert_eq!(texts(&new, Some(&bound)), [""; 0]);
+        assert_eq!(errors_for(&new, Some(&bound)), [""; 0]);
         new["spec"]["resources"]["requests"]["storage"] = json!("1Gi");
         assert_eq!(
-            texts(&new, Some(&bound)),
+            errors_for(&new, Some(&bound)),
             [
                 "spec.resources.requests.storage: Forbidden: field can not be less than \
                  status.capacity"
@@ -348,7 +362,7 @@ mod tests {
         let mut new = bound.clone();
         new["spec"]["volumeName"] = json!("pv2");
         assert_eq!(
-            texts(&new, Some(&bound)),
+            errors_for(&new, Some(&bound)),
             [
                 "spec: Forbidden: spec is immutable after creation except resources.requests and \
                  volumeAttributesClassName for bound claims\n  - volumeName: \"pv1\"\n  + \
@@ -357,6 +371,6 @@ mod tests {
         );
         let mut new = old.clone();
         new["spec"]["resources"]["requests"]["storage"] = json!("3Gi");
-        assert!(texts(&new, Some(&old))[0].starts_with("spec: Forbidden: spec is immutable"));
+        assert!(errors_for(&new, Some(&old))[0].starts_with("spec: Forbidden: spec is immutable"));
     }
 }

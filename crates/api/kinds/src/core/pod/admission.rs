@@ -1,8 +1,8 @@
-//! Admission of new pods as by two plugins that upstream enables by default: DefaultTolerationSeconds and Priority.
+//! The admission plugins DefaultTolerationSeconds and Priority, which upstream enables by default.
 //!
-//! The first is part of preparing a create, and of admitting an update. The priority comes from an object, the pod's
-//! class, and so has a step of its own; pods that controllers make pass it as well. ServiceAccount, which may have to
-//! wait for the account, is a plugin of the API server.
+//! Default tolerations are added when a create is prepared and when an update is admitted. Priority is a separate step because it
+//! looks up the PriorityClass; it also applies to pods that controllers create. The ServiceAccount plugin may have to wait for the
+//! account, so it lives in the API server.
 
 use kontiki_apimachinery::json::{Fields, ensure, find, int, into_object, or_pointer, text, unset};
 use kontiki_scheme::admission::{Admission, Denied};
@@ -12,21 +12,19 @@ use crate::cluster::priority_class;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// How long a pod stays bound to a node that went away.
+/// How long a pod stays bound to a node that is not ready or unreachable.
 const TOLERATION_SECONDS: i64 = 300;
 /// The preemption policy of pods without a class.
-const PREEMPT: &str = "PreemptLowerPriority";
+const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
-/// Fills in what admission would.
-pub fn admit(spec: &mut Fields) {
+pub fn add_default_tolerations(spec: &mut Fields) {
     for key in [NOT_READY, UNREACHABLE] {
-        toleration(spec, key);
+        add_default_toleration(spec, key);
     }
 }
 
-/// Gives a new pod the priority of its class. An update that leaves the priority out keeps it, and one that names other
-/// tolerations keeps the default ones.
-pub fn priority(
+/// Sets a new pod's priority from its class. An update that omits the priority or the default tolerations keeps them.
+pub fn admit_priority(
     pod: &mut Value,
     old: Option<&Value>,
     admission: &Admission<'_>,
@@ -36,28 +34,27 @@ pub fn priority(
     }
     let spec = ensure(into_object(pod), "spec");
     if let Some(old) = old {
-        admit(spec);
+        add_default_tolerations(spec);
         for field in ["priority", "preemptionPolicy"] {
-            let before = old["spec"].get(field).filter(|value| !value.is_null());
-            if let Some(before) = before {
-                or_pointer(spec, field, before.clone());
+            let old_value = old["spec"].get(field).filter(|value| !value.is_null());
+            if let Some(old_value) = old_value {
+                or_pointer(spec, field, old_value.clone());
             }
         }
         return Ok(());
     }
-    let class =
-        match spec.get("priorityClassName").and_then(Value::as_str) {
-            None | Some("") => priority_class::default_class(admission.objects),
-            Some(name) => {
-                let found = priority_class::class(admission.objects, name);
-                Some(found.ok_or_else(|| {
-                    Denied(format!("no PriorityClass with name {name} was found"))
-                })?)
-            }
-        };
+    let class = match spec.get("priorityClassName").and_then(Value::as_str) {
+        None | Some("") => priority_class::default_class(admission.objects),
+        Some(name) => {
+            let item = priority_class::get_class(admission.objects, name);
+            Some(
+                item.ok_or_else(|| Denied(format!("no PriorityClass with name {name} was found")))?,
+            )
+        }
+    };
     let Some(class) = class else {
         set_priority(spec, 0)?;
-        return set_preemption(spec, PREEMPT);
+        return set_preemption(spec, DEFAULT_PREEMPTION_POLICY);
     };
     if let Some(name) = find(&class, "/metadata/name") {
         spec.insert("priorityClassName".to_owned(), name.clone());
@@ -71,8 +68,8 @@ pub fn priority(
 
 fn set_priority(spec: &mut Fields, value: i64) -> Result<(), Denied> {
     match spec.get("priority").and_then(Value::as_i64) {
-        Some(given) if given != value => Err(Denied(format!(
-            "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller \
+        Some(specified) if specified != value => Err(Denied(format!(
+            "the integer value of priority ({specified}) must not be provided in pod spec; priority admission controller \
              computed {value} from the given PriorityClass name"
         ))),
         _ => {
@@ -84,8 +81,8 @@ fn set_priority(spec: &mut Fields, value: i64) -> Result<(), Denied> {
 
 fn set_preemption(spec: &mut Fields, policy: &str) -> Result<(), Denied> {
     match spec.get("preemptionPolicy").and_then(Value::as_str) {
-        Some(given) if given != policy => Err(Denied(format!(
-            "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission \
+        Some(specified) if specified != policy => Err(Denied(format!(
+            "the string value of PreemptionPolicy ({specified}) must not be provided in pod spec; priority admission \
              controller computed {policy} from the given PriorityClass name"
         ))),
         _ => {
@@ -95,7 +92,7 @@ fn set_preemption(spec: &mut Fields, policy: &str) -> Result<(), Denied> {
     }
 }
 
-fn toleration(spec: &mut Fields, taint: &str) {
+fn add_default_toleration(spec: &mut Fields, taint: &str) {
     let tolerations = spec.entry("tolerations").or_insert_with(|| json!([]));
     if tolerations.is_null() {
         *tolerations = json!([]);
@@ -123,32 +120,32 @@ fn toleration(spec: &mut Fields, taint: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Given;
+    use crate::testing::FakeObjects;
 
     #[test]
-    fn a_users_toleration_replaces_the_default_one() {
+    fn existing_toleration_suppresses_the_default() {
         let mut spec = json!({"tolerations": [{"key": NOT_READY, "operator": "Exists"}]});
-        admit(into_object(&mut spec));
+        add_default_tolerations(into_object(&mut spec));
         let list = spec["tolerations"].as_array().unwrap();
         assert_eq!(list.len(), 2);
         assert_eq!(list[1]["key"], UNREACHABLE);
         assert_eq!(list[1]["tolerationSeconds"], 300);
         let mut spec = json!({"tolerations": [{"operator": "Exists"}]});
-        admit(into_object(&mut spec));
+        add_default_tolerations(into_object(&mut spec));
         assert_eq!(spec["tolerations"].as_array().unwrap().len(), 1);
     }
 
-    fn classes() -> Given {
+    fn classes() -> FakeObjects {
         let class = |name: &str, value: i64, policy: &str, default: bool| {
             json!({"metadata": {"name": name}, "value": value, "preemptionPolicy": policy,
                 "globalDefault": default})
         };
-        Given::new(vec![(
-            priority_class::RESOURCE,
+        FakeObjects::new(vec![(
+            kontiki_base::resources::PRIORITY_CLASSES,
             vec![
                 class("high", 1000, "Never", false),
-                class("usual", 5, PREEMPT, true),
-                class("also-usual", 9, PREEMPT, true),
+                class("usual", 5, DEFAULT_PREEMPTION_POLICY, true),
+                class("also-usual", 9, DEFAULT_PREEMPTION_POLICY, true),
             ],
         )])
     }
@@ -156,37 +153,41 @@ mod tests {
     #[test]
     fn pods_get_the_priority_of_their_class() {
         for (spec, expected) in [
-            (json!({}), json!(["usual", 5, PREEMPT])),
+            (json!({}), json!(["usual", 5, DEFAULT_PREEMPTION_POLICY])),
             (
                 json!({"priorityClassName": "high"}),
                 json!(["high", 1000, "Never"]),
             ),
             (
                 json!({"priorityClassName": "system-node-critical", "priority": 2_000_001_000}),
-                json!(["system-node-critical", 2_000_001_000, PREEMPT]),
+                json!([
+                    "system-node-critical",
+                    2_000_001_000,
+                    DEFAULT_PREEMPTION_POLICY
+                ]),
             ),
         ] {
             let mut pod = json!({"spec": spec});
-            priority(&mut pod, None, &classes().admission()).unwrap();
+            admit_priority(&mut pod, None, &classes().admission()).unwrap();
             let spec = &pod["spec"];
-            let got = json!([
+            let actual = json!([
                 spec["priorityClassName"],
                 spec["priority"],
                 spec["preemptionPolicy"]
             ]);
-            assert_eq!(got, expected);
+            assert_eq!(actual, expected);
         }
         let mut pod = json!({"spec": {}});
-        priority(&mut pod, None, &Given::new(Vec::new()).admission()).unwrap();
+        admit_priority(&mut pod, None, &FakeObjects::new(Vec::new()).admission()).unwrap();
         assert_eq!(
             pod["spec"],
-            json!({"priority": 0, "preemptionPolicy": PREEMPT})
+            json!({"priority": 0, "preemptionPolicy": DEFAULT_PREEMPTION_POLICY})
         );
     }
 
     #[test]
-    fn unknown_classes_and_own_values_are_refused() {
-        for (spec, why) in [
+    fn unknown_class_and_conflicting_values_are_denied() {
+        for (spec, message) in [
             (
                 json!({"priorityClassName": "x"}),
                 "no PriorityClass with name x was found",
@@ -203,8 +204,8 @@ mod tests {
             ),
         ] {
             let mut pod = json!({"spec": spec});
-            let denied = priority(&mut pod, None, &classes().admission());
-            assert_eq!(denied, Err(Denied(why.to_owned())));
+            let denied = admit_priority(&mut pod, None, &classes().admission());
+            assert_eq!(denied, Err(Denied(message.to_owned())));
         }
     }
 
@@ -212,7 +213,7 @@ mod tests {
     fn updates_keep_the_priority_and_the_default_tolerations() {
         let old = json!({"spec": {"priority": 7, "preemptionPolicy": "Never"}});
         let mut new = json!({"spec": {"tolerations": [{"key": "a", "operator": "Exists"}]}});
-        priority(&mut new, Some(&old), &classes().admission()).unwrap();
+        admit_priority(&mut new, Some(&old), &classes().admission()).unwrap();
         for field in ["priority", "preemptionPolicy"] {
             assert_eq!(new["spec"][field], old["spec"][field]);
         }

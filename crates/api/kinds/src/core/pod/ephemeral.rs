@@ -1,56 +1,54 @@
-//! The subresource `ephemeralcontainers` of a pod: containers for debugging, which can be added but never changed or removed.
+//! The `ephemeralcontainers` subresource of a pod: debug containers, which can be added but never changed or removed.
 
 use std::collections::BTreeMap;
 
 use kontiki_apimachinery::field_error::{FieldError, go_quote};
-use kontiki_apimachinery::field_path::{Errors, Path};
+use kontiki_apimachinery::field_path::Errors;
 use kontiki_apimachinery::json::{difference, ensure, into_object, list, same, text};
 use kontiki_apimachinery::meta::Meta;
 use serde_json::Value;
 
-use super::update::metadata_and_spec;
-use crate::pod_spec::annotations::MIRROR;
+use super::update::validate_metadata_and_spec;
+use crate::pod_spec::annotations::MIRROR_ANNOTATION;
+use crate::validation::{OBJECT, SPEC};
 
-/// Upstream's path of a pod as a whole.
-pub(super) const POD: Path<'static> = Path::root("[]");
-const LIST: &str = "ephemeralContainers";
+const FIELD: &str = "ephemeralContainers";
 
-/// Takes the ephemeral containers over.
-pub(super) fn take(kept: &mut Value, sent: &mut Value) {
-    let containers = sent["spec"][LIST].take();
-    let spec = ensure(into_object(kept), "spec");
+/// Moves the ephemeral containers from the request into the stored pod.
+pub(super) fn apply(stored: &mut Value, requested: &mut Value) {
+    let containers = requested["spec"][FIELD].take();
+    let spec = ensure(into_object(stored), "spec");
     match containers {
-        Value::Null => spec.remove(LIST),
-        containers => spec.insert(LIST.to_owned(), containers),
+        Value::Null => spec.remove(FIELD),
+        containers => spec.insert(FIELD.to_owned(), containers),
     };
 }
 
-/// Rules of the pod with them.
 pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    if Meta::of(old).annotation(MIRROR).is_some() {
-        errors.forbidden(POD, "static pods do not support ephemeral containers");
+    if Meta::of(old).annotation(MIRROR_ANNOTATION).is_some() {
+        errors.forbidden(OBJECT, "static pods do not support ephemeral containers");
         return errors.0;
     }
-    metadata_and_spec(&mut errors, new);
-    const SPEC: Path<'static> = Path::root("spec");
-    let at = SPEC.child(LIST);
-    let containers: BTreeMap<&str, &Value> = (list(new, "/spec/ephemeralContainers").iter())
+    validate_metadata_and_spec(&mut errors, new, Some(old));
+    let path = SPEC.child(FIELD);
+    let containers: BTreeMap<&str, &Value> = list(new, "/spec/ephemeralContainers")
+        .iter()
         .map(|container| (text(container, "/name"), container))
         .collect();
-    for before in list(old, "/spec/ephemeralContainers") {
-        let name = text(before, "/name");
+    for old_container in list(old, "/spec/ephemeralContainers") {
+        let name = text(old_container, "/name");
         let quoted = go_quote(name);
         match containers.get(name) {
             None => {
                 let detail = format!("existing ephemeral containers {quoted} may not be removed\n");
-                errors.forbidden(at, detail);
+                errors.forbidden(path, detail);
             }
-            Some(now) if !same(now, before) => {
-                let differs = difference(before, now);
+            Some(new_container) if !same(new_container, old_container) => {
+                let diff = difference(old_container, new_container);
                 let detail =
-                    format!("existing ephemeral containers {quoted} may not be changed\n{differs}");
-                errors.forbidden(at, detail);
+                    format!("existing ephemeral containers {quoted} may not be changed\n{diff}");
+                errors.forbidden(path, detail);
             }
             Some(_) => {}
         }
@@ -65,8 +63,9 @@ mod tests {
 
     use super::*;
     use crate::core::pod::KIND;
+    use crate::testing::texts;
 
-    const PART: Subresource = Subresource::EphemeralContainers;
+    const SUBRESOURCE: Subresource = Subresource::EphemeralContainers;
 
     fn pod(containers: Value) -> Value {
         let mut pod = json!({"metadata": {"name": "a", "namespace": "n", "uid": "u", "generation": 1,
@@ -77,21 +76,20 @@ mod tests {
     }
 
     fn messages(new: &Value, old: &Value) -> Vec<String> {
-        let errors = KIND.validate_part(PART, new, old);
-        errors.iter().map(ToString::to_string).collect()
+        texts(&KIND.validate_part(SUBRESOURCE, new, old))
     }
 
     #[test]
-    fn nothing_else_is_taken_over_and_the_generation_counts() {
+    fn update_only_takes_ephemeral_containers_and_bumps_generation() {
         let old = pod(json!([]));
         let mut new = pod(json!([{"name": "d", "image": "y"}]));
         new["spec"]["containers"][0]["image"] = json!("z");
         new["metadata"]["labels"] = json!({"a": "b"});
-        KIND.prepare_part(PART, &mut new, &old);
+        KIND.prepare_part(SUBRESOURCE, &mut new, &old);
         assert_eq!(new["spec"]["containers"], old["spec"]["containers"]);
         assert_eq!(new["metadata"]["labels"], Value::Null);
         assert_eq!(new["metadata"]["generation"], 2);
-        assert_eq!(new["spec"][LIST][0]["terminationMessagePolicy"], "File");
+        assert_eq!(new["spec"][FIELD][0]["terminationMessagePolicy"], "File");
         assert!(
             messages(&new, &old).is_empty(),
             "{:?}",
@@ -100,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_stays_as_it_is() {
+    fn existing_ephemeral_containers_are_immutable() {
         let one = json!({"name": "d", "image": "y"});
         let other = json!({"name": "d", "image": "other"});
         let old = pod(json!([one]));
@@ -122,14 +120,14 @@ mod tests {
                 "spec.ephemeralContainers[1].targetContainerName: Not found: \"nobody\"",
             ),
         ] {
-            let told = messages(&pod(containers.clone()), &old);
+            let errors = messages(&pod(containers.clone()), &old);
             assert!(
-                told.len() == 1 && told[0].starts_with(expected),
-                "{containers}: {told:?}"
+                errors.len() == 1 && errors[0].starts_with(expected),
+                "{containers}: {errors:?}"
             );
         }
         let mut mirror = pod(json!([]));
-        mirror["metadata"]["annotations"] = json!({MIRROR: "x"});
+        mirror["metadata"]["annotations"] = json!({MIRROR_ANNOTATION: "x"});
         assert_eq!(
             messages(&mirror, &mirror),
             ["[]: Forbidden: static pods do not support ephemeral containers"]

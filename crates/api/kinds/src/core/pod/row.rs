@@ -2,52 +2,60 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Container, ContainerState, ContainerStatus, Pod, PodStatus};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerState, ContainerStatus, Pod, PodCondition, PodReadinessGate, PodStatus,
+};
 use kontiki_apimachinery::field_path::Given;
-use kontiki_apimachinery::json::{text, typed};
+use kontiki_apimachinery::json::text;
+use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
 use kontiki_apimachinery::time;
 use kontiki_scheme::table;
 use serde_json::Value;
 
-/// What the statuses of a pod's containers come to.
+use crate::decode;
+use crate::validation::invalid_row;
+
+/// The aggregated container statuses of a pod.
 #[derive(Default)]
 struct Summary {
     reason: String,
-    n_ready: usize,
-    n_restarts: i32,
+    ready_count: usize,
+    restart_count: i32,
     last_restart_unix_ms: Option<u64>,
 }
 
-/// One cell for each column.
 pub fn cells(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let pod: Pod = typed(Some(object));
+    let Ok(pod) = decode::<Pod>(Some(object)) else {
+        return invalid_row(&super::KIND, object, now_unix_ms);
+    };
+    let is_terminal = pod.phase().is_terminal();
     let spec = pod.spec.unwrap_or_default();
     let status = pod.status.unwrap_or_default();
     let init = spec.init_containers.given();
-    let n_containers = spec.containers.len() + init.iter().filter(|c| is_sidecar(c)).count();
+    let container_count = spec.containers.len() + init.iter().filter(|c| is_sidecar(c)).count();
     let mut summary = summarize(&status, init);
     if pod.metadata.deletion_timestamp.is_some() {
         if status.reason.given() == "NodeLost" {
             summary.reason = "Unknown".to_owned();
-        } else if !matches!(status.phase.given(), "Failed" | "Succeeded") {
+        } else if !is_terminal {
             summary.reason = "Terminating".to_owned();
         }
     }
     let restarts = match summary.last_restart_unix_ms {
-        Some(then) if summary.n_restarts != 0 => {
+        Some(then) if summary.restart_count != 0 => {
             format!(
                 "{} ({} ago)",
-                summary.n_restarts,
+                summary.restart_count,
                 time::human_since(then, now_unix_ms)
             )
         }
-        _ => summary.n_restarts.to_string(),
+        _ => summary.restart_count.to_string(),
     };
     let or_none = |word: &str| Value::from(if word.is_empty() { "<none>" } else { word });
     vec![
         table::name(object),
-        format!("{}/{n_containers}", summary.n_ready).into(),
+        format!("{}/{container_count}", summary.ready_count).into(),
         summary.reason.into(),
         restarts.into(),
         table::age(object, now_unix_ms),
@@ -58,25 +66,24 @@ pub fn cells(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     ]
 }
 
-fn readiness_gates(
-    status: &PodStatus,
-    gates: &[k8s_openapi::api::core::v1::PodReadinessGate],
-) -> Value {
+fn readiness_gates(status: &PodStatus, gates: &[PodReadinessGate]) -> Value {
     if gates.is_empty() {
         return "<none>".into();
     }
-    let n_open = gates
+    let satisfied = gates
         .iter()
         .filter(|gate| is_true(status, &gate.condition_type))
         .count();
-    format!("{n_open}/{}", gates.len()).into()
+    format!("{satisfied}/{}", gates.len()).into()
 }
 
 fn is_true(status: &PodStatus, condition: &str) -> bool {
-    let mut conditions = status.conditions.given().iter();
-    conditions
-        .find(|known| known.type_ == condition)
-        .is_some_and(|known| known.status == "True")
+    status
+        .conditions
+        .given()
+        .iter()
+        .find(|candidate| candidate.type_ == condition)
+        .is_some_and(|candidate| candidate.status == "True")
 }
 
 fn summarize(status: &PodStatus, init: &[Container]) -> Summary {
@@ -88,35 +95,31 @@ fn summarize(status: &PodStatus, init: &[Container]) -> Summary {
         reason: reason.to_owned(),
         ..Summary::default()
     };
-    let gated = |condition: &&k8s_openapi::api::core::v1::PodCondition| {
+    let gated = |condition: &PodCondition| {
         condition.type_ == "PodScheduled" && condition.reason.given() == "SchedulingGated"
     };
-    if status
-        .conditions
-        .given()
-        .iter()
-        .any(|condition| gated(&condition))
-    {
+    if status.conditions.given().iter().any(gated) {
         summary.reason = "SchedulingGated".to_owned();
     }
     let mut sidecars = Summary::default();
-    let initializing = initialization(status, init, &mut summary, &mut sidecars);
+    let initializing = summarize_init_containers(status, init, &mut summary, &mut sidecars);
     if !initializing || is_true(status, "Initialized") {
-        summary.n_restarts = sidecars.n_restarts;
+        summary.restart_count = sidecars.restart_count;
         summary.last_restart_unix_ms = sidecars.last_restart_unix_ms;
-        running(status, &mut summary);
+        summarize_containers(status, &mut summary);
     }
     summary
 }
 
-/// Goes through the init containers up to the first that is not done; true when there is one.
-fn initialization(
+/// Summarizes the init containers up to the first unfinished one, and returns whether there is one.
+fn summarize_init_containers(
     status: &PodStatus,
     init: &[Container],
     summary: &mut Summary,
     sidecars: &mut Summary,
 ) -> bool {
-    let sidecar_names: BTreeSet<&str> = (init.iter())
+    let sidecar_names: BTreeSet<&str> = init
+        .iter()
         .filter(|container| is_sidecar(container))
         .map(|container| container.name.as_str())
         .collect();
@@ -126,15 +129,15 @@ fn initialization(
         if sidecar {
             count_restarts(sidecars, container);
         }
-        let none = ContainerState::default();
-        let state = container.state.as_ref().unwrap_or(&none);
-        if let Some(end) = &state.terminated
-            && end.exit_code == 0
+        let empty = ContainerState::default();
+        let state = container.state.as_ref().unwrap_or(&empty);
+        if let Some(terminated) = &state.terminated
+            && terminated.exit_code == 0
         {
             continue;
         }
         if sidecar && container.started == Some(true) {
-            summary.n_ready += usize::from(container.ready);
+            summary.ready_count += usize::from(container.ready);
             continue;
         }
         let waiting = state
@@ -142,7 +145,7 @@ fn initialization(
             .as_ref()
             .map_or("", |waiting| waiting.reason.given());
         summary.reason = if state.terminated.is_some() {
-            format!("Init:{}", end_reason(state))
+            format!("Init:{}", termination_reason(state))
         } else if !matches!(waiting, "" | "PodInitializing") {
             format!("Init:{waiting}")
         } else {
@@ -153,12 +156,12 @@ fn initialization(
     false
 }
 
-fn running(status: &PodStatus, summary: &mut Summary) {
+fn summarize_containers(status: &PodStatus, summary: &mut Summary) {
     let mut has_running = false;
     for container in status.container_statuses.given().iter().rev() {
         count_restarts(summary, container);
-        let none = ContainerState::default();
-        let state = container.state.as_ref().unwrap_or(&none);
+        let empty = ContainerState::default();
+        let state = container.state.as_ref().unwrap_or(&empty);
         let waiting = state
             .waiting
             .as_ref()
@@ -166,10 +169,10 @@ fn running(status: &PodStatus, summary: &mut Summary) {
         if !waiting.is_empty() {
             summary.reason = waiting.to_owned();
         } else if state.terminated.is_some() {
-            summary.reason = end_reason(state);
+            summary.reason = termination_reason(state);
         } else if container.ready && state.running.is_some() {
             has_running = true;
-            summary.n_ready += 1;
+            summary.ready_count += 1;
         }
     }
     if summary.reason == "Completed" && has_running {
@@ -178,25 +181,28 @@ fn running(status: &PodStatus, summary: &mut Summary) {
     }
 }
 
-fn end_reason(state: &ContainerState) -> String {
-    let Some(end) = &state.terminated else {
+fn termination_reason(state: &ContainerState) -> String {
+    let Some(terminated) = &state.terminated else {
         return String::new();
     };
-    match (end.reason.given(), end.signal.unwrap_or_default()) {
-        ("", 0) => format!("ExitCode:{}", end.exit_code),
+    match (
+        terminated.reason.given(),
+        terminated.signal.unwrap_or_default(),
+    ) {
+        ("", 0) => format!("ExitCode:{}", terminated.exit_code),
         ("", signal) => format!("Signal:{signal}"),
         (reason, _) => reason.to_owned(),
     }
 }
 
 fn count_restarts(summary: &mut Summary, container: &ContainerStatus) {
-    summary.n_restarts += container.restart_count;
+    summary.restart_count += container.restart_count;
     let last = container
         .last_state
         .as_ref()
         .and_then(|state| state.terminated.as_ref());
     let then = last
-        .and_then(|end| end.finished_at.as_ref())
+        .and_then(|terminated| terminated.finished_at.as_ref())
         .map(time::unix_ms);
     summary.last_restart_unix_ms = summary.last_restart_unix_ms.max(then);
 }
@@ -207,7 +213,7 @@ mod tests {
 
     use super::*;
 
-    fn narrow(pod: Value) -> String {
+    fn summary_cells(pod: Value) -> String {
         let mut pod = pod;
         pod["metadata"]["name"] = json!("p");
         let now = time::parse("2026-01-01T00:10:00Z").unwrap();
@@ -220,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn status_is_told_as_kubectl_tells_it() {
+    fn status_column_matches_upstream() {
         let spec = json!({"containers": [{"name": "a"}, {"name": "b"}]});
         let with_init = json!({
             "containers": [{"name": "a"}],
@@ -284,7 +290,7 @@ mod tests {
                 "2/2|Running|0",
             ),
         ] {
-            assert_eq!(narrow(pod.clone()), expected, "{pod}");
+            assert_eq!(summary_cells(pod.clone()), expected, "{pod}");
         }
     }
 }

@@ -3,48 +3,59 @@
 use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_path::Given;
-use kontiki_apimachinery::json::{Fields, ensure, into_object, typed};
+use kontiki_apimachinery::json::{Fields, ensure, into_object};
 use kontiki_apimachinery::pod::totals::amounts;
+use kontiki_base::resources::RUNTIME_CLASSES;
 use kontiki_scheme::admission::{Denied, Objects};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-const RESOURCE: &str = "runtimeclasses.node.k8s.io";
+use crate::decode;
 
-/// Tolerations that are compared with each other, which takes quadratic time. A longer list keeps its redundant items.
-const MAX_COMPARED: usize = 256;
+/// The most tolerations to deduplicate, which takes quadratic time. A longer list keeps its redundant items.
+const MAX_DEDUPLICATED_TOLERATIONS: usize = 256;
 
-/// Gives a new pod what its class says.
+/// Applies the RuntimeClass of a new pod.
 pub fn admit(pod: &mut Value, objects: &dyn Objects) -> Result<(), Denied> {
     let spec = ensure(into_object(pod), "spec");
     let name = spec.get("runtimeClassName").and_then(Value::as_str);
     let class: Option<RuntimeClass> = match name {
         None => None,
         Some(name) => {
-            let found = objects.get(RESOURCE, "", name);
-            let found = found.ok_or_else(|| {
+            let item = objects.get(RUNTIME_CLASSES, "", name).ok_or_else(|| {
                 Denied(format!("pod rejected: RuntimeClass \"{name}\" not found"))
             })?;
-            Some(typed(Some(&found)))
+            Some(decode_or_deny(Some(&item), "the RuntimeClass")?)
         }
     };
-    overhead(spec, class.as_ref())?;
+    apply_overhead(spec, class.as_ref())?;
     let Some(scheduling) = class.and_then(|class| class.scheduling) else {
         return Ok(());
     };
     for (key, value) in scheduling.node_selector.into_iter().flatten() {
-        select(spec, &key, value)?;
+        merge_node_selector(spec, &key, value)?;
     }
     if let Some(tolerations) = scheduling.tolerations.filter(|list| !list.is_empty()) {
-        let own: Vec<Toleration> = typed(spec.get("tolerations"));
-        spec.insert("tolerations".into(), json!(merged(own, tolerations)));
+        let existing: Vec<Toleration> =
+            decode_or_deny(spec.get("tolerations"), "spec.tolerations")?;
+        spec.insert("tolerations".into(), json!(merged(existing, tolerations)));
     }
     Ok(())
 }
 
-fn overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(), Denied> {
-    let given = spec.get("overhead").filter(|given| !given.is_null());
+fn decode_or_deny<T: DeserializeOwned + Default>(
+    value: Option<&Value>,
+    name: &str,
+) -> Result<T, Denied> {
+    decode(value).map_err(|error| Denied(format!("pod rejected: failed to decode {name}: {error}")))
+}
+
+fn apply_overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(), Denied> {
+    let specified = spec
+        .get("overhead")
+        .filter(|specified| !specified.is_null());
     let fixed = class.and_then(|class| class.overhead.as_ref());
-    match (given, fixed) {
+    match (specified, fixed) {
         (None, None) => {}
         (None, Some(fixed)) => {
             if let Some(fixed) = &fixed.pod_fixed {
@@ -52,26 +63,26 @@ fn overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(), Denie
             }
         }
         (Some(_), None) => {
-            let why = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
-            return Err(Denied(why.to_owned()));
+            let message = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
+            return Err(Denied(message.to_owned()));
         }
-        (Some(given), Some(fixed)) => {
-            let given: std::collections::BTreeMap<String, _> = typed(Some(given));
-            if amounts(Some(&given)) != amounts(fixed.pod_fixed.as_ref()) {
-                let why =
+        (Some(specified), Some(fixed)) => {
+            let specified = decode_or_deny(Some(specified), "spec.overhead")?;
+            if amounts(Some(&specified)) != amounts(fixed.pod_fixed.as_ref()) {
+                let message =
                     "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
-                return Err(Denied(why.to_owned()));
+                return Err(Denied(message.to_owned()));
             }
         }
     }
     Ok(())
 }
 
-fn select(spec: &mut Fields, key: &str, value: String) -> Result<(), Denied> {
+fn merge_node_selector(spec: &mut Fields, key: &str, value: String) -> Result<(), Denied> {
     let selector = ensure(spec, "nodeSelector");
     match selector.get(key).and_then(Value::as_str) {
-        Some(own) if own != value => Err(Denied(format!(
-            "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {own}"
+        Some(existing) if existing != value => Err(Denied(format!(
+            "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {existing}"
         ))),
         _ => {
             selector.insert(key.to_owned(), value.into());
@@ -83,23 +94,24 @@ fn select(spec: &mut Fields, key: &str, value: String) -> Result<(), Denied> {
 /// Merges both lists, without tolerations that are covered by others.
 fn merged(first: Vec<Toleration>, second: Vec<Toleration>) -> Vec<Toleration> {
     let all: Vec<Toleration> = first.into_iter().chain(second).collect();
-    if all.len() > MAX_COMPARED {
+    if all.len() > MAX_DEDUPLICATED_TOLERATIONS {
         return all;
     }
     let mut merged: Vec<Toleration> = Vec::new();
     for (idx, toleration) in all.iter().enumerate() {
         let is_covered = merged.iter().any(|other| covers(other, toleration));
-        // Of equal ones the first stays.
-        let mut later = all[idx + 1..].iter();
-        let will_be = later.any(|other| other != toleration && covers(other, toleration));
-        if !is_covered && !will_be {
+        // Of equal tolerations, the first is kept.
+        let is_covered_later = all[idx + 1..]
+            .iter()
+            .any(|other| other != toleration && covers(other, toleration));
+        if !is_covered && !is_covered_later {
             merged.push(toleration.clone());
         }
     }
     merged
 }
 
-/// Whether `wide` tolerates all that `narrow` does.
+/// Whether `wide` tolerates every taint that `narrow` does.
 fn covers(wide: &Toleration, narrow: &Toleration) -> bool {
     if wide == narrow {
         return true;
@@ -125,20 +137,20 @@ fn covers(wide: &Toleration, narrow: &Toleration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Given;
+    use crate::testing::FakeObjects;
 
     fn admitted(class: Value, spec: Value) -> Result<Value, String> {
         let mut class = class;
         class["metadata"] = json!({"name": "gvisor"});
         class["handler"] = json!("runsc");
-        let given = Given::new(vec![(RESOURCE, vec![class])]);
+        let specified = FakeObjects::new(vec![(RUNTIME_CLASSES, vec![class])]);
         let mut pod = json!({"spec": spec});
-        admit(&mut pod, &given).map_err(|denied| denied.0)?;
+        admit(&mut pod, &specified).map_err(|denied| denied.0)?;
         Ok(pod["spec"].clone())
     }
 
     #[test]
-    fn a_pod_gets_what_its_class_says() {
+    fn pod_inherits_overhead_and_scheduling() {
         let class = json!({"overhead": {"podFixed": {"cpu": "100m"}}, "scheduling": {
             "nodeSelector": {"sandbox": "yes"},
             "tolerations": [{"key": "sandbox", "operator": "Exists"}, {"key": "a", "operator": "Exists"}]}});
@@ -157,10 +169,10 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_the_class_is_refused() {
+    fn conflicts_with_the_class_are_denied() {
         let overhead = json!({"overhead": {"podFixed": {"cpu": "100m"}}});
         let selector = json!({"scheduling": {"nodeSelector": {"a": "b"}}});
-        for (class, spec, why) in [
+        for (class, spec, message) in [
             (
                 json!({}),
                 json!({"runtimeClassName": "kata"}),
@@ -187,7 +199,7 @@ mod tests {
                 "conflict: runtimeClass.scheduling.nodeSelector[a] = b; pod.spec.nodeSelector[a] = c",
             ),
         ] {
-            assert_eq!(admitted(class, spec), Err(why.to_owned()));
+            assert_eq!(admitted(class, spec), Err(message.to_owned()));
         }
         let same = json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "0.1"}});
         assert!(admitted(overhead, same).is_ok());

@@ -13,9 +13,9 @@ use kontiki_base::limits::OBJECT_BYTES;
 use serde_json::{Value, json};
 
 use super::admission;
-use crate::pod_spec::{annotations, defaults, of_pod};
+use crate::pod_spec::{annotations, defaults, pod_resources};
 
-/// Defaults of a pod: those of its spec and a few that templates do not get.
+/// Sets the pod spec's defaults, and a few that apply to Pods but not to templates.
 pub fn default(pod: &mut Value) {
     let spec = ensure(into_object(pod), "spec");
     defaults::pod_spec(spec);
@@ -30,14 +30,14 @@ pub fn default(pod: &mut Value) {
             }
         }
     }
-    of_pod::default(spec);
+    pod_resources::default(spec);
 }
 
-/// A pod begins pending, with its quality of service fixed for life.
+/// A new pod is `Pending`, and its QoS class is computed once here.
 pub fn prepare_create(pod: &mut Value) {
-    annotations::fill_in_app_armor(pod);
+    annotations::copy_app_armor_to_fields(pod);
     let spec = ensure(into_object(pod), "spec");
-    admission::admit(spec);
+    admission::add_default_tolerations(spec);
     if spec.contains_key("topologySpreadConstraints") || spec.contains_key("affinity") {
         let labels = find(pod, "/metadata/labels").cloned().unwrap_or_default();
         merge_label_keys(ensure(into_object(pod), "spec"), &labels);
@@ -48,7 +48,7 @@ pub fn prepare_create(pod: &mut Value) {
         .get("schedulingGates")
         .and_then(Value::as_array)
         .is_some_and(|g| !g.is_empty());
-    let mut status = json!({"phase": "Pending", "qosClass": qos_class_of_tree(spec)});
+    let mut status = json!({"phase": "Pending", "qosClass": qos_class_from_json(spec)});
     if gated {
         status["conditions"] = json!([{
             "type": "PodScheduled",
@@ -61,9 +61,9 @@ pub fn prepare_create(pod: &mut Value) {
     into_object(pod).insert("status".to_owned(), status);
 }
 
-/// A status update that leaves out the quality of service keeps it, and tells the pod's address both ways.
+/// Keeps the QoS class if a status update omits it, and syncs `podIP` with `podIPs`.
 pub fn prepare_status(new: &mut Value, old: &Value) {
-    agree_on_address(new);
+    sync_pod_ips(new);
     let class = find(old, "/status/qosClass").cloned().unwrap_or_default();
     let status = ensure(into_object(new), "status");
     if unset(status, "qosClass") && !class.is_null() {
@@ -71,9 +71,9 @@ pub fn prepare_status(new: &mut Value, old: &Value) {
     }
 }
 
-/// `podIP` is the first of `podIPs`, whichever of them a node tells; where they differ, `podIP` counts, which the oldest
-/// nodes know. Endpoints and the node's network read the list.
-fn agree_on_address(pod: &mut Value) {
+/// Makes `podIP` the first of `podIPs`, whichever of them the node set. If they differ, `podIP` wins, because old nodes only know
+/// that field. Endpoints and the node's networking read the list.
+fn sync_pod_ips(pod: &mut Value) {
     let first = text(pod, "/status/podIPs/0/ip");
     let (field, value) = match text(pod, "/status/podIP") {
         ip if ip == first => return,
@@ -85,7 +85,7 @@ fn agree_on_address(pod: &mut Value) {
 
 /// Translates `matchLabelKeys` and `mismatchLabelKeys` into requirements of the selector, with the values of the pod's labels.
 fn merge_label_keys(spec: &mut Fields, labels: &Value) {
-    // Once the requirements alone exceed the limit of an object, the pod will be refused, and no more are added.
+    // Stop adding requirements once they alone exceed the object size limit: the pod will be rejected anyway.
     let budget = &mut Budget::new("the label requirements", OBJECT_BYTES, usize::MAX);
     for constraint in each(spec, "topologySpreadConstraints") {
         merge_into_selector(constraint, labels, "matchLabelKeys", "In", budget);
@@ -128,9 +128,14 @@ fn merge_into_selector(
     let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else {
         return;
     };
-    // A create that is tried again comes with what the first attempt made.
-    let present = selector.get("matchExpressions").and_then(Value::as_array);
-    let mut present: HashSet<Value> = present.into_iter().flatten().cloned().collect();
+    // A retried create already has the requirements that the first attempt added.
+    let mut present: HashSet<Value> = selector
+        .get("matchExpressions")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect();
     let mut seen = HashSet::new();
     for key in keys
         .iter()
@@ -157,16 +162,16 @@ fn merge_into_selector(
     }
 }
 
-/// Cpu and memory that a container asks for; an amount of nothing is none.
+/// CPU and memory, in that order. A zero quantity counts as unset.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-struct Asked {
+struct QosResources {
     requests: [Option<Quantity>; 2],
     limits: [Option<Quantity>; 2],
 }
 
-impl Asked {
+impl QosResources {
     /// `amount` returns the quantity of a resource in `requests` or `limits`.
-    fn of<'a>(amount: impl Fn(&str, &str) -> Option<&'a str>) -> Self {
+    fn new<'a>(amount: impl Fn(&str, &str) -> Option<&'a str>) -> Self {
         let amounts = |list: &str| {
             ["cpu", "memory"].map(|name| {
                 let amount: Quantity = amount(list, name)?.parse().ok()?;
@@ -180,10 +185,10 @@ impl Asked {
     }
 }
 
-/// The quality of service class that follows from requests and limits.
+/// Computes the QoS class from requests and limits.
 pub fn qos_class(spec: &PodSpec) -> &'static str {
-    let asked = |resources: &ResourceRequirements| {
-        Asked::of(|list, name| {
+    let qos_resources = |resources: &ResourceRequirements| {
+        QosResources::new(|list, name| {
             let amounts = match list {
                 "limits" => &resources.limits,
                 _ => &resources.requests,
@@ -191,33 +196,40 @@ pub fn qos_class(spec: &PodSpec) -> &'static str {
             Some(amounts.as_ref()?.get(name)?.0.as_str())
         })
     };
-    let whole = spec.resources.as_ref();
-    if let Some(whole) = whole.filter(|it| it.limits.is_some() || it.requests.is_some()) {
-        return qos_class_by(std::iter::once(asked(whole)));
+    let pod_level = spec.resources.as_ref();
+    if let Some(pod_level) =
+        pod_level.filter(|resources| resources.limits.is_some() || resources.requests.is_some())
+    {
+        return qos_class_from_resources(std::iter::once(qos_resources(pod_level)));
     }
-    let none = ResourceRequirements::default();
-    let containers = spec.init_containers.given().iter().chain(&spec.containers);
-    let resources = containers.map(|container| container.resources.as_ref());
-    qos_class_by(resources.map(|resources| asked(resources.unwrap_or(&none))))
+    let empty = ResourceRequirements::default();
+    let resources = spec
+        .init_containers
+        .given()
+        .iter()
+        .chain(&spec.containers)
+        .map(|container| container.resources.as_ref());
+    qos_class_from_resources(resources.map(|resources| qos_resources(resources.unwrap_or(&empty))))
 }
 
-/// The same of a spec that is no `PodSpec` yet: to make one takes longer than this.
-fn qos_class_of_tree(spec: &Fields) -> &'static str {
-    let asked =
-        |resources: &Value| Asked::of(|list, name| resources.get(list)?.get(name)?.as_str());
+/// Like [`qos_class`], on JSON: decoding the spec would take longer than the computation.
+fn qos_class_from_json(spec: &Fields) -> &'static str {
+    let qos_resources = |resources: &Value| {
+        QosResources::new(|list, name| resources.get(list)?.get(name)?.as_str())
+    };
     let is_given =
         |resources: &&Value| !resources["limits"].is_null() || !resources["requests"].is_null();
-    if let Some(whole) = spec.get("resources").filter(is_given) {
-        return qos_class_by(std::iter::once(asked(whole)));
+    if let Some(pod_level) = spec.get("resources").filter(is_given) {
+        return qos_class_from_resources(std::iter::once(qos_resources(pod_level)));
     }
     let lists = ["initContainers", "containers"].into_iter();
     let containers = lists
         .filter_map(|list| spec.get(list)?.as_array())
         .flatten();
-    qos_class_by(containers.map(|container| asked(&container["resources"])))
+    qos_class_from_resources(containers.map(|container| qos_resources(&container["resources"])))
 }
 
-fn qos_class_by(all: impl Iterator<Item = Asked>) -> &'static str {
+fn qos_class_from_resources(all: impl Iterator<Item = QosResources>) -> &'static str {
     let add = |sum: &mut [Option<Quantity>; 2], more: [Option<Quantity>; 2]| {
         for (sum, more) in sum.iter_mut().zip(more) {
             *sum = match (*sum, more) {
@@ -226,13 +238,13 @@ fn qos_class_by(all: impl Iterator<Item = Asked>) -> &'static str {
             };
         }
     };
-    let (mut sum, mut is_limited) = (Asked::default(), true);
-    for asked in all {
-        is_limited &= asked.limits.iter().all(Option::is_some);
-        add(&mut sum.requests, asked.requests);
-        add(&mut sum.limits, asked.limits);
+    let (mut sum, mut is_limited) = (QosResources::default(), true);
+    for qos_resources in all {
+        is_limited &= qos_resources.limits.iter().all(Option::is_some);
+        add(&mut sum.requests, qos_resources.requests);
+        add(&mut sum.limits, qos_resources.limits);
     }
-    if sum == Asked::default() {
+    if sum == QosResources::default() {
         "BestEffort"
     } else if is_limited && sum.requests == sum.limits {
         "Guaranteed"
@@ -243,7 +255,6 @@ fn qos_class_by(all: impl Iterator<Item = Asked>) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_apimachinery::json::typed;
 
     use super::*;
     use crate::core::pod::KIND;
@@ -271,14 +282,15 @@ mod tests {
             ),
         ] {
             let spec = json!({"containers": [{"name": "a", "resources": resources}]});
-            assert_eq!(qos_class(&typed(Some(&spec))), class, "{resources}");
+            let decoded = serde_json::from_value(spec.clone()).unwrap();
+            assert_eq!(qos_class(&decoded), class, "{resources}");
             let tree = spec.as_object().unwrap();
-            assert_eq!(qos_class_of_tree(tree), class, "{resources}");
+            assert_eq!(qos_class_from_json(tree), class, "{resources}");
         }
     }
 
     #[test]
-    fn labels_that_a_spread_goes_by_join_its_selector_once() {
+    fn match_label_keys_are_merged_into_the_selector_once() {
         let constraint = json!({
             "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": {"matchLabels": {"app": "a"}}, "matchLabelKeys": ["v"],
@@ -292,18 +304,18 @@ mod tests {
         });
         let first = created(&KIND, &pod);
         let selector = "/spec/topologySpreadConstraints/0/labelSelector/matchExpressions";
-        let own = json!([{"key": "v", "operator": "In", "values": ["1"]}]);
-        assert_eq!(first.pointer(selector), Some(&own));
+        let expected = json!([{"key": "v", "operator": "In", "values": ["1"]}]);
+        assert_eq!(first.pointer(selector), Some(&expected));
         assert_eq!(texts(&KIND.validate(&first, None)), [""; 0]);
         assert_eq!(texts(&KIND.validate(&first, Some(&first))), [""; 0]);
-        let mut again = first;
-        KIND.prepare_create(&mut again);
-        assert_eq!(again.pointer(selector), Some(&own));
+        let mut retried = first;
+        KIND.prepare_create(&mut retried);
+        assert_eq!(retried.pointer(selector), Some(&expected));
     }
 
     /// Otherwise, writing an unchanged object back would change the pod, which is mostly immutable.
     #[test]
-    fn a_create_stores_what_an_update_reads() {
+    fn stored_pod_is_already_in_canonical_form() {
         let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"],
             "resources": {"requests": {"storage": "1Gi"}}}});
         let mut pod = json!({"spec": {
@@ -330,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_pod_is_pending_and_its_host_ports_follow_the_hosts_network() {
+    fn new_pod_is_pending_and_host_network_defaults_host_ports() {
         let mut pod = json!({"spec": {
             "hostNetwork": true,
             "schedulingGates": [{"name": "wait"}],
@@ -354,9 +366,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_address_is_told_both_ways() {
+    fn pod_ip_and_pod_ips_are_synced() {
         let ips = |ip: &str| json!({"podIP": ip, "podIPs": [{"ip": ip}]});
-        for (told, kept) in [
+        for (reported, expected) in [
             (json!({"podIP": "10.0.0.1"}), ips("10.0.0.1")),
             (json!({"podIPs": [{"ip": "10.0.0.1"}]}), ips("10.0.0.1")),
             (
@@ -365,9 +377,9 @@ mod tests {
             ),
             (json!({}), json!({})),
         ] {
-            let mut pod = json!({"status": told});
+            let mut pod = json!({"status": reported});
             prepare_status(&mut pod, &json!({}));
-            assert_eq!(pod["status"], kept);
+            assert_eq!(pod["status"], expected);
         }
     }
 }

@@ -1,40 +1,40 @@
-//! Validation of a pod as a whole: on create, on update, and of a binding.
+//! Validation of pod creates, updates and bindings.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{NodeAffinity, PodSpec, Toleration};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{difference, find, list, same, text, typed};
+use kontiki_apimachinery::json::{difference, list, same, text};
 use kontiki_apimachinery::meta::Meta;
 use serde_json::{Value, json};
 
 use crate::pod_spec::annotations::Annotations;
-use crate::pod_spec::{annotations, image_padding, placement, validate, warnings};
+use crate::pod_spec::{annotations, placement, validate, validate_image_whitespace, warnings};
+use crate::validation::{SPEC, decode_new, decode_old};
 
-const SPEC: Path<'static> = Path::root("spec");
 const ANNOTATIONS: Path<'static> = Path::root("metadata.annotations");
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,\
      `spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),\
      `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// Rules of a new pod.
 pub fn validate_create(pod: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    new_pod(&mut errors, pod);
+    validate_new_pod(&mut errors, pod);
     errors.0
 }
 
-/// Rules of a new pod and warnings of it, by one spec: a tree takes long to read.
-pub fn examine(pod: &Value) -> (Vec<FieldError>, Vec<String>) {
+/// Returns the errors and warnings of a new pod together, so that the spec is decoded only once.
+pub fn validate_create_with_warnings(pod: &Value) -> (Vec<FieldError>, Vec<String>) {
     let mut errors = Errors::default();
-    let (annotations, spec) = new_pod(&mut errors, pod);
-    (errors.0, warnings::pod(pod, &annotations, &spec))
+    let warnings = validate_new_pod(&mut errors, pod)
+        .map(|(annotations, spec)| warnings::pod(pod, &annotations, &spec));
+    (errors.0, warnings.unwrap_or_default())
 }
 
-fn new_pod(errors: &mut Errors, pod: &Value) -> (Annotations, PodSpec) {
-    let (annotations, spec) = metadata_and_spec(errors, pod);
-    annotations::same_app_armor(errors, &SPEC, &annotations, &spec);
+fn validate_new_pod(errors: &mut Errors, pod: &Value) -> Option<(Annotations, PodSpec)> {
+    let (annotations, spec) = validate_metadata_and_spec(errors, pod, None)?;
+    annotations::validate_app_armor_matches_fields(errors, &SPEC, &annotations, &spec);
     if !spec.ephemeral_containers.given().is_empty() {
         errors.forbidden(SPEC.child("ephemeralContainers"), "cannot be set on create");
     }
@@ -42,61 +42,74 @@ fn new_pod(errors: &mut Errors, pod: &Value) -> (Annotations, PodSpec) {
         let detail = "cannot be set until all schedulingGates have been cleared";
         errors.forbidden(SPEC.child("nodeName"), detail);
     }
-    (annotations, spec)
+    Some((annotations, spec))
 }
 
-/// Checks what the rules of all pods are about, and answers it as it was read.
-pub(super) fn metadata_and_spec(errors: &mut Errors, pod: &Value) -> (Annotations, PodSpec) {
-    let spec: PodSpec = typed(pod.get("spec"));
-    let annotations: Annotations = typed(find(pod, "/metadata/annotations"));
+/// Runs the checks shared by creates and updates. Returns the decoded annotations and spec, or `None` if they do not decode.
+pub(super) fn validate_metadata_and_spec(
+    errors: &mut Errors,
+    pod: &Value,
+    old: Option<&Value>,
+) -> Option<(Annotations, PodSpec)> {
+    let spec: PodSpec = decode_new(errors, pod, old, "/spec")?;
+    let annotations: Annotations = decode_new(errors, pod, old, "/metadata/annotations")?;
     annotations::validate(errors, &ANNOTATIONS, &annotations, &spec);
     let name = Meta::of(pod).name();
     validate::pod_spec(errors, &SPEC, &spec, Some(name));
     if spec.service_account_name.given().is_empty() {
-        tokens_of_nobody(errors, &spec);
+        forbid_service_account_tokens(errors, &spec);
     }
     for (list, containers) in [
         ("containers", &spec.containers[..]),
         ("initContainers", spec.init_containers.given()),
     ] {
-        let at = SPEC.child(list);
+        let path = SPEC.child(list);
         for (i, container) in containers.iter().enumerate() {
-            image_padding(errors, &at.index(i), container.image.given());
+            validate_image_whitespace(errors, &path.index(i), container.image.given());
         }
     }
-    (annotations, spec)
+    Some((annotations, spec))
 }
 
-/// A token is an account's.
-fn tokens_of_nobody(errors: &mut Errors, spec: &PodSpec) {
-    let list = SPEC.child("volumes");
+/// Rejects projected service account tokens, for a pod that has no service account.
+fn forbid_service_account_tokens(errors: &mut Errors, spec: &PodSpec) {
+    let list_path = SPEC.child("volumes");
     for (i, volume) in spec.volumes.given().iter().enumerate() {
-        let volume_at = list.index(i);
-        let sources_at = volume_at.child("projected.sources");
+        let volume_path = list_path.index(i);
+        let sources_path = volume_path.child("projected.sources");
         let projected = volume.projected.as_ref();
         let sources = projected.map_or(&[][..], |projected| projected.sources.given());
-        for (i, _) in (sources.iter().enumerate())
+        for (i, _) in sources
+            .iter()
+            .enumerate()
             .filter(|(_, source)| source.service_account_token.is_some())
         {
-            let item = sources_at.index(i);
+            let item = sources_path.index(i);
             let detail = "must not be specified when serviceAccountName is not set";
             errors.forbidden(item.child("serviceAccountToken"), detail);
         }
     }
 }
 
-/// Annotations that stay as they are, whatever of the pod is updated.
-pub(super) fn fixed_annotations(errors: &mut Errors, new: &Value, old: &Value) {
-    let of = |pod: &Value| typed(find(pod, "/metadata/annotations"));
-    annotations::unchanged(errors, &ANNOTATIONS, &of(new), &of(old));
+/// Rejects changes to immutable annotations, through any subresource.
+pub(super) fn validate_immutable_annotations(errors: &mut Errors, new: &Value, old: &Value) {
+    if let Some(new) = decode_new(errors, new, Some(old), "/metadata/annotations")
+        && let Some(old) = decode_old(old, "/metadata/annotations")
+    {
+        annotations::validate_unchanged(errors, &ANNOTATIONS, &new, &old);
+    }
 }
 
-/// Rules of a changed pod: all but a few fields are fixed.
+/// Validates an update. Most of the spec is immutable.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    fixed_annotations(&mut errors, new, old);
-    let (_, spec) = metadata_and_spec(&mut errors, new);
-    let old_spec: PodSpec = typed(old.get("spec"));
+    validate_immutable_annotations(&mut errors, new, old);
+    let Some((_, spec)) = validate_metadata_and_spec(&mut errors, new, Some(old)) else {
+        return errors.0;
+    };
+    let Some(old_spec) = decode_old::<PodSpec>(old, "/spec") else {
+        return errors.0;
+    };
     for (list, new, old) in [
         (
             "containers",
@@ -117,72 +130,81 @@ pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
             return errors.0;
         }
     }
-    if !active_deadline(&mut errors, &spec, &old_spec) {
+    if !validate_active_deadline(&mut errors, &spec, &old_spec) {
         return errors.0;
     }
-    only_added_tolerations(&mut errors, &spec, &old_spec);
-    only_deleted_gates(&mut errors, &spec, &old_spec);
-    rest_is_unchanged(&mut errors, new, old, &spec, &old_spec);
+    validate_only_added_tolerations(&mut errors, &spec, &old_spec);
+    validate_only_deleted_gates(&mut errors, &spec, &old_spec);
+    validate_immutable_spec_fields(&mut errors, new, old, &spec, &old_spec);
     errors.0
 }
 
-/// A deadline may be set and shortened; false when the rest need not be looked at.
-fn active_deadline(errors: &mut Errors, new: &PodSpec, old: &PodSpec) -> bool {
-    let at = SPEC.child("activeDeadlineSeconds");
+/// The deadline may be set or shortened. Returns false if validation should stop here.
+fn validate_active_deadline(errors: &mut Errors, new: &PodSpec, old: &PodSpec) -> bool {
+    let path = SPEC.child("activeDeadlineSeconds");
     match (new.active_deadline_seconds, old.active_deadline_seconds) {
         (Some(new), _) if !(0..=i64::from(i32::MAX)).contains(&new) => {
-            errors.invalid(at, new, "must be between 0 and 2147483647, inclusive");
+            errors.invalid(path, new, "must be between 0 and 2147483647, inclusive");
             false
         }
         (Some(new), Some(old)) if old < new => {
-            errors.invalid(at, new, "must be less than or equal to previous value");
+            errors.invalid(path, new, "must be less than or equal to previous value");
             false
         }
         (None, Some(_)) => {
             let detail = "must not update from a positive integer to nil value";
-            errors.invalid(at, "null", detail);
+            errors.invalid(path, "null", detail);
             true
         }
         _ => true,
     }
 }
 
-fn only_added_tolerations(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
+fn validate_only_added_tolerations(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
     /// All fields but `tolerationSeconds`, which may change.
-    fn identity(it: &Toleration) -> [&Option<String>; 4] {
-        [&it.key, &it.operator, &it.value, &it.effect]
+    fn identity(toleration: &Toleration) -> [&Option<String>; 4] {
+        [
+            &toleration.key,
+            &toleration.operator,
+            &toleration.value,
+            &toleration.effect,
+        ]
     }
     let present: BTreeSet<_> = new.tolerations.given().iter().map(identity).collect();
-    let kept = (old.tolerations.given().iter()).all(|old| present.contains(&identity(old)));
-    let at = SPEC.child("tolerations");
+    let kept = old
+        .tolerations
+        .given()
+        .iter()
+        .all(|old| present.contains(&identity(old)));
+    let path = SPEC.child("tolerations");
     if kept {
-        placement::tolerations(errors, &at, new.tolerations.given());
+        placement::validate_tolerations(errors, &path, new.tolerations.given());
     } else {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
-        errors.forbidden(at, detail);
+        errors.forbidden(path, detail);
     }
 }
 
-fn only_deleted_gates(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
-    let known: BTreeSet<&str> = old
+fn validate_only_deleted_gates(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
+    let old_gates: BTreeSet<&str> = old
         .scheduling_gates
         .given()
         .iter()
         .map(|gate| gate.name.as_str())
         .collect();
-    let list = SPEC.child("schedulingGates");
+    let list_path = SPEC.child("schedulingGates");
     for (i, gate) in new.scheduling_gates.given().iter().enumerate() {
-        if !known.contains(gate.name.as_str()) {
+        if !old_gates.contains(gate.name.as_str()) {
             let detail = format!(
                 "only deletion is allowed, but found new scheduling gate '{}'",
                 gate.name
             );
-            errors.forbidden(list.index(i).child("name"), detail);
+            errors.forbidden(list_path.index(i).child("name"), detail);
         }
     }
 }
 
-fn rest_is_unchanged(
+fn validate_immutable_spec_fields(
     errors: &mut Errors,
     new: &Value,
     old: &Value,
@@ -207,13 +229,13 @@ fn rest_is_unchanged(
     {
         restored.push("terminationGracePeriodSeconds");
     }
-    // Until its gates are gone a pod may still be steered to fewer nodes.
+    // While a pod has scheduling gates, its node constraints may be tightened.
     let mut restore_affinity = false;
     if !old_spec.scheduling_gates.given().is_empty() {
-        node_selector_grows(errors, new_spec, old_spec);
+        validate_node_selector_only_grows(errors, new_spec, old_spec);
         restored.push("nodeSelector");
         let affinity = |spec: &PodSpec| spec.affinity.as_ref()?.node_affinity.clone();
-        node_affinity_grows(errors, affinity(new_spec), affinity(old_spec));
+        validate_node_affinity_only_grows(errors, affinity(new_spec), affinity(old_spec));
         restore_affinity = true;
     }
     for field in restored {
@@ -232,9 +254,9 @@ fn rest_is_unchanged(
     }
 }
 
-fn node_selector_grows(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
-    let none = Default::default();
-    let new = new.node_selector.as_ref().unwrap_or(&none);
+fn validate_node_selector_only_grows(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
+    let empty = Default::default();
+    let new = new.node_selector.as_ref().unwrap_or(&empty);
     if old
         .node_selector
         .iter()
@@ -246,7 +268,11 @@ fn node_selector_grows(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
     }
 }
 
-fn node_affinity_grows(errors: &mut Errors, new: Option<NodeAffinity>, old: Option<NodeAffinity>) {
+fn validate_node_affinity_only_grows(
+    errors: &mut Errors,
+    new: Option<NodeAffinity>,
+    old: Option<NodeAffinity>,
+) {
     let terms = |affinity: Option<NodeAffinity>| {
         let required = affinity?.required_during_scheduling_ignored_during_execution?;
         Some(required.node_selector_terms)
@@ -255,12 +281,12 @@ fn node_affinity_grows(errors: &mut Errors, new: Option<NodeAffinity>, old: Opti
         terms(new).unwrap_or_default(),
         terms(old).unwrap_or_default(),
     );
-    let at = SPEC.child(
+    let path = SPEC.child(
         "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms",
     );
     if !old.is_empty() && old.len() != new.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        return errors.invalid(at, json!(new), detail);
+        return errors.invalid(path, json!(new), detail);
     }
     for (i, (new, old)) in new.iter().zip(&old).enumerate() {
         let (new_labels, old_labels) =
@@ -272,12 +298,11 @@ fn node_affinity_grows(errors: &mut Errors, new: Option<NodeAffinity>, old: Opti
         let grows = new_labels.starts_with(old_labels) && new_fields.starts_with(old_fields);
         if !grows || (was_empty && !is_empty) {
             let detail = "only additions are allowed (no mutations or deletions)";
-            errors.invalid(at.index(i), json!(new), detail);
+            errors.invalid(path.index(i), json!(new), detail);
         }
     }
 }
 
-/// Rules of a Binding, which assigns a pod to a node.
 pub fn validate_binding(binding: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let target = Path::root("target");

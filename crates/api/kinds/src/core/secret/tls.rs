@@ -1,11 +1,11 @@
 //! Upstream's warning about TLS Secrets that contain no certificate with a matching key (`tls.X509KeyPair` in Go).
 //!
-//! Keys are read as far as they name their public half. One that does not, as those of Ed25519, passes for the right one.
+//! Private keys are parsed only to extract the public key. One that does not embed it, such as Ed25519, is assumed to match.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use x509_parser::asn1_rs::{Any, Class, FromDer, ParseResult, Tag};
+use x509_parser::asn1_rs::{Any, Class, FromDer, Tag};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::{
     OID_KEY_TYPE_EC_PUBLIC_KEY, OID_PKCS1_RSAENCRYPTION, OID_SIG_ED25519,
@@ -15,8 +15,7 @@ use x509_parser::public_key::PublicKey;
 
 use super::TLS;
 
-/// Warnings of a Secret, new or changed. Upstream also lists the types of other blocks: these are content, and as long as
-/// who wrote it likes.
+/// Unlike upstream, the warning does not list the types of skipped PEM blocks: they are secret content of unbounded length.
 pub fn warnings(secret: &Value, _: Option<&Value>) -> Vec<String> {
     if secret["type"] != TLS {
         return Vec::new();
@@ -26,7 +25,6 @@ pub fn warnings(secret: &Value, _: Option<&Value>) -> Vec<String> {
     checked.err().map(str::to_owned).into_iter().collect()
 }
 
-/// The PEM blocks of a value.
 fn blocks(base64: &str) -> Vec<Pem> {
     let bytes = STANDARD.decode(base64).unwrap_or_default();
     let blocks = Pem::iter_from_buffer(&bytes);
@@ -37,16 +35,19 @@ fn check(certificates: &[Pem], keys: &[Pem]) -> Result<(), &'static str> {
     let (certificate, key) = (certificate(certificates)?, key(keys)?);
     let (_, certificate) = X509Certificate::from_der(&certificate.contents)
         .map_err(|_| "x509: malformed certificate")?;
-    let key = Public::of_key(&key.contents).ok_or("tls: failed to parse private key")?;
-    let is_its = match (certificate.public_key().parsed(), key) {
-        (Ok(PublicKey::RSA(certified)), Public::Rsa(modulus)) => certified.modulus == modulus,
-        (Ok(PublicKey::EC(certified)), Public::Ec(point)) => {
+    let key = EmbeddedPublicKey::from_private_key(&key.contents)
+        .ok_or("tls: failed to parse private key")?;
+    let is_match = match (certificate.public_key().parsed(), key) {
+        (Ok(PublicKey::RSA(certified)), EmbeddedPublicKey::Rsa(modulus)) => {
+            certified.modulus == modulus
+        }
+        (Ok(PublicKey::EC(certified)), EmbeddedPublicKey::Ec(point)) => {
             point.is_none_or(|point| point == certified.data())
         }
-        (Ok(PublicKey::Unknown(_)), Public::Ed25519) => true,
+        (Ok(PublicKey::Unknown(_)), EmbeddedPublicKey::Ed25519) => true,
         _ => return Err("tls: private key type does not match public key type"),
     };
-    if is_its {
+    if is_match {
         Ok(())
     } else {
         Err("tls: private key does not match public key")
@@ -58,8 +59,8 @@ fn is_key(label: &str) -> bool {
 }
 
 fn certificate(blocks: &[Pem]) -> Result<&Pem, &'static str> {
-    let found = blocks.iter().find(|block| block.label == "CERTIFICATE");
-    found.ok_or(match blocks {
+    let value = blocks.iter().find(|block| block.label == "CERTIFICATE");
+    value.ok_or(match blocks {
         [] => "tls: failed to find any PEM data in certificate input",
         [only] if is_key(&only.label) => {
             "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may \
@@ -70,8 +71,8 @@ fn certificate(blocks: &[Pem]) -> Result<&Pem, &'static str> {
 }
 
 fn key(blocks: &[Pem]) -> Result<&Pem, &'static str> {
-    let found = blocks.iter().find(|block| is_key(&block.label));
-    found.ok_or(match blocks {
+    let value = blocks.iter().find(|block| is_key(&block.label));
+    value.ok_or(match blocks {
         [] => "tls: failed to find any PEM data in key input",
         [only] if only.label == "CERTIFICATE" => {
             "tls: found a certificate rather than a key in the PEM for the private key"
@@ -80,43 +81,43 @@ fn key(blocks: &[Pem]) -> Result<&Pem, &'static str> {
     })
 }
 
-/// The public half of a private key, as far as the key names it.
-enum Public<'a> {
-    /// The modulus.
+/// The public key that a private key embeds.
+enum EmbeddedPublicKey<'a> {
+    /// The modulus of an RSA key.
     Rsa(&'a [u8]),
-    /// The point.
+    /// The curve point, if the private key includes it.
     Ec(Option<&'a [u8]>),
     Ed25519,
 }
 
-impl<'a> Public<'a> {
+impl<'a> EmbeddedPublicKey<'a> {
     /// Parses a key in PKCS #8 or in the format of its algorithm.
-    fn of_key(der: &'a [u8]) -> Option<Self> {
+    fn from_private_key(der: &'a [u8]) -> Option<Self> {
         let parts = sequence(der)?;
         let [_, algorithm, key, ..] = &parts[..] else {
-            return Self::of_ec(&parts);
+            return Self::from_ec(&parts);
         };
         if algorithm.tag() != Tag::Sequence {
-            return Self::of_rsa(&parts).or_else(|| Self::of_ec(&parts));
+            return Self::from_rsa(&parts).or_else(|| Self::from_ec(&parts));
         }
         let algorithm = self::parts(algorithm.data)?.first()?.data;
         if algorithm == OID_PKCS1_RSAENCRYPTION.as_bytes() {
-            Self::of_rsa(&sequence(key.data)?)
+            Self::from_rsa(&sequence(key.data)?)
         } else if algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY.as_bytes() {
-            Self::of_ec(&sequence(key.data)?)
+            Self::from_ec(&sequence(key.data)?)
         } else {
             (algorithm == OID_SIG_ED25519.as_bytes()).then_some(Self::Ed25519)
         }
     }
 
     /// PKCS #1: version, modulus, exponent, and more numbers.
-    fn of_rsa(key: &[Any<'a>]) -> Option<Self> {
+    fn from_rsa(key: &[Any<'a>]) -> Option<Self> {
         let is_rsa = key.len() > 3 && key.iter().all(|part| part.tag() == Tag::Integer);
         is_rsa.then(|| Self::Rsa(key[1].data))
     }
 
-    /// SEC 1: version, secret, and perhaps the curve and the point.
-    fn of_ec(key: &[Any<'a>]) -> Option<Self> {
+    /// SEC 1: version, private key, and optionally the curve and the point.
+    fn from_ec(key: &[Any<'a>]) -> Option<Self> {
         let [version, secret, rest @ ..] = key else {
             return None;
         };
@@ -125,14 +126,14 @@ impl<'a> Public<'a> {
             |part: &&Any<'a>| (part.class(), part.tag().0) == (Class::ContextSpecific, 1);
         let point = rest.iter().find(is_point).and_then(|part| {
             let (_, bits) = next(part.data)?;
-            // Behind the number of unused bits. That with 4 at its head has both coordinates, as in certificates.
+            // Skip the count of unused bits. A leading 4 marks an uncompressed point, as certificates use.
             bits.data.get(1..).filter(|point| point.first() == Some(&4))
         });
         is_ec.then_some(Self::Ec(point))
     }
 }
 
-/// The first parts of a sequence in DER.
+/// Parses a DER sequence and returns its first values.
 fn sequence(der: &[u8]) -> Option<Vec<Any<'_>>> {
     let (_, whole) = next(der)?;
     match whole.tag() {
@@ -141,12 +142,12 @@ fn sequence(der: &[u8]) -> Option<Vec<Any<'_>>> {
     }
 }
 
-/// Parses the first values of a DER sequence.
+/// Parses the first values of a DER sequence's contents.
 fn parts(mut der: &[u8]) -> Option<Vec<Any<'_>>> {
     /// The number of values that are needed to identify a key.
-    const ENOUGH: usize = 4;
-    let mut parts = Vec::with_capacity(ENOUGH);
-    while !der.is_empty() && parts.len() < ENOUGH {
+    const MAX_PARTS: usize = 4;
+    let mut parts = Vec::with_capacity(MAX_PARTS);
+    while !der.is_empty() && parts.len() < MAX_PARTS {
         let (rest, part) = next(der)?;
         parts.push(part);
         der = rest;
@@ -155,8 +156,7 @@ fn parts(mut der: &[u8]) -> Option<Vec<Any<'_>>> {
 }
 
 fn next(der: &[u8]) -> Option<(&[u8], Any<'_>)> {
-    let read: ParseResult<'_, Any<'_>> = Any::from_der(der);
-    read.ok()
+    Any::from_der(der).ok()
 }
 
 #[cfg(test)]
@@ -176,17 +176,17 @@ mod tests {
         format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n")
     }
 
-    fn warned(kind: &str, certificate: &str, key: &str) -> String {
+    fn warning_for(kind: &str, certificate: &str, key: &str) -> String {
         let data =
             json!({"tls.crt": STANDARD.encode(certificate), "tls.key": STANDARD.encode(key)});
         warnings(&json!({"type": kind, "data": data}), None).join("; ")
     }
 
     #[test]
-    fn what_is_no_pair_is_told_in_gos_words() {
+    fn missing_pem_blocks_produce_gos_warnings() {
         let (certificate, key) = (block("CERTIFICATE", EC), block("PRIVATE KEY", EC_KEY));
-        assert_eq!(warned(TLS, &certificate, &key), "");
-        assert_eq!(warned("Opaque", "a", "a"), "");
+        assert_eq!(warning_for(TLS, &certificate, &key), "");
+        assert_eq!(warning_for("Opaque", "a", "a"), "");
         for (certificate, key, warning) in [
             (
                 "a",
@@ -204,17 +204,19 @@ mod tests {
                 "tls: found a certificate rather than a key in the PEM for the private key",
             ),
         ] {
-            assert_eq!(warned(TLS, certificate, key), warning);
+            assert_eq!(warning_for(TLS, certificate, key), warning);
         }
-        assert!(warned(TLS, &key, &certificate).ends_with("PEM inputs may have been switched"));
+        assert!(
+            warning_for(TLS, &key, &certificate).ends_with("PEM inputs may have been switched")
+        );
     }
 
     #[test]
-    fn a_key_is_that_of_its_certificate() {
+    fn key_must_match_the_certificate() {
         const OTHER: &str = "tls: private key does not match public key";
         const OTHER_TYPE: &str = "tls: private key type does not match public key type";
         let mut other = STANDARD.decode(RSA_KEY).unwrap();
-        // Within the modulus.
+        // Flip a bit of the modulus.
         other[60] ^= 1;
         let other_rsa_key = STANDARD.encode(other);
         for (certificate, key, warning) in [
@@ -230,7 +232,7 @@ mod tests {
             ("YQ==", "YQ==", "x509: malformed certificate"),
         ] {
             let (certificate, key) = (block("CERTIFICATE", certificate), block("PRIVATE KEY", key));
-            assert_eq!(warned(TLS, &certificate, &key), warning);
+            assert_eq!(warning_for(TLS, &certificate, &key), warning);
         }
     }
 }

@@ -4,42 +4,47 @@ use k8s_openapi::api::core::v1::LoadBalancerStatus;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::ip;
-use kontiki_apimachinery::json::{text, typed};
+use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::names;
 use serde_json::Value;
 
+use crate::validation::decode_new;
+
 const INGRESS: Path<'static> = Path::root("status.loadBalancer.ingress");
 
-/// Rules of a status update.
-pub fn validate(new: &Value, _: &Value) -> Vec<FieldError> {
+pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let status: LoadBalancerStatus = typed(new.pointer("/status/loadBalancer"));
-    let points = status.ingress.given();
-    if !points.is_empty() && text(new, "/spec/type") != "LoadBalancer" {
+    let Some(status) =
+        decode_new::<LoadBalancerStatus>(&mut errors, new, Some(old), "/status/loadBalancer")
+    else {
+        return errors.0;
+    };
+    let ingress_points = status.ingress.given();
+    if !ingress_points.is_empty() && text(new, "/spec/type") != "LoadBalancer" {
         let detail = "may only be used when `spec.type` is 'LoadBalancer'";
         errors.forbidden(INGRESS, detail);
         return errors.0;
     }
-    for (i, point) in points.iter().enumerate() {
-        let at = INGRESS.index(i);
-        let (address, host) = (point.ip.given(), point.hostname.given());
+    for (i, ingress_point) in ingress_points.iter().enumerate() {
+        let path = INGRESS.index(i);
+        let (address, host) = (ingress_point.ip.given(), ingress_point.hostname.given());
         if !address.is_empty() {
-            ip::legacy(&mut errors, at.child("ip"), address);
+            ip::legacy(&mut errors, path.child("ip"), address);
         }
-        let mode_at = at.child("ipMode");
-        match point.ip_mode.as_deref() {
+        let mode_path = path.child("ipMode");
+        match ingress_point.ip_mode.as_deref() {
             None if address.is_empty() => {}
-            None => errors.required(mode_at, "must be specified when `ip` is set"),
+            None => errors.required(mode_path, "must be specified when `ip` is set"),
             Some(_) if address.is_empty() => {
-                errors.forbidden(mode_at, "may not be specified when `ip` is not set");
+                errors.forbidden(mode_path, "may not be specified when `ip` is not set");
             }
-            mode => errors.one_of_if(mode_at, mode, &["Proxy", "VIP"]),
+            mode => errors.one_of_if(mode_path, mode, &["Proxy", "VIP"]),
         }
         if !host.is_empty() {
-            let at = at.child("hostname");
-            errors.invalid_each(at, host, names::dns1123_subdomain(host));
+            let path = path.child("hostname");
+            errors.invalid_each(path, host, names::dns1123_subdomain(host));
             if ip::parse(host).is_some() {
-                errors.invalid(at, host, "must be a DNS name, not an IP address");
+                errors.invalid(path, host, "must be a DNS name, not an IP address");
             }
         }
     }
@@ -51,18 +56,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     #[test]
-    fn a_balancer_is_reached_by_address_or_name() {
-        let said = |kind: &str, point: Value| -> Vec<String> {
-            let service =
-                json!({"spec": {"type": kind}, "status": {"loadBalancer": {"ingress": [point]}}});
-            let errors = validate(&service, &service);
-            errors.iter().map(ToString::to_string).collect()
+    fn load_balancer_ingress_errors_match_upstream() {
+        let errors_for = |kind: &str, ingress_point: Value| -> Vec<String> {
+            let service = json!({"spec": {"type": kind}, "status": {"loadBalancer": {"ingress": [ingress_point]}}});
+            texts(&validate(&service, &service))
         };
         let good = json!({"ip": "192.0.2.1", "ipMode": "VIP"});
-        assert_eq!(said("LoadBalancer", good.clone()), [""; 0]);
-        for (kind, point, expected) in [
+        assert_eq!(errors_for("LoadBalancer", good.clone()), [""; 0]);
+        for (kind, ingress_point, expected) in [
             (
                 "ClusterIP",
                 good,
@@ -80,7 +84,7 @@ mod tests {
                  IP address",
             ),
         ] {
-            assert_eq!(said(kind, point), [expected]);
+            assert_eq!(errors_for(kind, ingress_point), [expected]);
         }
     }
 }

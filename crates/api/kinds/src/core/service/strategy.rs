@@ -1,6 +1,6 @@
 //! Defaults of a Service, and the preparation of creates and updates (upstream `SetDefaults_Service`, `registry/core/service`).
 //!
-//! A Service has IPv4 unless it says otherwise; whether the cluster has IPv6 for it, the apiserver knows.
+//! A Service defaults to IPv4. The API server checks whether the cluster supports IPv6.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,9 @@ use super::{
     needs_node_port,
 };
 
-/// Seconds that a client stays with its pod under ClientIP affinity: three hours.
+/// The default timeout of ClientIP session affinity: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
 
-/// Fills in defaults.
 pub fn default(service: &mut Value) {
     let spec = ensure(into_object(service), "spec");
     or(spec, "sessionAffinity", "None");
@@ -68,7 +67,7 @@ pub fn default(service: &mut Value) {
     }
 }
 
-/// A new Service has the status of one without a balancer.
+/// Resets the status and defaults `clusterIPs` and the IP families.
 pub fn prepare_create(service: &mut Value) {
     into_object(service).insert("status".to_owned(), json!({"loadBalancer": {}}));
     let spec = ensure(into_object(service), "spec");
@@ -76,27 +75,27 @@ pub fn prepare_create(service: &mut Value) {
         let address = spec["clusterIP"].clone();
         spec.insert("clusterIPs".to_owned(), json!([address]));
     }
-    families(service);
+    default_ip_families(service);
 }
 
-/// Keeps what was allocated, drops what the new type has no use for.
+/// Keeps allocated values, and drops fields that the new type does not use.
 pub fn prepare_update(new: &mut Value, old: &Value) {
     keep_allocated(new, old);
-    drop_by_type(new, old);
-    mirror_cluster_ip(new, old);
-    release_second(new, old);
-    families(new);
+    drop_fields_of_old_type(new, old);
+    sync_cluster_ips(new, old);
+    release_secondary_family(new, old);
+    default_ip_families(new);
 }
 
-/// `SingleStack` alone is enough to give the second family back.
-fn release_second(new: &mut Value, old: &Value) {
+/// Setting the policy to `SingleStack` releases the secondary IP and family, even if the update leaves both lists unchanged.
+fn release_secondary_family(new: &mut Value, old: &Value) {
     if !needs_cluster_ip(new) || text(new, "/spec/ipFamilyPolicy") != "SingleStack" {
         return;
     }
     for field in ["clusterIPs", "ipFamilies"] {
-        let before = old["spec"].get(field);
+        let previous = old["spec"].get(field);
         let list = new["spec"].get_mut(field);
-        if let Some(list) = list.filter(|list| Some(&**list) == before)
+        if let Some(list) = list.filter(|list| Some(&**list) == previous)
             && let Some(list) = list.as_array_mut()
         {
             list.truncate(1);
@@ -104,7 +103,7 @@ fn release_second(new: &mut Value, old: &Value) {
     }
 }
 
-/// Puts in the address that was allocated.
+/// Sets the allocated cluster IP.
 pub fn set_cluster_ip(service: &mut Value, address: &str) {
     let spec = ensure(into_object(service), "spec");
     spec.insert("clusterIP".to_owned(), address.into());
@@ -117,14 +116,15 @@ fn is_empty_list(spec: &Fields, key: &str) -> bool {
         .is_none_or(Vec::is_empty)
 }
 
-fn families(service: &mut Value) {
+fn default_ip_families(service: &mut Value) {
     if !needs_cluster_ip(service) {
         return;
     }
     // The endpoints of a headless Service without a selector are managed by the user, and may have both families.
     let selector = service.pointer("/spec/selector").and_then(Value::as_object);
-    let is_free = is_headless(service) && selector.is_none_or(|selector| selector.is_empty());
-    let policy = if is_free {
+    let has_manual_endpoints =
+        is_headless(service) && selector.is_none_or(|selector| selector.is_empty());
+    let policy = if has_manual_endpoints {
         "RequireDualStack"
     } else {
         "SingleStack"
@@ -145,34 +145,33 @@ fn families(service: &mut Value) {
     }
     let spec = ensure(into_object(service), "spec");
     or_pointer(spec, "ipFamilyPolicy", policy);
-    if is_free && spec["ipFamilyPolicy"] != "SingleStack" && families.len() == 1 {
+    if has_manual_endpoints && spec["ipFamilyPolicy"] != "SingleStack" && families.len() == 1 {
         families.push(other_family(&families[0]).into());
     }
     spec.insert("ipFamilies".to_owned(), families.into());
 }
 
-/// The other IP family.
 pub fn other_family(family: &Value) -> &'static str {
     if family == "IPv6" { "IPv4" } else { "IPv6" }
 }
 
-/// What the server chose stays when an update leaves it out.
+/// Keeps the values that the server allocated if an update omits them.
 fn keep_allocated(new: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && needs_cluster_ip(new) {
         let spec = ensure(into_object(new), "spec");
         if unset(spec, "clusterIP") {
-            copy(spec, old, "clusterIP");
+            copy_field(spec, old, "clusterIP");
         }
         if is_empty_list(spec, "clusterIPs")
             && spec.get("clusterIP") == old["spec"].get("clusterIP")
         {
-            copy(spec, old, "clusterIPs");
+            copy_field(spec, old, "clusterIPs");
         }
         if unset(spec, "ipFamilyPolicy") {
-            copy(spec, old, "ipFamilyPolicy");
+            copy_field(spec, old, "ipFamilyPolicy");
         }
         if is_empty_list(spec, "ipFamilies") {
-            copy(spec, old, "ipFamilies");
+            copy_field(spec, old, "ipFamilies");
         }
     }
     if needs_node_port(old) && needs_node_port(new) {
@@ -182,7 +181,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         && needs_health_check_node_port(new)
         && int(new, "/spec/healthCheckNodePort") == 0
     {
-        copy(ensure(into_object(new), "spec"), old, "healthCheckNodePort");
+        copy_field(ensure(into_object(new), "spec"), old, "healthCheckNodePort");
     }
 }
 
@@ -195,7 +194,9 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
     };
     let mut used: BTreeSet<i64> = ports(old).intersection(&ports(new)).copied().collect();
     // Reversed, so that the first of two ports with one name wins.
-    let old_node_ports: BTreeMap<&str, i64> = (list(old, "/spec/ports").iter().rev())
+    let old_node_ports: BTreeMap<&str, i64> = list(old, "/spec/ports")
+        .iter()
+        .rev()
         .map(|port| (text(port, "/name"), int(port, "/nodePort")))
         .collect();
     for port in each(ensure(into_object(new), "spec"), "ports") {
@@ -215,8 +216,8 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
     }
 }
 
-/// A field that only the old type had, and that this update did not touch, goes with the type.
-fn drop_by_type(new: &mut Value, old: &Value) {
+/// Drops the fields that only the old type uses, unless the update changed them.
+fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     let unchanged = |new: &Value, field: &str| same(&new["spec"][field], &old["spec"][field]);
     let mut dropped = Vec::new();
     if needs_cluster_ip(old) && !needs_cluster_ip(new) {
@@ -231,8 +232,8 @@ fn drop_by_type(new: &mut Value, old: &Value) {
     if needs_health_check_node_port(old) && !needs_health_check_node_port(new) {
         dropped.push("healthCheckNodePort");
     }
-    let balanced = |service: &Value| text(service, "/spec/type") == "LoadBalancer";
-    if balanced(old) && !balanced(new) {
+    let is_load_balancer = |service: &Value| text(service, "/spec/type") == "LoadBalancer";
+    if is_load_balancer(old) && !is_load_balancer(new) {
         dropped.extend(["allocateLoadBalancerNodePorts", "loadBalancerClass"]);
     }
     if is_externally_accessible(old) && !is_externally_accessible(new) {
@@ -257,27 +258,27 @@ fn drop_by_type(new: &mut Value, old: &Value) {
     }
 }
 
-/// `clusterIP` is the first of `clusterIPs`; a client that knows one of them may change it alone.
-fn mirror_cluster_ip(new: &mut Value, old: &Value) {
+/// Keeps `clusterIP` and `clusterIPs[0]` in sync when an old client changes only `clusterIP`.
+fn sync_cluster_ips(new: &mut Value, old: &Value) {
     let same_list = same(&new["spec"]["clusterIPs"], &old["spec"]["clusterIPs"]);
     let spec = ensure(into_object(new), "spec");
-    let before = text(old, "/spec/clusterIP");
-    let now = spec
+    let previous = text(old, "/spec/clusterIP");
+    let current = spec
         .get("clusterIP")
         .and_then(Value::as_str)
         .unwrap_or_default()
         .to_owned();
-    if now == before {
+    if current == previous {
         return;
     }
-    if now.is_empty() && same_list {
+    if current.is_empty() && same_list {
         spec.remove("clusterIPs");
-    } else if !now.is_empty() && (same_list || is_empty_list(spec, "clusterIPs")) {
-        spec.insert("clusterIPs".to_owned(), json!([now]));
+    } else if !current.is_empty() && (same_list || is_empty_list(spec, "clusterIPs")) {
+        spec.insert("clusterIPs".to_owned(), json!([current]));
     }
 }
 
-fn copy(spec: &mut Fields, old: &Value, field: &str) {
+fn copy_field(spec: &mut Fields, old: &Value, field: &str) {
     if let Some(value) = old["spec"].get(field) {
         spec.insert(field.to_owned(), value.clone());
     }
@@ -296,7 +297,7 @@ mod tests {
 
     #[test]
     fn defaults_follow_the_type() {
-        for (given, expected) in [
+        for (input, expected) in [
             (
                 json!({"ports": [{"port": 80}]}),
                 json!({
@@ -318,13 +319,13 @@ mod tests {
                 json!({"type": "ExternalName", "externalName": "a.b", "sessionAffinity": "None"}),
             ),
         ] {
-            assert_eq!(service(given)["spec"], expected);
+            assert_eq!(service(input)["spec"], expected);
         }
     }
 
     #[test]
-    fn families_follow_the_addresses_and_who_keeps_the_endpoints() {
-        for (given, families, policy) in [
+    fn ip_families_default_from_cluster_ips_and_selector() {
+        for (input, families, policy) in [
             (
                 json!({"selector": {"a": "b"}}),
                 json!(["IPv4"]),
@@ -346,10 +347,10 @@ mod tests {
                 "RequireDualStack",
             ),
         ] {
-            let mut made = service(given.clone());
-            KIND.prepare_create(&mut made);
-            assert_eq!(made["spec"]["ipFamilies"], families, "{given}");
-            assert_eq!(made["spec"]["ipFamilyPolicy"], policy, "{given}");
+            let mut created = service(input.clone());
+            KIND.prepare_create(&mut created);
+            assert_eq!(created["spec"]["ipFamilies"], families, "{input}");
+            assert_eq!(created["spec"]["ipFamilyPolicy"], policy, "{input}");
         }
         let both = json!({"clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7", "fd00::7"],
             "ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "PreferDualStack",

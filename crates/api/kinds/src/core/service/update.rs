@@ -6,26 +6,29 @@ use kontiki_apimachinery::json::{int, list, text};
 use serde_json::Value;
 
 use super::{is_headless, needs_health_check_node_port};
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::SPEC;
 
-const FIXED: &str = "may not change once set";
+const IMMUTABLE_ONCE_SET: &str = "may not change once set";
 
-/// Rules of an update that compare with the old object.
 pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let external = |service: &Value| text(service, "/spec/type") == "ExternalName";
     if !external(new) && !external(old) {
         if !(is_headless(new) && is_headless(old)) {
-            fixed_list(&mut errors, new, old, "clusterIPs", "clusterIP");
+            validate_dual_stack_list(&mut errors, new, old, "clusterIPs", "clusterIP");
         }
         if !is_headless(new) && !is_headless(old) {
-            fixed_list(&mut errors, new, old, "ipFamilies", "ipFamily");
+            validate_dual_stack_list(&mut errors, new, old, "ipFamilies", "ipFamily");
         }
     }
-    let balanced = |service: &Value| text(service, "/spec/type") == "LoadBalancer";
+    let is_load_balancer = |service: &Value| text(service, "/spec/type") == "LoadBalancer";
     let class = |service: &Value| service["spec"]["loadBalancerClass"].clone();
-    if balanced(new) && balanced(old) && class(new) != class(old) {
-        errors.invalid(SPEC.child("loadBalancerClass"), class(new), FIXED);
+    if is_load_balancer(new) && is_load_balancer(old) && class(new) != class(old) {
+        errors.invalid(
+            SPEC.child("loadBalancerClass"),
+            class(new),
+            IMMUTABLE_ONCE_SET,
+        );
     }
     let port = |service: &Value| int(service, "/spec/healthCheckNodePort");
     if needs_health_check_node_port(new)
@@ -37,39 +40,50 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// The first item stays for life; a second may come and, with a policy of one stack, go.
-fn fixed_list(errors: &mut Errors, new: &Value, old: &Value, field: &str, one: &str) {
+/// The primary item is immutable. A secondary one may be added, and removed if the policy is `SingleStack`.
+fn validate_dual_stack_list(
+    errors: &mut Errors,
+    new: &Value,
+    old: &Value,
+    field: &str,
+    singular: &str,
+) {
     let pointer = format!("/spec/{field}");
-    let (now, before) = (list(new, &pointer), list(old, &pointer));
-    let at = SPEC.child(field);
+    let (current, previous) = (list(new, &pointer), list(old, &pointer));
+    let path = SPEC.child(field);
     let changed = |errors: &mut Errors, i: usize| {
-        errors.invalid(at.index(i), now, FIXED);
+        errors.invalid(path.index(i), current, IMMUTABLE_ONCE_SET);
     };
-    if now.len() == before.len() {
-        for (i, _) in now
+    if current.len() == previous.len() {
+        for (i, _) in current
             .iter()
-            .zip(before)
+            .zip(previous)
             .enumerate()
-            .filter(|(_, (now, before))| now != before)
+            .filter(|(_, (current, previous))| current != previous)
         {
             changed(errors, i);
         }
         return;
     }
-    if let (Some(now), Some(before)) = (now.first(), before.first())
-        && now != before
+    if let (Some(current), Some(previous)) = (current.first(), previous.first())
+        && current != previous
     {
         changed(errors, 0);
     }
-    if now.len() > before.len() {
+    if current.len() > previous.len() {
         return;
     }
-    if now.is_empty() {
-        errors.invalid(at.index(0), now, format!("primary {one} can not be unset"));
+    if current.is_empty() {
+        errors.invalid(
+            path.index(0),
+            current,
+            format!("primary {singular} can not be unset"),
+        );
     }
     let policy = text(new, "/spec/ipFamilyPolicy");
-    if now.len() == 1 && policy != "SingleStack" {
-        let detail = format!("must be set to 'SingleStack' when releasing the secondary {one}");
+    if current.len() == 1 && policy != "SingleStack" {
+        let detail =
+            format!("must be set to 'SingleStack' when releasing the secondary {singular}");
         errors.invalid(Path::root("spec.ipFamilyPolicy"), policy, detail);
     }
 }
@@ -81,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_is_fixed() {
+    fn cluster_ip_is_immutable() {
         let service =
             |ip: &str| json!({"spec": {"type": "ClusterIP", "clusterIP": ip, "clusterIPs": [ip]}});
         let errors = validate(&service("10.96.0.8"), &service("10.96.0.7"));

@@ -1,82 +1,82 @@
-//! Rules of a Service (upstream `ValidateService`).
+//! Validation of a Service (upstream `ValidateService`).
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::typed;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use serde_json::{Value, json};
 
 use super::{addresses, is_externally_accessible, needs_health_check_node_port};
 use crate::pod_spec::handlers;
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
-/// What it was called before.
+/// The deprecated predecessor of [`TOPOLOGY_MODE`].
 const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 const LOAD_BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 const MAX_AFFINITY_SECONDS: i32 = 86_400;
 
-/// Rules that hold for a create and for an update.
-pub fn validate(object: &Value) -> Vec<FieldError> {
+/// The validation shared by creates and updates.
+pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let service: Service = typed(Some(object));
-    let spec = service.spec.unwrap_or_default();
-    let annotations = service.metadata.annotations.unwrap_or_default();
+    let Some(spec) = decode_new::<ServiceSpec>(&mut errors, object, old, "/spec") else {
+        return errors.0;
+    };
+    let meta = Meta::of(object);
     if let (Some(mode), Some(hints)) = (
-        annotations.get(TOPOLOGY_MODE),
-        annotations.get(TOPOLOGY_HINTS),
+        meta.annotation(TOPOLOGY_MODE),
+        meta.annotation(TOPOLOGY_HINTS),
     ) && mode != hints
     {
-        let at = Path::root("metadata.annotations");
+        let path = Path::root("metadata.annotations");
         let detail = format!("must match annotations[{TOPOLOGY_HINTS}] when both are specified");
-        errors.invalid(at.key(TOPOLOGY_MODE), mode.as_str(), detail);
+        errors.invalid(path.key(TOPOLOGY_MODE), mode, detail);
     }
     let ports = spec.ports.given();
     if ports.is_empty() && !is_headless(&spec) && spec.type_.given() != "ExternalName" {
         errors.required(SPEC.child("ports"), "");
     }
-    by_type(&mut errors, &spec);
+    validate_type_specific_fields(&mut errors, &spec);
     let mut seen = BTreeSet::new();
-    let list = SPEC.child("ports");
+    let list_path = SPEC.child("ports");
     for (i, port) in ports.iter().enumerate() {
         validate_port(
             &mut errors,
-            &list.index(i),
+            &list_path.index(i),
             port,
             ports.len() > 1,
             &mut seen,
         );
     }
     names::labels(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
-    session_affinity(&mut errors, &spec);
+    validate_session_affinity(&mut errors, &spec);
     addresses::validate(&mut errors, &spec);
-    let list = SPEC.child("externalIPs");
+    let list_path = SPEC.child("externalIPs");
     for (i, address) in spec.external_ips.given().iter().enumerate() {
-        addresses::external_ip(&mut errors, list.index(i), address);
+        addresses::validate_external_ip(&mut errors, list_path.index(i), address);
     }
     errors.one_of(SPEC.child("type"), spec.type_.given(), TYPES);
-    unique_ports(&mut errors, &spec);
-    load_balancer(&mut errors, &spec);
-    traffic(&mut errors, object, &spec);
+    validate_unique_ports(&mut errors, &spec);
+    validate_load_balancer(&mut errors, &spec);
+    validate_traffic(&mut errors, object, &spec);
     errors.0
 }
 
-/// Whether a Service has no address of its own.
 pub fn is_headless(spec: &ServiceSpec) -> bool {
-    matches!(spec.cluster_ips.given(), [one] if one == "None")
+    matches!(spec.cluster_ips.given(), [ip] if ip == "None")
 }
 
-fn by_type(errors: &mut Errors, spec: &ServiceSpec) {
+fn validate_type_specific_fields(errors: &mut Errors, spec: &ServiceSpec) {
     match spec.type_.given() {
         kind @ ("LoadBalancer" | "NodePort") if is_headless(spec) => {
-            let at = SPEC.child("clusterIPs");
+            let path = SPEC.child("clusterIPs");
             let detail = format!("may not be set to 'None' for {kind} services");
-            errors.invalid(at.index(0), "None", detail);
+            errors.invalid(path.index(0), "None", detail);
         }
         "ExternalName" => {
             for (field, is_set) in [
@@ -91,11 +91,11 @@ fn by_type(errors: &mut Errors, spec: &ServiceSpec) {
             }
             let name = spec.external_name.given();
             let name = name.strip_suffix('.').unwrap_or(name);
-            let at = SPEC.child("externalName");
+            let path = SPEC.child("externalName");
             if name.is_empty() {
-                errors.required(at, "");
+                errors.required(path, "");
             } else {
-                errors.invalid_each(at, name, names::dns1123_subdomain(name));
+                errors.invalid_each(path, name, names::dns1123_subdomain(name));
             }
         }
         _ => {}
@@ -104,83 +104,83 @@ fn by_type(errors: &mut Errors, spec: &ServiceSpec) {
 
 fn validate_port<'a>(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     port: &'a ServicePort,
     needs_name: bool,
     seen: &mut BTreeSet<&'a str>,
 ) {
     let name = port.name.given();
     if !name.is_empty() {
-        errors.invalid_each(at.child("name"), name, names::dns1123_label(name));
+        errors.invalid_each(path.child("name"), name, names::dns1123_label(name));
         if !seen.insert(name) {
-            errors.duplicate(at.child("name"), name);
+            errors.duplicate(path.child("name"), name);
         }
     } else if needs_name {
-        errors.required(at.child("name"), "");
+        errors.required(path.child("name"), "");
     }
     for message in names::port_number(port.port) {
-        errors.invalid(at.child("port"), port.port, message);
+        errors.invalid(path.child("port"), port.port, message);
     }
     let protocol = port.protocol.given();
-    errors.one_of(at.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
+    errors.one_of(path.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
     let target = port.target_port.clone().unwrap_or(IntOrString::Int(0));
-    handlers::port(errors, at.child("targetPort"), &target);
+    handlers::validate_port(errors, path.child("targetPort"), &target);
     if let Some(protocol) = port.app_protocol.as_deref() {
         errors.invalid_each(
-            at.child("appProtocol"),
+            path.child("appProtocol"),
             protocol,
             names::qualified_name(protocol),
         );
     }
 }
 
-fn unique_ports(errors: &mut Errors, spec: &ServiceSpec) {
-    let list = SPEC.child("ports");
+fn validate_unique_ports(errors: &mut Errors, spec: &ServiceSpec) {
+    let list_path = SPEC.child("ports");
     let (mut node_ports, mut ports) = (BTreeSet::new(), BTreeSet::new());
     for (i, port) in spec.ports.given().iter().enumerate() {
-        let at = list.index(i);
+        let path = list_path.index(i);
         let protocol = port.protocol.given();
         if let Some(node_port) = port.node_port.filter(|port| *port != 0) {
             if spec.type_.given() == "ClusterIP" {
                 let detail = "may not be used when `type` is 'ClusterIP'";
-                errors.forbidden(at.child("nodePort"), detail);
+                errors.forbidden(path.child("nodePort"), detail);
             }
             if !node_ports.insert((protocol, node_port)) {
-                errors.duplicate(at.child("nodePort"), node_port);
+                errors.duplicate(path.child("nodePort"), node_port);
             }
         }
         if !ports.insert((protocol, port.port)) {
-            // Upstream shows its internal structure, with these names.
+            // Upstream prints its internal Go struct here.
             let shown = json!({
                 "Name": "", "Protocol": protocol, "AppProtocol": null, "Port": port.port,
                 "TargetPort": 0, "NodePort": 0,
             });
-            errors.duplicate(at, shown);
+            errors.duplicate(path, shown);
         }
     }
 }
 
-fn session_affinity(errors: &mut Errors, spec: &ServiceSpec) {
+fn validate_session_affinity(errors: &mut Errors, spec: &ServiceSpec) {
     let affinity = spec.session_affinity.given();
     errors.one_of(
         SPEC.child("sessionAffinity"),
         affinity,
         &["ClientIP", "None"],
     );
-    let at = SPEC.child("sessionAffinityConfig");
+    let path = SPEC.child("sessionAffinityConfig");
     let config = spec.session_affinity_config.as_ref();
     match affinity {
         "None" if config.is_some() => {
-            errors.forbidden(at, "must not be set when session affinity is None");
+            errors.forbidden(path, "must not be set when session affinity is None");
         }
         "ClientIP" => {
             let client = config.and_then(|config| config.client_ip.as_ref());
             match client.and_then(|client| client.timeout_seconds) {
-                None => errors.required(at, "when session affinity type is ClientIP"),
+                None => errors.required(path, "when session affinity type is ClientIP"),
                 Some(seconds) if !(1..=MAX_AFFINITY_SECONDS).contains(&seconds) => {
                     let detail =
                         format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
-                    errors.invalid(at.child("clientIP.timeoutSeconds"), seconds, detail);
+                    errors.invalid(path.child("clientIP.timeoutSeconds"), seconds, detail);
                 }
                 Some(_) => {}
             }
@@ -189,66 +189,68 @@ fn session_affinity(errors: &mut Errors, spec: &ServiceSpec) {
     }
 }
 
-fn load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
-    let is_balanced = spec.type_.given() == "LoadBalancer";
+fn validate_load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
+    let is_load_balancer = spec.type_.given() == "LoadBalancer";
     let ranges = spec.load_balancer_source_ranges.given();
-    let at = SPEC.child("LoadBalancerSourceRanges");
-    if !ranges.is_empty() && !is_balanced {
-        errors.forbidden(at, LOAD_BALANCER_ONLY);
+    let path = SPEC.child("LoadBalancerSourceRanges");
+    if !ranges.is_empty() && !is_load_balancer {
+        errors.forbidden(path, LOAD_BALANCER_ONLY);
     }
     for (i, range) in ranges.iter().enumerate() {
-        names::cidr(errors, at.index(i), range.trim());
+        names::cidr(errors, path.index(i), range.trim());
     }
     match spec.allocate_load_balancer_node_ports {
-        Some(_) if !is_balanced => {
+        Some(_) if !is_load_balancer => {
             errors.forbidden(
                 SPEC.child("allocateLoadBalancerNodePorts"),
                 LOAD_BALANCER_ONLY,
             );
         }
-        None if is_balanced => errors.required(Path::root("allocateLoadBalancerNodePorts"), ""),
+        None if is_load_balancer => {
+            errors.required(Path::root("allocateLoadBalancerNodePorts"), "")
+        }
         _ => {}
     }
     if let Some(class) = spec.load_balancer_class.as_deref() {
-        let at = SPEC.child("loadBalancerClass");
-        if is_balanced {
-            errors.invalid_each(at, class, names::qualified_name(class));
+        let path = SPEC.child("loadBalancerClass");
+        if is_load_balancer {
+            errors.invalid_each(path, class, names::qualified_name(class));
         } else {
-            errors.forbidden(at, LOAD_BALANCER_ONLY);
+            errors.forbidden(path, LOAD_BALANCER_ONLY);
         }
     }
 }
 
-fn traffic(errors: &mut Errors, object: &Value, spec: &ServiceSpec) {
+fn validate_traffic(errors: &mut Errors, object: &Value, spec: &ServiceSpec) {
     let policies = &["Cluster", "Local"];
-    let at = SPEC.child("externalTrafficPolicy");
+    let path = SPEC.child("externalTrafficPolicy");
     let external = spec.external_traffic_policy.given();
     if is_externally_accessible(object) {
-        errors.one_of(at, external, policies);
+        errors.one_of(path, external, policies);
     } else if !external.is_empty() {
         errors.invalid(
-            at,
+            path,
             external,
             "may only be set for externally-accessible services",
         );
     }
-    // The port is allocated after this check, so that its absence is no error.
-    let at = SPEC.child("healthCheckNodePort");
+    // The port is allocated after validation, so it may still be unset.
+    let path = SPEC.child("healthCheckNodePort");
     if let Some(port) = spec.health_check_node_port.filter(|port| *port != 0) {
         if needs_health_check_node_port(object) {
             for message in names::port_number(port) {
-                errors.invalid(at, port, message);
+                errors.invalid(path, port, message);
             }
         } else {
             let detail = "may only be set when `type` is 'LoadBalancer' and \
                           `externalTrafficPolicy` is 'Local'";
-            errors.invalid(at, port, detail);
+            errors.invalid(path, port, detail);
         }
     }
-    let at = SPEC.child("internalTrafficPolicy");
+    let path = SPEC.child("internalTrafficPolicy");
     match spec.internal_traffic_policy.as_deref() {
-        None if spec.type_.given() != "ExternalName" => errors.required(at, ""),
-        policy => errors.one_of_if(at, policy, policies),
+        None if spec.type_.given() != "ExternalName" => errors.required(path, ""),
+        policy => errors.one_of_if(path, policy, policies),
     }
     let distributions = &["PreferClose", "PreferSameNode", "PreferSameZone"];
     let distribution = spec.traffic_distribution.as_deref();
@@ -265,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         for (spec, expected) in [
             (json!({}), "spec.ports: Required value"),
             (

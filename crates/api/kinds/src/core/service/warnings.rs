@@ -7,23 +7,23 @@ use serde_json::Value;
 
 use super::is_headless;
 
-/// Warnings of a Service, new or changed.
-pub fn of(service: &Value, _: Option<&Value>) -> Vec<String> {
+pub fn warnings(service: &Value, _: Option<&Value>) -> Vec<String> {
     let each = |field: &str, warn: fn(&str, &str) -> Vec<String>| -> Vec<String> {
-        let items = list(service, &format!("/spec/{field}")).iter().enumerate();
-        let items = items.filter_map(|(i, item)| Some((i, item.as_str()?)));
-        items
+        list(service, &format!("/spec/{field}"))
+            .iter()
+            .enumerate()
+            .filter_map(|(i, item)| Some((i, item.as_str()?)))
             .flat_map(|(i, item)| warn(&format!("spec.{field}[{i}]"), item))
             .collect()
     };
     let mut warnings = each("clusterIPs", ip::warnings);
     if list(service, "/spec/clusterIPs").is_empty() {
-        // The list of a new Service is made of this one later.
+        // A new Service gets `clusterIPs` from `clusterIP` later.
         let first = text(service, "/spec/clusterIP");
         warnings.extend(ip::warnings("spec.clusterIPs[0]", first));
     }
     if is_headless(service) {
-        warnings.extend(ignored(service));
+        warnings.extend(ignored_headless_fields(service));
     }
     warnings.extend(each("externalIPs", ip::warnings));
     let balancer = text(service, "/spec/loadBalancerIP");
@@ -32,8 +32,8 @@ pub fn of(service: &Value, _: Option<&Value>) -> Vec<String> {
     warnings
 }
 
-/// Fields that do nothing for a headless Service, as upstream spells them.
-fn ignored(service: &Value) -> Vec<String> {
+/// Warns about fields that a headless Service ignores, spelled as upstream spells them.
+fn ignored_headless_fields(service: &Value) -> Vec<String> {
     let affinity = text(service, "/spec/sessionAffinity");
     let fields = [
         (
@@ -46,8 +46,10 @@ fn ignored(service: &Value) -> Vec<String> {
         ),
         ("SessionAffinity", !matches!(affinity, "" | "None")),
     ];
-    let set = fields.into_iter().filter(|(_, is_set)| *is_set);
-    set.map(|(field, _)| format!("spec.{field} is ignored when spec.clusterIP is \"None\""))
+    fields
+        .into_iter()
+        .filter(|(_, is_set)| *is_set)
+        .map(|(field, _)| format!("spec.{field} is ignored when spec.clusterIP is \"None\""))
         .collect()
 }
 
@@ -58,11 +60,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_ignored_or_will_be_refused_is_told() {
+    fn ignored_fields_and_non_standard_ips_produce_warnings() {
         let headless = json!({"spec": {
             "clusterIP": "None", "externalIPs": ["010.0.0.1"], "sessionAffinity": "ClientIP"}});
         assert_eq!(
-            of(&headless, None),
+            warnings(&headless, None),
             [
                 "spec.externalIPs is ignored when spec.clusterIP is \"None\"",
                 "spec.SessionAffinity is ignored when spec.clusterIP is \"None\"",
@@ -70,9 +72,11 @@ mod tests {
                  Kubernetes release: use \"10.0.0.1\"",
             ]
         );
-        let spelled = of(&json!({"spec": {"clusterIP": "FD00::7"}}), None);
-        assert!(spelled[0].starts_with("spec.clusterIPs[0]: IPv6 address \"FD00::7\" should be"));
+        let non_canonical = warnings(&json!({"spec": {"clusterIP": "FD00::7"}}), None);
+        assert!(
+            non_canonical[0].starts_with("spec.clusterIPs[0]: IPv6 address \"FD00::7\" should be")
+        );
         let plain = json!({"spec": {"clusterIP": "10.96.0.7", "sessionAffinity": "None"}});
-        assert_eq!(of(&plain, None), [""; 0]);
+        assert_eq!(warnings(&plain, None), [""; 0]);
     }
 }

@@ -1,13 +1,12 @@
-//! Limits of a new schema's dimensions. They are checked first, because the other checks would be expensive beyond them.
+//! Size limits of a new schema. They are checked first, because the other checks would be expensive on a larger schema.
 
 use kontiki_apimachinery::field_error::FieldError;
 use serde_json::Value;
 
-/// Levels of a schema.
 const MAX_DEPTH: usize = 64;
-/// Bytes of the property names on the way to one schema. They are a part of the path of everything below it.
+/// The total length of the property names that lead to a schema. They are repeated in the field path of everything below it.
 const MAX_PATH_BYTES: usize = 4096;
-/// Fields of a list's key. Each of them is looked up for each item.
+/// The number of `x-kubernetes-list-map-keys`. Each key is looked up in each item.
 const MAX_LIST_KEYS: usize = 64;
 
 /// The first limit that a schema exceeds.
@@ -31,7 +30,8 @@ fn exceeded(value: &Value, depth: usize, path_bytes: usize) -> Option<String> {
                     "must not have more than {MAX_LIST_KEYS} x-kubernetes-list-map-keys in one list"
                 ));
             }
-            (fields.iter())
+            fields
+                .iter()
                 .find_map(|(name, field)| exceeded(field, depth + 1, path_bytes + name.len()))
         }
         Value::Array(items) => items

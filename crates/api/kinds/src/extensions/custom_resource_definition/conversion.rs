@@ -1,14 +1,13 @@
-//! Validates how versions are converted: `spec.conversion`.
+//! Validation of `spec.conversion`.
 
 use kontiki_apimachinery::field_error::FieldError;
 use serde_json::Value;
 
 use super::text;
 
-/// Versions of `ConversionReview` that the server speaks.
-const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
+/// The supported versions of `ConversionReview`.
+const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// Rules of `spec.conversion`.
 pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
     let conversion = &spec["conversion"];
     let mut errors = Vec::new();
@@ -21,7 +20,7 @@ pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
                 errors.push(FieldError::forbidden(path, detail));
             }
         }
-        "Webhook" => errors.extend(webhook(&conversion["webhook"])),
+        "Webhook" => errors.extend(validate_webhook(&conversion["webhook"])),
         other => {
             let path = "spec.conversion.strategy";
             errors.push(FieldError::not_supported(path, other, &["None", "Webhook"]));
@@ -30,7 +29,7 @@ pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn webhook(webhook: &Value) -> Vec<FieldError> {
+fn validate_webhook(webhook: &Value) -> Vec<FieldError> {
     let path = "spec.conversion.webhookClientConfig";
     let mut errors = Vec::new();
     let client = &webhook["clientConfig"];
@@ -40,11 +39,11 @@ fn webhook(webhook: &Value) -> Vec<FieldError> {
             let detail = "exactly one of url or service is required";
             errors.push(FieldError::required(path, detail));
         }
-        (Some(url), false) => errors.extend(address(&format!("{path}.url"), url)),
+        (Some(url), false) => errors.extend(validate_url(&format!("{path}.url"), url)),
         (None, true) => errors.extend(service_errors(&format!("{path}.service"), service)),
     }
-    let versions = webhook["conversionReviewVersions"].as_array();
-    let versions: Vec<&str> = versions
+    let versions: Vec<&str> = webhook["conversionReviewVersions"]
+        .as_array()
         .into_iter()
         .flatten()
         .filter_map(Value::as_str)
@@ -52,26 +51,38 @@ fn webhook(webhook: &Value) -> Vec<FieldError> {
     let path = "spec.conversion.conversionReviewVersions";
     if versions.is_empty() {
         errors.push(FieldError::required(path, ""));
-    } else if !versions.iter().any(|version| REVIEWS.contains(version)) {
-        let detail = format!("must include at least one of {}", REVIEWS.join(", "));
+    } else if !versions
+        .iter()
+        .any(|version| REVIEW_VERSIONS.contains(version))
+    {
+        let detail = format!(
+            "must include at least one of {}",
+            REVIEW_VERSIONS.join(", ")
+        );
         errors.push(FieldError::invalid(path, &versions, detail));
     }
     errors
 }
 
-fn address(path: &str, url: &str) -> Option<FieldError> {
-    const FORM: &str = "; desired format: https://host[/path]";
-    let wrong = |why: &str| Some(FieldError::invalid(path, url, format!("{why}{FORM}")));
+fn validate_url(path: &str, url: &str) -> Option<FieldError> {
+    const DESIRED_FORMAT: &str = "; desired format: https://host[/path]";
+    let invalid = |message: &str| {
+        Some(FieldError::invalid(
+            path,
+            url,
+            format!("{message}{DESIRED_FORMAT}"),
+        ))
+    };
     let Some((scheme, rest)) = url.split_once("://") else {
-        return wrong("'https' is the only allowed URL scheme");
+        return invalid("'https' is the only allowed URL scheme");
     };
     let (host, query) = (rest.split(['/', '?', '#']).next().unwrap_or_default(), rest);
     match () {
-        () if scheme != "https" => wrong("'https' is the only allowed URL scheme"),
-        () if host.is_empty() => wrong("host must be specified"),
-        () if host.contains('@') => wrong("user information is not permitted in the URL"),
-        () if query.contains('#') => wrong("fragments are not permitted in the URL"),
-        () if query.contains('?') => wrong("query parameters are not permitted in the URL"),
+        () if scheme != "https" => invalid("'https' is the only allowed URL scheme"),
+        () if host.is_empty() => invalid("host must be specified"),
+        () if host.contains('@') => invalid("user information is not permitted in the URL"),
+        () if query.contains('#') => invalid("fragments are not permitted in the URL"),
+        () if query.contains('?') => invalid("query parameters are not permitted in the URL"),
         () => None,
     }
 }
@@ -85,8 +96,8 @@ fn service_errors(path: &str, service: &Value) -> Vec<FieldError> {
         }
     }
     let port = service["port"].as_i64().unwrap_or(443);
-    for why in kontiki_apimachinery::meta::names::port_number(port) {
-        let detail = format!("port is not valid: {why}");
+    for message in kontiki_apimachinery::meta::names::port_number(port) {
+        let detail = format!("port is not valid: {message}");
         errors.push(FieldError::invalid(format!("{path}.port"), port, detail));
     }
     errors

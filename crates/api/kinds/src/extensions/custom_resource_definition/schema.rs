@@ -1,6 +1,6 @@
 //! Validates the OpenAPI schemas of a definition: supported keywords, lists and maps, defaults, CEL rules.
 //!
-//! Not here: whether it is structural (`structure`).
+//! Whether a schema is structural is checked in `kontiki_scheme::custom::structure`.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::size::{Budget, MAX_OBJECTS};
@@ -23,8 +23,8 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     ("$ref", "$ref is not supported"),
     ("$schema", "$schema is not supported"),
 ];
-/// Words that at the root would reach into the status, which has a subresource of its own.
-const NOT_WITH_STATUS: [&str; 9] = [
+/// Keywords that are forbidden at the root if the status subresource is enabled, because they would also constrain the status.
+const FORBIDDEN_AT_ROOT_WITH_STATUS: [&str; 9] = [
     "additionalProperties",
     "allOf",
     "anyOf",
@@ -36,10 +36,10 @@ const NOT_WITH_STATUS: [&str; 9] = [
     "oneOf",
 ];
 const ALLOWED_AT_ROOT: &str = "[Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example XPreserveUnknownFields XValidations]";
-/// The work that checking the defaults of a definition may take, in all of its versions together.
+/// The work allowed for checking the defaults of a definition, across all of its versions.
 pub(super) struct DefaultsBudget {
     size: Budget,
-    n_steps_left: usize,
+    steps_left: usize,
 }
 
 impl DefaultsBudget {
@@ -50,12 +50,12 @@ impl DefaultsBudget {
                 REQUEST_BYTES,
                 MAX_OBJECTS,
             ),
-            n_steps_left: MAX_STEPS,
+            steps_left: MAX_STEPS,
         }
     }
 }
 
-/// Rules of one version's schema, which is within the limits of `bounds`.
+/// Validates one version's schema, which must already have passed `bounds`.
 pub(super) fn validate(
     path: &str,
     schema: &Value,
@@ -64,38 +64,38 @@ pub(super) fn validate(
 ) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if has_status {
-        errors.extend(root(path, schema));
+        errors.extend(validate_root_with_status(path, schema));
     }
-    let place = Place {
+    let position = Position {
         is_root: true,
         is_nested: false,
         cardinality: Cardinality::ONE,
     };
     let mut costs = Costs::default();
-    walk(path, schema, place, &mut costs, defaults, &mut errors);
+    walk(path, schema, position, &mut costs, defaults, &mut errors);
     errors.extend(costs.finish(path));
     errors
 }
 
-fn root(path: &str, schema: &Value) -> Option<FieldError> {
+fn validate_root_with_status(path: &str, schema: &Value) -> Option<FieldError> {
     let kind = text(schema, "type");
     if !kind.is_empty() && kind != "object" {
         let detail = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
         return Some(FieldError::invalid(format!("{path}.type"), kind, detail));
     }
-    let given = NOT_WITH_STATUS
+    let specified = FORBIDDEN_AT_ROOT_WITH_STATUS
         .iter()
-        .any(|word| schema.get(*word).is_some_and(|value| !value.is_null()));
+        .any(|keyword| schema.get(*keyword).is_some_and(|value| !value.is_null()));
     let detail = format!(
         "only {ALLOWED_AT_ROOT} fields are allowed at the root of the schema if the status subresource is enabled"
     );
-    given.then(|| FieldError::invalid(path, schema, detail))
+    specified.then(|| FieldError::invalid(path, schema, detail))
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Position {
     is_root: bool,
-    /// Within `allOf` and the like, where only values are judged.
+    /// Inside `allOf`, `anyOf`, `oneOf` or `not`, where a schema only validates values.
     is_nested: bool,
     cardinality: Cardinality,
 }
@@ -103,7 +103,7 @@ struct Place {
 fn walk(
     path: &str,
     schema: &Value,
-    place: Place,
+    position: Position,
     costs: &mut Costs,
     defaults: &mut DefaultsBudget,
     errors: &mut Vec<FieldError>,
@@ -111,36 +111,36 @@ fn walk(
     if errors.len() >= MAX_ERRORS {
         return;
     }
-    words(path, schema, errors);
-    list(path, schema, errors);
-    map(path, schema, errors);
-    if !place.is_nested {
-        default(path, schema, defaults, errors);
-        let is_resource = place.is_root || schema["x-kubernetes-embedded-resource"] == true;
+    validate_keywords(path, schema, errors);
+    validate_list_type(path, schema, errors);
+    validate_map_type(path, schema, errors);
+    if !position.is_nested {
+        validate_default(path, schema, defaults, errors);
+        let is_resource = position.is_root || schema["x-kubernetes-embedded-resource"] == true;
         if schema["x-kubernetes-validations"].is_array() {
-            let of = Structural::of(schema);
+            let subschema = Structural::of(schema);
             let mut priced = Vec::new();
-            errors.extend(rules::check(&of, is_resource, path, &mut priced));
-            errors.extend(costs.count(&of, is_resource, place.cardinality, priced));
+            errors.extend(rules::check(&subschema, is_resource, path, &mut priced));
+            errors.extend(costs.count(&subschema, is_resource, position.cardinality, priced));
         }
     }
-    let below = Place {
+    let child = Position {
         is_root: false,
-        ..place
+        ..position
     };
-    for (name, of) in schema["properties"].as_object().into_iter().flatten() {
+    for (name, subschema) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.properties[{name}]");
-        walk(&path, of, below, costs, defaults, errors);
+        walk(&path, subschema, child, costs, defaults, errors);
     }
-    for word in ["additionalProperties", "items"] {
-        if let Some(of @ Value::Object(_)) = schema.get(word) {
-            let inside = Place {
-                cardinality: place.cardinality.inside(&Structural::bounds_of(schema)),
-                ..below
+    for keyword in ["additionalProperties", "items"] {
+        if let Some(subschema @ Value::Object(_)) = schema.get(keyword) {
+            let inside = Position {
+                cardinality: position.cardinality.inside(&Structural::bounds_of(schema)),
+                ..child
             };
             walk(
-                &format!("{path}.{word}"),
-                of,
+                &format!("{path}.{keyword}"),
+                subschema,
                 inside,
                 costs,
                 defaults,
@@ -148,15 +148,15 @@ fn walk(
             );
         }
     }
-    let nested = Place {
+    let nested = Position {
         is_nested: true,
-        ..below
+        ..child
     };
-    for word in ["allOf", "anyOf", "oneOf"] {
-        for (idx, of) in schema[word].as_array().into_iter().flatten().enumerate() {
+    for keyword in ["allOf", "anyOf", "oneOf"] {
+        for (idx, subschema) in schema[keyword].as_array().into_iter().flatten().enumerate() {
             walk(
-                &format!("{path}.{word}[{idx}]"),
-                of,
+                &format!("{path}.{keyword}[{idx}]"),
+                subschema,
                 nested,
                 costs,
                 defaults,
@@ -164,21 +164,28 @@ fn walk(
             );
         }
     }
-    if let Some(of @ Value::Object(_)) = schema.get("not") {
-        walk(&format!("{path}.not"), of, nested, costs, defaults, errors);
+    if let Some(subschema @ Value::Object(_)) = schema.get("not") {
+        walk(
+            &format!("{path}.not"),
+            subschema,
+            nested,
+            costs,
+            defaults,
+            errors,
+        );
     }
 }
 
-fn words(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
-    for (word, detail) in UNSUPPORTED {
-        let given = match &schema[word] {
+fn validate_keywords(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
+    for (keyword, detail) in UNSUPPORTED {
+        let specified = match &schema[keyword] {
             Value::Null => false,
             Value::String(text) => !text.is_empty(),
             Value::Object(fields) => !fields.is_empty(),
             _ => true,
         };
-        if given {
-            errors.push(FieldError::forbidden(format!("{path}.{word}"), detail));
+        if specified {
+            errors.push(FieldError::forbidden(format!("{path}.{keyword}"), detail));
         }
     }
     if schema["uniqueItems"] == true {
@@ -187,16 +194,16 @@ fn words(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::forbidden(format!("{path}.uniqueItems"), detail));
     }
     let additional = &schema["additionalProperties"];
-    let at = || format!("{path}.additionalProperties");
+    let field_path = || format!("{path}.additionalProperties");
     let has_properties = schema["properties"]
         .as_object()
         .is_some_and(|p| !p.is_empty());
     if *additional == false {
         let detail = "additionalProperties cannot be set to false";
-        errors.push(FieldError::forbidden(at(), detail));
+        errors.push(FieldError::forbidden(field_path(), detail));
     } else if has_properties && additional.is_object() {
         let detail = "additionalProperties and properties are mutual exclusive";
-        errors.push(FieldError::forbidden(at(), detail));
+        errors.push(FieldError::forbidden(field_path(), detail));
     }
     match text(schema, "type") {
         "" => {}
@@ -205,8 +212,8 @@ fn words(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::forbidden(format!("{path}.type"), detail));
         }
         kind if !TYPES.contains(&kind) => {
-            let at = format!("{path}.type");
-            errors.push(FieldError::not_supported(at, kind, &TYPES));
+            let field_path = format!("{path}.type");
+            errors.push(FieldError::not_supported(field_path, kind, &TYPES));
         }
         _ => {}
     }
@@ -215,72 +222,85 @@ fn words(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::forbidden(format!("{path}.items"), detail));
     }
     if schema["x-kubernetes-preserve-unknown-fields"] == false {
-        let at = format!("{path}.x-kubernetes-preserve-unknown-fields");
-        errors.push(FieldError::invalid(at, false, "must be true or undefined"));
+        let field_path = format!("{path}.x-kubernetes-preserve-unknown-fields");
+        errors.push(FieldError::invalid(
+            field_path,
+            false,
+            "must be true or undefined",
+        ));
     }
 }
 
-/// `must be {wanted} if {word} is specified`.
-fn needs_type(path: &str, schema: &Value, wanted: &str, word: &str) -> Option<FieldError> {
-    let at = format!("{path}.type");
-    let detail = format!("must be {wanted} if {word} is specified");
+/// Requires the schema's type to be `expected` because it uses `keyword`.
+fn require_type(path: &str, schema: &Value, expected: &str, keyword: &str) -> Option<FieldError> {
+    let field_path = format!("{path}.type");
+    let detail = format!("must be {expected} if {keyword} is specified");
     match text(schema, "type") {
-        "" => Some(FieldError::required(at, detail)),
-        kind if kind != wanted => Some(FieldError::invalid(at, kind, detail)),
+        "" => Some(FieldError::required(field_path, detail)),
+        kind if kind != expected => Some(FieldError::invalid(field_path, kind, detail)),
         _ => None,
     }
 }
 
-fn map(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
-    const WORD: &str = "x-kubernetes-map-type";
-    let Some(given) = schema[WORD].as_str() else {
+fn validate_map_type(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
+    const KEYWORD: &str = "x-kubernetes-map-type";
+    let Some(specified) = schema[KEYWORD].as_str() else {
         return;
     };
-    errors.extend(needs_type(path, schema, "object", WORD));
-    if !matches!(given, "atomic" | "granular") {
-        let at = format!("{path}.{WORD}");
+    errors.extend(require_type(path, schema, "object", KEYWORD));
+    if !matches!(specified, "atomic" | "granular") {
+        let field_path = format!("{path}.{KEYWORD}");
         errors.push(FieldError::not_supported(
-            at,
-            given,
+            field_path,
+            specified,
             &["atomic", "granular"],
         ));
     }
 }
 
-fn list(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
-    const WORD: &str = "x-kubernetes-list-type";
+fn validate_list_type(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
+    const KEYWORD: &str = "x-kubernetes-list-type";
     const KEYS: &str = "x-kubernetes-list-map-keys";
-    let given = schema[WORD].as_str();
-    let at = format!("{path}.{WORD}");
+    let specified = schema[KEYWORD].as_str();
+    let field_path = format!("{path}.{KEYWORD}");
     let keys = schema[KEYS].as_array().map_or(&[][..], Vec::as_slice);
-    if let Some(given) = given {
-        errors.extend(needs_type(path, schema, "array", WORD));
-        if !matches!(given, "atomic" | "set" | "map") {
-            let known = ["atomic", "set", "map"];
-            errors.push(FieldError::not_supported(at.clone(), given, &known));
+    if let Some(specified) = specified {
+        errors.extend(require_type(path, schema, "array", KEYWORD));
+        if !matches!(specified, "atomic" | "set" | "map") {
+            let supported = ["atomic", "set", "map"];
+            errors.push(FieldError::not_supported(
+                field_path.clone(),
+                specified,
+                &supported,
+            ));
         }
     }
     if !keys.is_empty() {
         let detail = format!("must be map if {KEYS} is non-empty");
-        match given {
-            None => errors.push(FieldError::required(at, detail)),
+        match specified {
+            None => errors.push(FieldError::required(field_path, detail)),
             Some("map") => {}
-            Some(given) => errors.push(FieldError::invalid(at, given, detail)),
+            Some(specified) => errors.push(FieldError::invalid(field_path, specified, detail)),
         }
     }
-    match given {
-        Some("map") => map_items(path, schema, keys, errors),
-        Some("set") => set_items(path, &schema["items"], errors),
+    match specified {
+        Some("map") => validate_map_list_items(path, schema, keys, errors),
+        Some("set") => validate_set_items(path, &schema["items"], errors),
         _ => {}
     }
 }
 
-fn map_items(path: &str, schema: &Value, keys: &[Value], errors: &mut Vec<FieldError>) {
+fn validate_map_list_items(
+    path: &str,
+    schema: &Value,
+    keys: &[Value],
+    errors: &mut Vec<FieldError>,
+) {
     const KEYS: &str = "x-kubernetes-list-map-keys";
-    let at = format!("{path}.{KEYS}");
+    let field_path = format!("{path}.{KEYS}");
     if keys.is_empty() {
         let detail = "must not be empty if x-kubernetes-list-type is map";
-        errors.push(FieldError::required(at.clone(), detail));
+        errors.push(FieldError::required(field_path.clone(), detail));
     }
     let items = &schema["items"];
     if !items.is_object() {
@@ -301,33 +321,33 @@ fn map_items(path: &str, schema: &Value, keys: &[Value], errors: &mut Vec<FieldE
     for key in keys.iter().filter_map(Value::as_str) {
         if seen.contains(&key) {
             let detail = "must not contain duplicate entries";
-            errors.push(FieldError::invalid(at.clone(), keys, detail));
+            errors.push(FieldError::invalid(field_path.clone(), keys, detail));
         }
         seen.push(key);
-        let Some(of) = items["properties"].get(key) else {
+        let Some(subschema) = items["properties"].get(key) else {
             let detail = "entries must all be names of item properties";
-            errors.push(FieldError::invalid(at.clone(), keys, detail));
+            errors.push(FieldError::invalid(field_path.clone(), keys, detail));
             continue;
         };
-        let below = format!("{path}.items.properties[{key}]");
-        if matches!(text(of, "type"), "array" | "object") {
+        let child = format!("{path}.items.properties[{key}]");
+        if matches!(text(subschema, "type"), "array" | "object") {
             let detail = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-            let kind = text(of, "type");
-            errors.push(FieldError::invalid(format!("{below}.type"), kind, detail));
+            let kind = text(subschema, "type");
+            errors.push(FieldError::invalid(format!("{child}.type"), kind, detail));
         }
-        if of["nullable"] == true {
+        if subschema["nullable"] == true {
             let detail = "list map keys cannot be nullable";
-            errors.push(FieldError::forbidden(format!("{below}.nullable"), detail));
+            errors.push(FieldError::forbidden(format!("{child}.nullable"), detail));
         }
         let required = items["required"].as_array().into_iter().flatten();
-        if of.get("default").is_none() && !required.into_iter().any(|name| name == key) {
+        if subschema.get("default").is_none() && !required.into_iter().any(|name| name == key) {
             let detail = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-            errors.push(FieldError::required(format!("{below}.default"), detail));
+            errors.push(FieldError::required(format!("{child}.default"), detail));
         }
     }
 }
 
-fn set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
+fn validate_set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
     if items["nullable"] == true {
         let detail = "set items cannot be nullable";
         errors.push(FieldError::forbidden(
@@ -335,7 +355,7 @@ fn set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
             detail,
         ));
     }
-    let (word, detail) = match text(items, "type") {
+    let (keyword, detail) = match text(items, "type") {
         "array" => (
             "x-kubernetes-list-type",
             "must be atomic as item of a list with x-kubernetes-list-type=set",
@@ -346,34 +366,39 @@ fn set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
         ),
         _ => return,
     };
-    let at = format!("{path}.items.{word}");
-    match items[word].as_str() {
+    let field_path = format!("{path}.items.{keyword}");
+    match items[keyword].as_str() {
         Some("atomic") => {}
-        None if word == "x-kubernetes-list-type" => {}
-        None => errors.push(FieldError::required(at, detail)),
-        Some(given) => errors.push(FieldError::invalid(at, given, detail)),
+        None if keyword == "x-kubernetes-list-type" => {}
+        None => errors.push(FieldError::required(field_path, detail)),
+        Some(specified) => errors.push(FieldError::invalid(field_path, specified, detail)),
     }
 }
 
-/// A default is a value of its own schema.
-fn default(path: &str, schema: &Value, budget: &mut DefaultsBudget, errors: &mut Vec<FieldError>) {
+/// A default must be valid against its own schema.
+fn validate_default(
+    path: &str,
+    schema: &Value,
+    budget: &mut DefaultsBudget,
+    errors: &mut Vec<FieldError>,
+) {
     let Some(value) = schema.get("default").filter(|value| !value.is_null()) else {
         return;
     };
-    let at = format!("{path}.default");
-    let of = Structural::of(schema);
+    let field_path = format!("{path}.default");
+    let subschema = Structural::of(schema);
     let mut pruned = value.clone();
-    if !prune(&of, &mut pruned).is_empty() {
+    if !prune(&subschema, &mut pruned).is_empty() {
         let detail = "must not have unknown fields";
-        errors.push(FieldError::invalid(at.clone(), value, detail));
+        errors.push(FieldError::invalid(field_path.clone(), value, detail));
     }
-    if let Err(error) = default_by(&of, &mut pruned, &mut budget.size) {
-        return errors.push(FieldError::forbidden(at, error.0));
+    if let Err(error) = default_by(&subschema, &mut pruned, &mut budget.size) {
+        return errors.push(FieldError::forbidden(field_path, error.0));
     }
-    for mut error in validate_by(&of, &pruned, None, &mut budget.n_steps_left) {
+    for mut error in validate_by(&subschema, &pruned, None, &mut budget.steps_left) {
         error.field = match error.field.as_str() {
-            "<nil>" => at.clone(),
-            field => format!("{at}.{field}"),
+            "<nil>" => field_path.clone(),
+            field => format!("{field_path}.{field}"),
         };
         errors.push(error);
     }

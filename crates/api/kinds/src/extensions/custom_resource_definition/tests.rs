@@ -1,4 +1,4 @@
-//! Valid and invalid definitions.
+//! Defaults and validation of CustomResourceDefinitions.
 
 use serde_json::{Value, json};
 
@@ -32,36 +32,36 @@ fn definition() -> Value {
 }
 
 #[test]
-fn defaults_and_status_are_upstreams() {
+fn defaults_and_status_match_upstream() {
     let mut bare = definition();
     bare["spec"]["names"]
         .as_object_mut()
         .unwrap()
         .remove("singular");
-    let made = created(&KIND, &bare);
-    assert_eq!(made["spec"]["names"]["singular"], "crontab");
-    assert_eq!(made["spec"]["names"]["listKind"], "CronTabList");
-    assert_eq!(made["spec"]["conversion"], json!({"strategy": "None"}));
+    let stored = created(&KIND, &bare);
+    assert_eq!(stored["spec"]["names"]["singular"], "crontab");
+    assert_eq!(stored["spec"]["names"]["listKind"], "CronTabList");
+    assert_eq!(stored["spec"]["conversion"], json!({"strategy": "None"}));
     assert_eq!(
-        made["status"],
+        stored["status"],
         json!({"acceptedNames": {"kind": "", "plural": ""}, "conditions": [],
             "storedVersions": ["v1"]})
     );
-    let mut new = made.clone();
+    let mut new = stored.clone();
     new["spec"]["versions"][0]["storage"] = json!(false);
     let mut second = new["spec"]["versions"][0].clone();
     second["name"] = json!("v2");
     second["storage"] = json!(true);
     new["spec"]["versions"].as_array_mut().unwrap().push(second);
-    KIND.prepare_update(&mut new, &made);
+    KIND.prepare_update(&mut new, &stored);
     assert_eq!(new["status"]["storedVersions"], json!(["v1", "v2"]));
     assert_eq!(new["metadata"]["generation"], 2);
 }
 
 #[test]
-fn rules_of_a_create() {
+fn create_errors_match_upstream() {
     let spec = "/spec/versions/0/schema/openAPIV3Schema";
-    let at = |rest: &str| format!("{spec}{rest}");
+    let path = |rest: &str| format!("{spec}{rest}");
     check_creates(
         &KIND,
         &definition(),
@@ -128,57 +128,57 @@ fn rules_of_a_create() {
                 "spec.conversion.webhookClientConfig: Required value: exactly one of url or service is required",
             ),
             (
-                &at("/type"),
+                &path("/type"),
                 Value::Null,
                 "spec.validation.openAPIV3Schema.type: Required value: must not be empty at the root",
             ),
             (
-                &at("/properties/spec/type"),
+                &path("/properties/spec/type"),
                 Value::Null,
                 "spec.validation.openAPIV3Schema.properties[spec].type: Required value: must not be empty for specified object fields",
             ),
             (
-                &at("/properties/status/properties/replicas/type"),
+                &path("/properties/status/properties/replicas/type"),
                 json!("text"),
                 "spec.validation.openAPIV3Schema.properties[status].properties[replicas].type: Unsupported value: \"text\": supported values: \"array\", \"boolean\", \"integer\", \"number\", \"object\", \"string\"",
             ),
             (
-                &at("/properties/spec/properties/cron/pattern"),
+                &path("/properties/spec/properties/cron/pattern"),
                 json!("["),
                 "spec.validation.openAPIV3Schema.properties[spec].properties[cron].pattern: Invalid value: \"[\": must be a valid regular expression, but isn't: unclosed character class",
             ),
             (
-                &at("/properties/spec/properties/replicas/default"),
+                &path("/properties/spec/properties/replicas/default"),
                 json!("one"),
                 "spec.validation.openAPIV3Schema.properties[spec].properties[replicas].default: Invalid value: \"string\":  in body must be of type integer: \"string\"",
             ),
             (
-                &at("/properties/spec/anyOf"),
+                &path("/properties/spec/anyOf"),
                 json!([{"properties": {"new": {"minLength": 1}}}]),
                 "spec.validation.openAPIV3Schema.properties[spec].properties[new]: Required value: because it is defined in spec.validation.openAPIV3Schema.properties[spec].anyOf[0].properties[new]",
             ),
             (
-                &at("/properties/spec/anyOf"),
+                &path("/properties/spec/anyOf"),
                 json!([{"type": "object"}]),
                 "spec.validation.openAPIV3Schema.properties[spec].anyOf[0].type: Forbidden: must be empty to be structural",
             ),
             (
-                &at("/properties/list"),
+                &path("/properties/list"),
                 json!({"type": "array"}),
                 "spec.validation.openAPIV3Schema.properties[list].items: Required value: must be specified",
             ),
             (
-                &at("/properties/list"),
+                &path("/properties/list"),
                 json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": {"type": "object", "properties": {"k": {"type": "string"}}}}),
                 "spec.validation.openAPIV3Schema.properties[list].items.properties[k].default: Required value: this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property",
             ),
             (
-                &at("/properties/metadata"),
+                &path("/properties/metadata"),
                 json!({"type": "object", "properties": {"labels": {"type": "object"}}}),
                 "spec.validation.openAPIV3Schema.properties[metadata]: Forbidden: must not specify anything other than name and generateName, but metadata is implicitly specified",
             ),
             (
-                &at("/properties/spec/x-kubernetes-validations"),
+                &path("/properties/spec/x-kubernetes-validations"),
                 json!([{"rule": "self.replicas > 0"}]),
                 "",
             ),
@@ -187,7 +187,7 @@ fn rules_of_a_create() {
 }
 
 #[test]
-fn rules_of_an_update() {
+fn update_errors_match_upstream() {
     let mut old = definition();
     check_updates(
         &KIND,
@@ -220,19 +220,19 @@ fn rules_of_an_update() {
 }
 
 #[test]
-fn groups_of_the_project_need_an_approval() {
-    let mut guarded = definition();
-    guarded["metadata"]["name"] = json!("crontabs.stable.k8s.io");
-    guarded["spec"]["group"] = json!("stable.k8s.io");
+fn protected_groups_need_the_approval_annotation() {
+    let mut protected = definition();
+    protected["metadata"]["name"] = json!("crontabs.stable.k8s.io");
+    protected["spec"]["group"] = json!("stable.k8s.io");
     check_approval(
-        &guarded,
+        &protected,
         "Required value: protected groups must have approval annotation",
     );
     let pointer = json!({"api-approved.kubernetes.io": "maybe"});
-    guarded["metadata"]["annotations"] = pointer;
-    check_approval(&guarded, "Invalid value: \"maybe\": protected groups");
-    guarded["metadata"]["annotations"]["api-approved.kubernetes.io"] = json!("unapproved, mine");
-    assert_eq!(KIND.validate(&created(&KIND, &guarded), None), []);
+    protected["metadata"]["annotations"] = pointer;
+    check_approval(&protected, "Invalid value: \"maybe\": protected groups");
+    protected["metadata"]["annotations"]["api-approved.kubernetes.io"] = json!("unapproved, mine");
+    assert_eq!(KIND.validate(&created(&KIND, &protected), None), []);
 }
 
 fn check_approval(definition: &Value, expected: &str) {

@@ -12,35 +12,33 @@ use super::{conversion, names, text, versions, versions_of};
 const IMMUTABLE: &str = "field is immutable";
 const APPROVAL_PAGE: &str = "https://github.com/kubernetes/enhancements/pull/1111";
 
-/// Rules of a definition on create and on update.
 pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if old.is_none() {
-        errors.extend(names::own(new));
+        errors.extend(names::validate_object_name(new));
     }
-    errors.extend(spec(new, old));
+    errors.extend(validate_spec(new, old));
     if let Some(old) = old {
-        errors.extend(immutable(new, old));
+        errors.extend(validate_immutable_fields(new, old));
     }
-    errors.extend(approved(new, old));
-    errors.extend(status(new));
+    errors.extend(validate_approval(new, old));
+    errors.extend(validate_status_fields(new));
     errors
 }
 
-/// Rules of a status update.
 pub(super) fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
-    status(new)
+    validate_status_fields(new)
 }
 
-fn spec(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+fn validate_spec(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = &new["spec"];
-    let mut errors: Vec<FieldError> = names::group(spec).into_iter().collect();
+    let mut errors: Vec<FieldError> = names::validate_group(spec).into_iter().collect();
     match text(spec, "scope") {
         "" => errors.push(FieldError::required("spec.scope", "")),
         "Cluster" | "Namespaced" => {}
         scope => {
-            let known = ["Cluster", "Namespaced"];
-            errors.push(FieldError::not_supported("spec.scope", scope, &known));
+            let supported = ["Cluster", "Namespaced"];
+            errors.push(FieldError::not_supported("spec.scope", scope, &supported));
         }
     }
     let did_preserve = old.is_some_and(|old| old["spec"]["preserveUnknownFields"] == true);
@@ -50,27 +48,27 @@ fn spec(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.push(FieldError::invalid(path, true, detail));
     }
     errors.extend(versions::validate(new, old));
-    errors.extend(names::requested(&spec["names"]));
+    errors.extend(names::validate_spec_names(&spec["names"]));
     errors.extend(conversion::validate(spec));
     errors
 }
 
-fn immutable(new: &Value, old: &Value) -> Vec<FieldError> {
+fn validate_immutable_fields(new: &Value, old: &Value) -> Vec<FieldError> {
     let conditions = old["status"]["conditions"].as_array();
     let is_established = conditions
         .into_iter()
         .flatten()
         .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
-    // What objects are stored under stays; the rest once there may be objects.
+    // The group and plural form the storage key and never change. Scope and kind are fixed once objects can exist.
     let fields = [
         ("/spec/scope", is_established),
         ("/spec/names/kind", is_established),
         ("/spec/group", true),
         ("/spec/names/plural", true),
     ];
-    let changed = fields
-        .iter()
-        .filter(|(pointer, counts)| *counts && new.pointer(pointer) != old.pointer(pointer));
+    let changed = fields.iter().filter(|(pointer, is_immutable)| {
+        *is_immutable && new.pointer(pointer) != old.pointer(pointer)
+    });
     let error = |(pointer, _): &(&str, bool)| {
         let path = pointer.trim_start_matches('/').replace('/', ".");
         FieldError::invalid(path, new.pointer(pointer), IMMUTABLE)
@@ -78,29 +76,45 @@ fn immutable(new: &Value, old: &Value) -> Vec<FieldError> {
     changed.map(error).collect()
 }
 
-fn status(new: &Value) -> Vec<FieldError> {
+fn validate_status_fields(new: &Value) -> Vec<FieldError> {
     let status = &new["status"];
-    let mut errors = names::spelled("status.acceptedNames", &status["acceptedNames"]);
-    let known: BTreeSet<&str> = versions_of(new).iter().map(|it| text(it, "name")).collect();
-    let all = &status["storedVersions"];
-    let stored: Vec<&str> = (all.as_array().into_iter().flatten())
+    let mut errors = names::validate_format("status.acceptedNames", &status["acceptedNames"]);
+    let supported: BTreeSet<&str> = versions_of(new)
+        .iter()
+        .map(|version| text(version, "name"))
+        .collect();
+    let stored_versions = &status["storedVersions"];
+    let stored: Vec<&str> = stored_versions
+        .as_array()
+        .into_iter()
+        .flatten()
         .filter_map(Value::as_str)
         .collect();
     if stored.is_empty() {
         let detail = "must have at least one stored version";
-        errors.push(FieldError::invalid("status.storedVersions", all, detail));
+        errors.push(FieldError::invalid(
+            "status.storedVersions",
+            stored_versions,
+            detail,
+        ));
         return errors;
     }
-    let storage_versions = versions_of(new).iter().filter(|it| it["storage"] == true);
+    let storage_versions = versions_of(new)
+        .iter()
+        .filter(|version| version["storage"] == true);
     for version in storage_versions.take(MAX_ERRORS) {
         let name = version["name"].as_str().unwrap_or_default();
         if !stored.contains(&name) {
             let detail = format!("must have the storage version {name}");
-            errors.push(FieldError::invalid("status.storedVersions", all, detail));
+            errors.push(FieldError::invalid(
+                "status.storedVersions",
+                stored_versions,
+                detail,
+            ));
         }
     }
     for (idx, name) in stored.into_iter().enumerate() {
-        if !known.contains(name) && errors.len() < MAX_ERRORS {
+        if !supported.contains(name) && errors.len() < MAX_ERRORS {
             let path = format!("status.storedVersions[{idx}]");
             let detail = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in \
@@ -113,8 +127,8 @@ fn status(new: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// A group of the project's own needs the word of its reviewers.
-fn approved(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+/// A definition in a protected Kubernetes group needs the API approval annotation.
+fn validate_approval(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let group = text(&new["spec"], "group");
     let annotation = |object: &Value| Meta::of(object).annotation(APPROVED).map(str::to_owned);
     if !is_protected(group) || old.is_some_and(|old| annotation(old) == annotation(new)) {

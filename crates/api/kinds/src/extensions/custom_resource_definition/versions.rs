@@ -9,7 +9,7 @@ use kontiki_scheme::custom::structure;
 use kontiki_scheme::custom::structure::{each_distinct, schemas};
 use serde_json::Value;
 
-use super::{bounds, joined, schema, text, versions_of};
+use super::{bounds, joined_error, schema, text, versions_of};
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] = [
@@ -24,101 +24,111 @@ const COLUMN_FORMATS: [&str; 8] = [
 ];
 const MAX_WARNING_CHARS: usize = 256;
 const MAX_SELECTABLE: usize = 8;
-/// Versions of one definition. A write can convert its object to each of them.
+/// Bounds the work of a write, which may convert its object to every version.
 const MAX_VERSIONS: usize = 256;
 
-/// Rules of `spec.versions`.
 pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let n_versions = versions_of(definition).len();
-    if n_versions > MAX_VERSIONS.max(old.map_or(0, |old| versions_of(old).len())) {
+    let version_count = versions_of(definition).len();
+    if version_count > MAX_VERSIONS.max(old.map_or(0, |old| versions_of(old).len())) {
         return vec![FieldError::too_many(
             "spec.versions",
-            n_versions,
+            version_count,
             MAX_VERSIONS,
         )];
     }
-    let mut errors = flags(definition);
+    let mut errors = validate_names_and_storage(definition);
     for (idx, version) in versions_of(definition).iter().enumerate() {
         if !version["schema"]["openAPIV3Schema"].is_object() {
             let path = format!("spec.versions[{idx}].schema.openAPIV3Schema");
             errors.push(FieldError::required(path, "schemas are required"));
         }
     }
-    for (place, version) in each_distinct(definition, "subresources", "subresources") {
-        errors.extend(scale(&place, &version["subresources"]["scale"]));
+    for (base_path, version) in each_distinct(definition, "subresources", "subresources") {
+        errors.extend(validate_scale(
+            &base_path,
+            &version["subresources"]["scale"],
+        ));
     }
-    for (place, version) in each_distinct(
+    for (base_path, version) in each_distinct(
         definition,
         "additionalPrinterColumns",
         "additionalPrinterColumns",
     ) {
         let columns = version["additionalPrinterColumns"].as_array();
         for (idx, column) in columns.into_iter().flatten().enumerate() {
-            errors.extend(printer_column(&format!("{place}[{idx}]"), column));
+            errors.extend(validate_printer_column(
+                &format!("{base_path}[{idx}]"),
+                column,
+            ));
         }
     }
-    for (place, version) in each_distinct(definition, "selectableFields", "selectableFields") {
-        errors.extend(selectable(&place, version));
+    for (base_path, version) in each_distinct(definition, "selectableFields", "selectableFields") {
+        errors.extend(validate_selectable_fields(&base_path, version));
     }
     let stored: HashSet<&Value> = old
         .into_iter()
         .flat_map(schemas)
-        .map(|(_, of)| of)
+        .map(|(_, open_api_schema)| open_api_schema)
         .collect();
     let mut defaults = schema::DefaultsBudget::new();
-    for (place, version) in each_distinct(definition, "schema", "validation") {
-        let Some(of) = version["schema"].get("openAPIV3Schema") else {
+    for (base_path, version) in each_distinct(definition, "schema", "validation") {
+        let Some(open_api_schema) = version["schema"].get("openAPIV3Schema") else {
             continue;
         };
-        let place = format!("{place}.openAPIV3Schema");
-        // A schema that was stored is not judged again by rules that came later.
-        if stored.contains(of) || errors.len() >= MAX_ERRORS {
+        let base_path = format!("{base_path}.openAPIV3Schema");
+        // A schema that is already stored is not validated again, since the rules may have become stricter.
+        if stored.contains(open_api_schema) || errors.len() >= MAX_ERRORS {
             continue;
         }
-        if let Some(error) = bounds::validate(&place, of) {
+        if let Some(error) = bounds::validate(&base_path, open_api_schema) {
             errors.push(error);
             continue;
         }
         let has_status = version["subresources"]["status"].is_object();
-        errors.extend(schema::validate(&place, of, has_status, &mut defaults));
-        errors.extend(structure::validate(&place, of));
+        errors.extend(schema::validate(
+            &base_path,
+            open_api_schema,
+            has_status,
+            &mut defaults,
+        ));
+        errors.extend(structure::validate(&base_path, open_api_schema));
     }
     errors
 }
 
-fn flags(definition: &Value) -> Vec<FieldError> {
+fn validate_names_and_storage(definition: &Value) -> Vec<FieldError> {
     let (mut errors, versions) = (Vec::new(), versions_of(definition));
     let mut names: Vec<&str> = Vec::new();
     for (idx, version) in versions.iter().enumerate() {
         let (name, path) = (text(version, "name"), format!("spec.versions[{idx}]"));
-        errors.extend(joined(
+        errors.extend(joined_error(
             format!("{path}.name"),
             name,
             &dns1035_label(name),
             "",
         ));
-        errors.extend(warning(&path, version));
+        errors.extend(validate_deprecation_warning(&path, version));
         names.push(name);
     }
-    let all = &definition["spec"]["versions"];
-    let n_named = names.len();
+    let versions_value = &definition["spec"]["versions"];
+    let name_count = names.len();
     names.sort_unstable();
     names.dedup();
-    if names.len() < n_named {
+    if names.len() < name_count {
         let detail = "must contain unique version names";
-        errors.push(FieldError::invalid("spec.versions", all, detail));
+        errors.push(FieldError::invalid("spec.versions", versions_value, detail));
     }
-    let n_stored = versions.iter().filter(|version| version["storage"] == true);
-    if n_stored.count() != 1 {
+    let storage_versions = versions.iter().filter(|version| version["storage"] == true);
+    if storage_versions.count() != 1 {
         let detail = "must have exactly one version marked as storage version";
-        errors.push(FieldError::invalid("spec.versions", all, detail));
+        errors.push(FieldError::invalid("spec.versions", versions_value, detail));
     }
     errors
 }
 
-fn warning(path: &str, version: &Value) -> Option<FieldError> {
+fn validate_deprecation_warning(path: &str, version: &Value) -> Option<FieldError> {
     let warning = version["deprecationWarning"].as_str()?;
-    let wrong = |detail: String| {
+    let invalid = |detail: String| {
         Some(FieldError::invalid(
             format!("{path}.deprecationWarning"),
             warning,
@@ -126,24 +136,24 @@ fn warning(path: &str, version: &Value) -> Option<FieldError> {
         ))
     };
     if version["deprecated"] != true {
-        return wrong("can only be set for deprecated versions".to_owned());
+        return invalid("can only be set for deprecated versions".to_owned());
     }
     if warning.is_empty() {
-        return wrong("must not be an empty string".to_owned());
+        return invalid("must not be an empty string".to_owned());
     }
     if warning.chars().count() > MAX_WARNING_CHARS {
-        return wrong(format!("must be <= {MAX_WARNING_CHARS} characters long"));
+        return invalid(format!("must be <= {MAX_WARNING_CHARS} characters long"));
     }
     let unprintable = warning.char_indices().find(|(_, c)| c.is_control());
-    let (at, c) = unprintable?;
-    wrong(format!(
-        "must only contain printable UTF-8 characters; non-printable character U+{:04X} found at index {at}",
+    let (field_path, c) = unprintable?;
+    invalid(format!(
+        "must only contain printable UTF-8 characters; non-printable character U+{:04X} found at index {field_path}",
         c as u32
     ))
 }
 
-/// A path in the dot notation.
-fn simple_path(path: String, value: &str) -> Option<FieldError> {
+/// Validates a JSONPath in dot notation.
+fn validate_simple_path(path: String, value: &str) -> Option<FieldError> {
     match value {
         "" => Some(FieldError::invalid(path, value, "must not be empty")),
         value if !value.starts_with('.') => {
@@ -157,35 +167,38 @@ fn simple_path(path: String, value: &str) -> Option<FieldError> {
     }
 }
 
-fn scale(place: &str, scale: &Value) -> Vec<FieldError> {
+fn validate_scale(base_path: &str, scale: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if !scale.is_object() {
         return errors;
     }
-    for (field, under, is_required) in [
+    for (field, prefix, is_required) in [
         ("specReplicasPath", ".spec.", true),
         ("statusReplicasPath", ".status.", true),
         ("labelSelectorPath", ".status.", false),
     ] {
-        let path = format!("{place}.scale.{field}");
+        let path = format!("{base_path}.scale.{field}");
         let value = text(scale, field);
         match value {
             "" if is_required => errors.push(FieldError::required(path, "")),
             "" => {}
-            value => match simple_path(path.clone(), value) {
+            value => match validate_simple_path(path.clone(), value) {
                 Some(error) => errors.push(error),
                 None if value.contains('[') || value.ends_with('.') => {
                     let detail = "must be a json path in the dot notation";
                     errors.push(FieldError::invalid(path, value, detail));
                 }
-                None if !value.starts_with(under)
+                None if !value.starts_with(prefix)
                     && (field != "labelSelectorPath" || !value.starts_with(".spec.")) =>
                 {
                     let detail = match field {
                         "labelSelectorPath" => {
                             "should be a json path under either .spec or .status".to_owned()
                         }
-                        _ => format!("should be a json path under {}", &under[..under.len() - 1]),
+                        _ => format!(
+                            "should be a json path under {}",
+                            &prefix[..prefix.len() - 1]
+                        ),
                     };
                     errors.push(FieldError::invalid(path, value, detail));
                 }
@@ -196,7 +209,7 @@ fn scale(place: &str, scale: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn printer_column(path: &str, column: &Value) -> Vec<FieldError> {
+fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if text(column, "name").is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
@@ -221,25 +234,33 @@ fn printer_column(path: &str, column: &Value) -> Vec<FieldError> {
             detail,
         ));
     }
-    let at = format!("{path}.jsonPath");
+    let field_path = format!("{path}.jsonPath");
     match text(column, "jsonPath") {
-        "" => errors.push(FieldError::required(at, "")),
-        value => errors.extend(simple_path(at, value)),
+        "" => errors.push(FieldError::required(field_path, "")),
+        value => errors.extend(validate_simple_path(field_path, value)),
     }
     errors
 }
 
-fn selectable(place: &str, version: &Value) -> Vec<FieldError> {
-    let fields = version["selectableFields"].as_array();
-    let fields = fields.map_or(&[][..], Vec::as_slice);
+fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldError> {
+    let fields = version["selectableFields"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
     let mut errors = Vec::new();
     if fields.len() > MAX_SELECTABLE {
-        errors.push(FieldError::too_many(place, fields.len(), MAX_SELECTABLE));
+        errors.push(FieldError::too_many(
+            base_path,
+            fields.len(),
+            MAX_SELECTABLE,
+        ));
     }
     let schema = &version["schema"]["openAPIV3Schema"];
     let mut seen: Vec<&str> = Vec::new();
     for (idx, field) in fields.iter().enumerate().take(MAX_SELECTABLE + 1) {
-        let (path, value) = (format!("{place}[{idx}].jsonPath"), text(field, "jsonPath"));
+        let (path, value) = (
+            format!("{base_path}[{idx}].jsonPath"),
+            text(field, "jsonPath"),
+        );
         if value.is_empty() {
             errors.push(FieldError::required(path, ""));
             continue;
@@ -248,33 +269,28 @@ fn selectable(place: &str, version: &Value) -> Vec<FieldError> {
             errors.push(FieldError::duplicate(path.clone(), value));
         }
         seen.push(value);
-        if let Err(detail) = selected(schema, value) {
+        if let Err(detail) = check_selectable_path(schema, value) {
             errors.push(FieldError::invalid(path, value, detail));
         }
     }
     errors
 }
 
-/// A selectable field is a scalar that the schema names, outside of lists and maps.
-fn selected(schema: &Value, path: &str) -> Result<(), String> {
-    if let Some(error) = simple_path(String::new(), path) {
+/// A selectable field must be a scalar that the schema declares, outside of lists and maps.
+fn check_selectable_path(schema: &Value, path: &str) -> Result<(), String> {
+    if let Some(error) = validate_simple_path(String::new(), path) {
         return Err(format!("is an invalid path: {}", error.detail));
     }
     if path.starts_with(".metadata") {
         return Err("must not point to fields in metadata".to_owned());
     }
-    let mut at = schema;
+    let mut field = schema;
     for step in path.split('.').skip(1) {
-        at = match at["properties"].get(step) {
-            Some(below) => below,
-            None => {
-                return Err(format!(
-                    "is an invalid path: does not refer to a valid field: no schema for {step:?}"
-                ));
-            }
-        };
+        field = field["properties"].get(step).ok_or_else(|| {
+            format!("is an invalid path: does not refer to a valid field: no schema for {step:?}")
+        })?;
     }
-    match text(at, "type") {
+    match text(field, "type") {
         "string" | "integer" | "boolean" => Ok(()),
         _ => Err("must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.".to_owned()),
     }

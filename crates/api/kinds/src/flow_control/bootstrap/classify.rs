@@ -6,43 +6,38 @@ use k8s_openapi::api::flowcontrol::v1::{
 use kontiki_apimachinery::request_info;
 use kontiki_apimachinery::request_info::{RequestInfo, path_matches};
 
-/// Everything, wherever a rule lists something.
 const ALL: &str = "*";
-const ACCOUNTS: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
-/// What tells the flows of one schema apart.
+/// How a FlowSchema divides its requests into flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Distinguisher {
-    /// Nothing: one flow.
-    Nothing,
+    /// All requests are one flow.
+    SingleFlow,
     /// Each user's requests are a flow.
     User,
     /// Each namespace's requests are a flow.
     Namespace,
 }
 
-/// A schema, ready to be asked.
+/// A FlowSchema, prepared for matching requests.
 #[derive(Debug, Clone)]
 pub struct Schema {
-    /// Name.
     pub name: String,
-    /// Uid of the object.
     pub uid: String,
-    /// Name of its priority level.
+    /// The name of the priority level.
     pub level: String,
-    /// What tells its flows apart.
     pub distinguisher: Distinguisher,
     precedence: i32,
     rules: Vec<PolicyRulesWithSubjects>,
 }
 
 impl Schema {
-    /// From a schema's name, uid and spec.
     pub fn new(name: &str, uid: &str, spec: FlowSchemaSpec) -> Self {
         let distinguisher = match spec.distinguisher_method {
             Some(method) if method.type_ == "ByUser" => Distinguisher::User,
             Some(method) if method.type_ == "ByNamespace" => Distinguisher::Namespace,
-            _ => Distinguisher::Nothing,
+            _ => Distinguisher::SingleFlow,
         };
         Self {
             name: name.to_owned(),
@@ -54,25 +49,24 @@ impl Schema {
         }
     }
 
-    /// Whether a request belongs to it.
     pub fn matches(&self, request: &RequestInfo<'_>) -> bool {
         self.rules.iter().any(|rule| {
             let mut subjects = rule.subjects.iter();
-            covers(rule, request) && subjects.any(|subject| is_subject(subject, request))
+            covers(rule, request) && subjects.any(|subject| matches_subject(subject, request))
         })
     }
 
-    /// The flow of the schema that a request belongs to.
+    /// The distinguisher of the flow that a request belongs to.
     pub fn flow<'a>(&self, request: &RequestInfo<'a>) -> &'a str {
         match self.distinguisher {
-            Distinguisher::Nothing => "",
+            Distinguisher::SingleFlow => "",
             Distinguisher::User => request.subject.map_or("", |subject| subject.name),
-            Distinguisher::Namespace => request.resource.map_or("", |it| it.namespace),
+            Distinguisher::Namespace => request.resource.map_or("", |resource| resource.namespace),
         }
     }
 }
 
-/// Puts schemas in the order in which they are asked.
+/// Sorts schemas into matching order: by precedence, then by name.
 pub fn sort(schemas: &mut [Schema]) {
     schemas.sort_by(|one, other| {
         let order = one.precedence.cmp(&other.precedence);
@@ -80,24 +74,24 @@ pub fn sort(schemas: &mut [Schema]) {
     });
 }
 
-fn is_subject(subject: &Subject, request: &RequestInfo<'_>) -> bool {
+fn matches_subject(subject: &Subject, request: &RequestInfo<'_>) -> bool {
     let Some(user) = request.subject else {
         return false;
     };
     match subject.kind.as_str() {
         "User" => {
-            let wanted = subject.user.as_ref();
-            wanted.is_some_and(|wanted| wanted.name == ALL || wanted.name == user.name)
+            let expected = subject.user.as_ref();
+            expected.is_some_and(|expected| expected.name == ALL || expected.name == user.name)
         }
         "Group" => subject
             .group
             .as_ref()
-            .is_some_and(|wanted| wanted.name == ALL || user.groups.contains(&wanted.name)),
-        "ServiceAccount" => subject.service_account.as_ref().is_some_and(|wanted| {
-            let account = user.name.strip_prefix(ACCOUNTS);
+            .is_some_and(|expected| expected.name == ALL || user.groups.contains(&expected.name)),
+        "ServiceAccount" => subject.service_account.as_ref().is_some_and(|expected| {
+            let account = user.name.strip_prefix(SERVICE_ACCOUNT_PREFIX);
             let account = account.and_then(|account| account.split_once(':'));
             account.is_some_and(|(namespace, name)| {
-                namespace == wanted.namespace && (wanted.name == ALL || name == wanted.name)
+                namespace == expected.namespace && (expected.name == ALL || name == expected.name)
             })
         }),
         _ => false,
@@ -106,14 +100,16 @@ fn is_subject(subject: &Subject, request: &RequestInfo<'_>) -> bool {
 
 fn covers(rule: &PolicyRulesWithSubjects, request: &RequestInfo<'_>) -> bool {
     match &request.resource {
-        Some(resource) => {
-            let mut rules = rule.resource_rules.iter().flatten();
-            rules.any(|rule| covers_resource(rule, request.verb, resource))
-        }
-        None => {
-            let mut rules = rule.non_resource_rules.iter().flatten();
-            rules.any(|rule| covers_path(rule, request))
-        }
+        Some(resource) => rule
+            .resource_rules
+            .iter()
+            .flatten()
+            .any(|rule| covers_resource(rule, request.verb, resource)),
+        None => rule
+            .non_resource_rules
+            .iter()
+            .flatten()
+            .any(|rule| covers_path(rule, request)),
     }
 }
 
@@ -122,36 +118,42 @@ fn covers_resource(
     verb: &str,
     resource: &request_info::Resource<'_>,
 ) -> bool {
-    let is_in_place = if resource.namespace.is_empty() {
+    let matches_scope = if resource.namespace.is_empty() {
         rule.cluster_scope == Some(true)
     } else {
-        has(
+        contains_or_wildcard(
             rule.namespaces.as_deref().unwrap_or_default(),
             resource.namespace,
         )
     };
-    is_in_place
-        && has(&rule.verbs, verb)
-        && has(&rule.api_groups, resource.group)
-        && rule.resources.iter().any(|known| names(known, resource))
+    matches_scope
+        && contains_or_wildcard(&rule.verbs, verb)
+        && contains_or_wildcard(&rule.api_groups, resource.group)
+        && rule
+            .resources
+            .iter()
+            .any(|pattern| matches_resource_name(pattern, resource))
 }
 
-/// Whether a rule's resource is this one, subresource included.
-fn names(known: &str, resource: &request_info::Resource<'_>) -> bool {
-    if known == ALL {
+/// Whether a rule's `resource` or `resource/subresource` matches.
+fn matches_resource_name(pattern: &str, resource: &request_info::Resource<'_>) -> bool {
+    if pattern == ALL {
         return true;
     }
-    let (plural, subresource) = known.split_once('/').unwrap_or((known, ""));
+    let (plural, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
     plural == resource.resource && subresource == resource.subresource
 }
 
 fn covers_path(rule: &NonResourcePolicyRule, request: &RequestInfo<'_>) -> bool {
     let mut urls = rule.non_resource_urls.iter();
-    has(&rule.verbs, request.verb) && urls.any(|url| path_matches(url, request.path))
+    contains_or_wildcard(&rule.verbs, request.verb)
+        && urls.any(|url| path_matches(url, request.path))
 }
 
-fn has(values: &[String], value: &str) -> bool {
-    values.iter().any(|known| known == ALL || known == value)
+fn contains_or_wildcard(values: &[String], value: &str) -> bool {
+    values
+        .iter()
+        .any(|pattern| pattern == ALL || pattern == value)
 }
 
 #[cfg(test)]
@@ -162,8 +164,8 @@ mod tests {
     use crate::flow_control::bootstrap::flow_schemas;
 
     fn bootstrap() -> Vec<Schema> {
-        let schemas = flow_schemas().into_iter();
-        let mut schemas: Vec<Schema> = schemas
+        let mut schemas: Vec<Schema> = flow_schemas()
+            .into_iter()
             .map(|(name, spec)| Schema::new(name, "", serde_json::from_value(spec).unwrap()))
             .collect();
         sort(&mut schemas);
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_own_traffic_is_told_from_the_rest() {
+    fn bootstrap_schemas_classify_requests() {
         let schemas = bootstrap();
         let node = ("system:node:n1", "system:nodes");
         let manager = ("system:kube-controller-manager", "");
@@ -185,7 +187,7 @@ mod tests {
         );
         let ann = ("ann", "dev");
         // (user and group, verb, resource/subresource or path, namespace, schema, level)
-        for (user, verb, what, namespace, schema, level) in [
+        for (user, verb, target, namespace, schema, level) in [
             (
                 ("root", "system:masters"),
                 "list",
@@ -271,19 +273,19 @@ mod tests {
             ),
         ] {
             let groups = [user.1.to_owned(), "system:authenticated".to_owned()];
-            let group = match what.split('/').next() {
+            let group = match target.split('/').next() {
                 Some("leases") => "coordination.k8s.io",
                 Some("jobs") => "batch",
                 _ => "",
             };
-            let (resource, subresource) = what.split_once('/').unwrap_or((what, ""));
+            let (resource, subresource) = target.split_once('/').unwrap_or((target, ""));
             let request = RequestInfo {
                 subject: Some(request_info::Subject {
                     name: user.0,
                     groups: &groups,
                 }),
                 verb,
-                path: what,
+                path: target,
                 resource: (!resource.is_empty()).then_some(Resource {
                     group,
                     resource,
@@ -292,20 +294,20 @@ mod tests {
                     ..Resource::default()
                 }),
             };
-            let found = schemas
+            let value = schemas
                 .iter()
                 .find(|schema| schema.matches(&request))
                 .unwrap();
             assert_eq!(
-                (&*found.name, &*found.level),
+                (&*value.name, &*value.level),
                 (schema, level),
-                "{user:?} {verb} {what}"
+                "{user:?} {verb} {target}"
             );
         }
     }
 
     #[test]
-    fn flows_are_told_apart_as_the_schema_says() {
+    fn flow_follows_the_distinguisher_method() {
         let request = RequestInfo {
             subject: Some(request_info::Subject {
                 name: "ann",

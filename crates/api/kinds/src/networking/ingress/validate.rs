@@ -1,186 +1,203 @@
-//! Rules of an Ingress (upstream `ValidateIngress`).
+//! Validation of an Ingress (upstream `ValidateIngress`).
 
 use k8s_openapi::api::core::v1::TypedLocalObjectReference;
 use k8s_openapi::api::networking::v1::{
-    HTTPIngressPath, Ingress, IngressBackend, IngressLoadBalancerStatus, IngressRule,
-    IngressServiceBackend, IngressSpec,
+    HTTPIngressPath, IngressBackend, IngressLoadBalancerStatus, IngressRule, IngressServiceBackend,
+    IngressSpec,
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::typed;
 use kontiki_apimachinery::meta::{Meta, names};
-use kontiki_apimachinery::{ip, names as pod_names};
+use kontiki_apimachinery::{ip, names as field_names};
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
-use crate::pod_spec::scaled::SPEC;
+use crate::validation::{SPEC, decode_new};
 
 const PATH_TYPES: &[&str] = &["Exact", "ImplementationSpecific", "Prefix"];
 
-/// Rules that hold for a create and for an update.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let ingress: Ingress = typed(Some(new));
-    let spec = ingress.spec.unwrap_or_default();
+    let Some(spec) = decode_new::<IngressSpec>(&mut errors, new, old, "/spec") else {
+        return errors.0;
+    };
     if spec.rules.given().is_empty() && spec.default_backend.is_none() {
         let detail = "either `defaultBackend` or `rules` must be specified";
         errors.invalid(SPEC, to_value(&spec.rules), detail);
     }
-    if let Some(found) = &spec.default_backend {
-        backend(&mut errors, &SPEC.child("defaultBackend"), found);
+    if let Some(item) = &spec.default_backend {
+        validate_backend(&mut errors, &SPEC.child("defaultBackend"), item);
     }
-    let list = SPEC.child("rules");
-    for (i, found) in spec.rules.given().iter().enumerate() {
-        rule(&mut errors, &list.index(i), found);
+    let list_path = SPEC.child("rules");
+    for (i, item) in spec.rules.given().iter().enumerate() {
+        validate_rule(&mut errors, &list_path.index(i), item);
     }
-    tls(&mut errors, &spec);
+    validate_tls(&mut errors, &spec);
     if let Some(class) = spec.ingress_class_name.as_deref() {
-        let at = SPEC.child("ingressClassName");
-        errors.invalid_each(at, class, names::dns1123_subdomain(class));
+        let path = SPEC.child("ingressClassName");
+        errors.invalid_each(path, class, names::dns1123_subdomain(class));
         let annotation = Meta::of(new).annotation(CLASS_ANNOTATION);
         if let Some(other) = annotation.filter(|other| old.is_none() && *other != class) {
-            let at = Path::root("annotations");
+            let path = Path::root("annotations");
             let detail = "must match `ingressClassName` when both are specified";
-            errors.invalid(at.child(CLASS_ANNOTATION), other, detail);
+            errors.invalid(path.child(CLASS_ANNOTATION), other, detail);
         }
     }
     errors.0
 }
 
-/// Rules of a status.
-pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
+pub fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let status: IngressLoadBalancerStatus = typed(new.pointer("/status/loadBalancer"));
-    let list = Path::root("status.loadBalancer.ingress");
+    let Some(status) = decode_new::<IngressLoadBalancerStatus>(
+        &mut errors,
+        new,
+        Some(old),
+        "/status/loadBalancer",
+    ) else {
+        return errors.0;
+    };
+    let list_path = Path::root("status.loadBalancer.ingress");
     for (i, point) in status.ingress.given().iter().enumerate() {
-        let at = list.index(i);
+        let path = list_path.index(i);
         if let Some(address) = point.ip.as_deref().filter(|address| !address.is_empty()) {
-            ip::legacy(&mut errors, at.child("ip"), address);
+            ip::legacy(&mut errors, path.child("ip"), address);
         }
         if let Some(name) = point.hostname.as_deref().filter(|name| !name.is_empty()) {
-            let at = at.child("hostname");
-            errors.invalid_each(at, name, names::dns1123_subdomain(name));
-            not_an_ip(&mut errors, at, name);
+            let path = path.child("hostname");
+            errors.invalid_each(path, name, names::dns1123_subdomain(name));
+            validate_not_an_ip(&mut errors, path, name);
         }
     }
     errors.0
 }
 
-fn not_an_ip(errors: &mut Errors, at: Path<'_>, name: &str) {
+fn validate_not_an_ip(errors: &mut Errors, path: Path<'_>, name: &str) {
     if ip::parse(name).is_some() {
-        errors.invalid(at, name, "must be a DNS name, not an IP address");
+        errors.invalid(path, name, "must be a DNS name, not an IP address");
     }
 }
 
-fn host(errors: &mut Errors, at: Path<'_>, host: &str) {
+fn validate_host(errors: &mut Errors, path: Path<'_>, host: &str) {
     let messages = if host.contains('*') {
         names::wildcard_dns1123_subdomain(host)
     } else {
         names::dns1123_subdomain(host)
     };
-    errors.invalid_each(at, host, messages);
+    errors.invalid_each(path, host, messages);
 }
 
-fn tls(errors: &mut Errors, spec: &IngressSpec) {
-    let list = SPEC.child("tls");
+fn validate_tls(errors: &mut Errors, spec: &IngressSpec) {
+    let list_path = SPEC.child("tls");
     for (i, tls) in spec.tls.given().iter().enumerate() {
-        let at = list.index(i);
-        let hosts_at = at.child("hosts");
+        let path = list_path.index(i);
+        let hosts_path = path.child("hosts");
         for (i, name) in tls.hosts.given().iter().enumerate() {
-            host(errors, hosts_at.index(i), name);
+            validate_host(errors, hosts_path.index(i), name);
         }
         if let Some(name) = tls.secret_name.as_deref().filter(|name| !name.is_empty()) {
-            errors.invalid_each(at.child("secretName"), name, names::dns1123_subdomain(name));
+            errors.invalid_each(
+                path.child("secretName"),
+                name,
+                names::dns1123_subdomain(name),
+            );
         }
     }
 }
 
-fn rule(errors: &mut Errors, at: &Path<'_>, rule: &IngressRule) {
+fn validate_rule(errors: &mut Errors, field_path: &Path<'_>, rule: &IngressRule) {
     if let Some(name) = rule.host.as_deref().filter(|name| !name.is_empty()) {
-        not_an_ip(errors, at.child("host"), name);
-        host(errors, at.child("host"), name);
+        validate_not_an_ip(errors, field_path.child("host"), name);
+        validate_host(errors, field_path.child("host"), name);
     }
     let Some(http) = &rule.http else { return };
-    let list = at.child("http.paths");
+    let list_path = field_path.child("http.paths");
     if http.paths.is_empty() {
-        errors.required(list, "");
+        errors.required(list_path, "");
     }
     for (i, path) in http.paths.iter().enumerate() {
-        http_path(errors, &list.index(i), path);
+        validate_http_path(errors, &list_path.index(i), path);
     }
 }
 
-fn http_path(errors: &mut Errors, at: &Path<'_>, path: &HTTPIngressPath) {
+fn validate_http_path(errors: &mut Errors, field_path: &Path<'_>, path: &HTTPIngressPath) {
     let text = path.path.given();
-    let path_at = at.child("path");
+    let path_path = field_path.child("path");
     let is_absolute = text.starts_with('/');
     match path.path_type.as_str() {
-        "" => return errors.required(at.child("pathType"), "pathType must be specified"),
+        "" => return errors.required(field_path.child("pathType"), "pathType must be specified"),
         "Exact" | "Prefix" => {
             if !is_absolute {
-                errors.invalid(path_at, text, "must be an absolute path");
+                errors.invalid(path_path, text, "must be an absolute path");
             }
             for part in ["//", "/./", "/../", "%2f", "%2F"] {
                 if text.contains(part) {
-                    errors.invalid(path_at, text, format!("must not contain '{part}'"));
+                    errors.invalid(path_path, text, format!("must not contain '{part}'"));
                 }
             }
             for suffix in ["/..", "/."] {
                 if text.ends_with(suffix) {
-                    errors.invalid(path_at, text, format!("cannot end with '{suffix}'"));
+                    errors.invalid(path_path, text, format!("cannot end with '{suffix}'"));
                 }
             }
         }
         "ImplementationSpecific" => {
             if !text.is_empty() && !is_absolute {
-                errors.invalid(path_at, text, "must be an absolute path");
+                errors.invalid(path_path, text, "must be an absolute path");
             }
         }
-        other => errors.not_supported(at.child("pathType"), other, PATH_TYPES),
+        other => errors.not_supported(field_path.child("pathType"), other, PATH_TYPES),
     }
-    backend(errors, &at.child("backend"), &path.backend);
+    validate_backend(errors, &field_path.child("backend"), &path.backend);
 }
 
-fn backend(errors: &mut Errors, at: &Path<'_>, backend: &IngressBackend) {
+fn validate_backend(errors: &mut Errors, path: &Path<'_>, backend: &IngressBackend) {
     match (&backend.resource, &backend.service) {
         (Some(_), Some(_)) => {
-            errors.invalid(*at, "", "cannot set both resource and service backends");
+            errors.invalid(*path, "", "cannot set both resource and service backends");
         }
-        (Some(resource), None) => reference(errors, &at.child("resource"), resource),
-        (None, Some(found)) => service(errors, at, found),
-        (None, None) => errors.invalid(*at, "", "resource or service backend is required"),
+        (Some(resource), None) => validate_reference(errors, &path.child("resource"), resource),
+        (None, Some(value)) => validate_service(errors, path, value),
+        (None, None) => errors.invalid(*path, "", "resource or service backend is required"),
     }
 }
 
-fn service(errors: &mut Errors, at: &Path<'_>, service: &IngressServiceBackend) {
-    let name_at = at.child("service.name");
+fn validate_service(errors: &mut Errors, path: &Path<'_>, service: &IngressServiceBackend) {
+    let name_path = path.child("service.name");
     let name = service.name.as_str();
     if name.is_empty() {
-        errors.required(name_at, "");
+        errors.required(name_path, "");
     } else {
-        errors.invalid_each(name_at, name, names::dns1035_label(name));
+        errors.invalid_each(name_path, name, names::dns1035_label(name));
     }
     let port = service.port.clone().unwrap_or_default();
     match (port.name.given(), port.number.unwrap_or_default()) {
-        ("", 0) => errors.required(*at, "port name or number is required"),
+        ("", 0) => errors.required(*path, "port name or number is required"),
         ("", number) => {
             for message in names::port_number(number.into()) {
-                errors.invalid(at.child("service.port.number"), number, message);
+                errors.invalid(path.child("service.port.number"), number, message);
             }
         }
         (name, 0) => {
-            errors.invalid_each(at.child("service.port.name"), name, names::port_name(name));
+            errors.invalid_each(
+                path.child("service.port.name"),
+                name,
+                names::port_name(name),
+            );
         }
-        _ => errors.invalid(*at, "", "cannot set both port name & port number"),
+        _ => errors.invalid(*path, "", "cannot set both port name & port number"),
     }
 }
 
-fn reference(errors: &mut Errors, at: &Path<'_>, reference: &TypedLocalObjectReference) {
+fn validate_reference(errors: &mut Errors, path: &Path<'_>, reference: &TypedLocalObjectReference) {
     if let Some(group) = reference.api_group.as_deref() {
-        errors.invalid_each(at.child("apiGroup"), group, names::dns1123_subdomain(group));
+        errors.invalid_each(
+            path.child("apiGroup"),
+            group,
+            names::dns1123_subdomain(group),
+        );
     }
     for (field, value) in [("kind", &reference.kind), ("name", &reference.name)] {
-        pod_names::required_segment(errors, at.child(field), value);
+        field_names::required_segment(errors, path.child(field), value);
     }
 }
 
@@ -200,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    fn validation_errors_match_upstream() {
         const PATH: &str = "/spec/rules/0/http/paths/0";
-        let at = |field: &str| format!("{PATH}/{field}");
+        let path = |field: &str| format!("{PATH}/{field}");
         check_creates(
             &KIND,
             &ingress(),
@@ -232,43 +249,43 @@ mod tests {
                     "spec.rules[0].http.paths: Required value",
                 ),
                 (
-                    &at("pathType"),
+                    &path("pathType"),
                     Value::Null,
                     "spec.rules[0].http.paths[0].pathType: Required value: pathType must be specified",
                 ),
                 (
-                    &at("pathType"),
+                    &path("pathType"),
                     json!("Regex"),
                     "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \
                      \"Exact\", \"ImplementationSpecific\", \"Prefix\"",
                 ),
                 (
-                    &at("path"),
+                    &path("path"),
                     json!("x"),
                     "spec.rules[0].http.paths[0].path: Invalid value: \"x\": must be an absolute path",
                 ),
                 (
-                    &at("path"),
+                    &path("path"),
                     json!("/a//b"),
                     "spec.rules[0].http.paths[0].path: Invalid value: \"/a//b\": must not contain '//'",
                 ),
                 (
-                    &at("path"),
+                    &path("path"),
                     json!("/a/.."),
                     "spec.rules[0].http.paths[0].path: Invalid value: \"/a/..\": cannot end with '/..'",
                 ),
                 (
-                    &at("backend"),
+                    &path("backend"),
                     json!({}),
                     "spec.rules[0].http.paths[0].backend: Invalid value: \"\": resource or service backend is required",
                 ),
                 (
-                    &at("backend/service/port"),
+                    &path("backend/service/port"),
                     json!({}),
                     "spec.rules[0].http.paths[0].backend: Required value: port name or number is required",
                 ),
                 (
-                    &at("backend/service/port/name"),
+                    &path("backend/service/port/name"),
                     json!("http"),
                     "spec.rules[0].http.paths[0].backend: Invalid value: \"\": cannot set both port name & port number",
                 ),
@@ -290,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn class_and_annotation_agree_at_the_create_only() {
+    fn class_must_match_the_annotation_only_on_create() {
         let mut both = ingress();
         both["metadata"] = json!({"annotations": {CLASS_ANNOTATION: "a"}});
         check_creates(
@@ -307,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_name_points() {
+    fn status_errors_match_upstream() {
         check_statuses(
             &KIND,
             &ingress(),

@@ -6,20 +6,20 @@ use kontiki_apimachinery::field_path::Given;
 
 use super::is_full;
 
-/// Earlier files of a volume that one more is compared with.
-const COMPARED: usize = 32;
+/// The number of earlier files of a volume that each file is compared with.
+const MAX_COMPARED: usize = 32;
 
-/// Where a file goes, and which part of a projected volume it comes from.
+/// A file's path, and the source of a projected volume that it comes from.
 struct File<'a> {
     path: &'a str,
-    part: Option<Part<'a>>,
+    origin: Option<ProjectedSource<'a>>,
 }
 
-/// The sort of a part, and its name if it has one.
-type Part<'a> = (&'static str, Option<&'a str>);
+/// The type of a projected source, and its name if it has one.
+type ProjectedSource<'a> = (&'static str, Option<&'a str>);
 
 impl File<'_> {
-    /// Whether they are one, or one is a folder on the way to the other.
+    /// Whether the paths are equal, or one is a parent directory of the other.
     fn overlaps(&self, other: &File<'_>) -> bool {
         let is_below = |path: &str, folder: &str| {
             let rest = path.strip_prefix(folder);
@@ -30,43 +30,47 @@ impl File<'_> {
 
     fn describe(&self) -> String {
         let path = go_quote(self.path);
-        match self.part {
+        match self.origin {
             None => path,
-            Some((sort, None)) => format!("{path} ({sort})"),
-            Some((sort, Some(name))) => format!("{path} ({sort} {})", go_quote(name)),
+            Some((source_type, None)) => format!("{path} ({source_type})"),
+            Some((source_type, Some(name))) => format!("{path} ({source_type} {})", go_quote(name)),
         }
     }
 }
 
 pub(super) fn warn(warnings: &mut Vec<String>, volumes: &[Volume]) {
     for volume in volumes {
-        let mut tell = |what: &dyn Fn() -> String, files: &[File<'_>]| {
+        let mut warn_about = |describe_source: &dyn Fn() -> String, files: &[File<'_>]| {
             for (file, other) in overlapping(files) {
                 if is_full(warnings) {
                     return;
                 }
-                let (name, what) = (go_quote(&volume.name), what());
+                let (name, describe_source) = (go_quote(&volume.name), describe_source());
                 let (file, other) = (file.describe(), other.describe());
-                let warning =
-                    format!("volume {name} ({what}): overlapping paths: {file} with {other}");
+                let warning = format!(
+                    "volume {name} ({describe_source}): overlapping paths: {file} with {other}"
+                );
                 warnings.push(warning);
             }
         };
         if let Some(source) = &volume.config_map {
-            let what = || format!("ConfigMap {}", go_quote(&source.name));
-            tell(&what, &of_keys(source.items.given(), None));
+            let describe_source = || format!("ConfigMap {}", go_quote(&source.name));
+            warn_about(&describe_source, &key_files(source.items.given(), None));
         }
         if let Some(source) = &volume.secret {
-            let what = || format!("Secret {}", go_quote(source.secret_name.given()));
-            tell(&what, &of_keys(source.items.given(), None));
+            let describe_source = || format!("Secret {}", go_quote(source.secret_name.given()));
+            warn_about(&describe_source, &key_files(source.items.given(), None));
         }
         if let Some(source) = &volume.downward_api {
-            let what = || "DownwardAPI".to_owned();
-            tell(&what, &of_fields(source.items.given(), None));
+            let describe_source = || "DownwardAPI".to_owned();
+            warn_about(
+                &describe_source,
+                &downward_api_files(source.items.given(), None),
+            );
         }
         if let Some(source) = &volume.projected {
-            let files = source.sources.given().iter().flat_map(of_projection);
-            tell(&|| "Projected".to_owned(), &files.collect::<Vec<_>>());
+            let files = source.sources.given().iter().flat_map(projected_files);
+            warn_about(&|| "Projected".to_owned(), &files.collect::<Vec<_>>());
         }
     }
 }
@@ -75,38 +79,41 @@ fn overlapping<'a, 'b>(
     files: &'a [File<'b>],
 ) -> impl Iterator<Item = (&'a File<'b>, &'a File<'b>)> {
     files.iter().enumerate().flat_map(move |(i, file)| {
-        let others = files[..i].iter().take(COMPARED);
-        let others = others.filter(move |other| {
-            !file.path.is_empty() && !other.path.is_empty() && file.overlaps(other)
-        });
-        others.map(move |other| (file, other))
+        files[..i]
+            .iter()
+            .take(MAX_COMPARED)
+            .filter(move |other| {
+                !file.path.is_empty() && !other.path.is_empty() && file.overlaps(other)
+            })
+            .map(move |other| (file, other))
     })
 }
 
-fn file<'a>(path: &'a str, part: Option<Part<'a>>) -> File<'a> {
+fn file<'a>(path: &'a str, origin: Option<ProjectedSource<'a>>) -> File<'a> {
     let path = path.trim_end_matches('/');
-    File { path, part }
+    File { path, origin }
 }
 
-fn of_keys<'a>(items: &'a [KeyToPath], part: Option<Part<'a>>) -> Vec<File<'a>> {
-    let items = items.iter();
-    items.map(|item| file(&item.path, part)).collect()
+fn key_files<'a>(items: &'a [KeyToPath], origin: Option<ProjectedSource<'a>>) -> Vec<File<'a>> {
+    items.iter().map(|item| file(&item.path, origin)).collect()
 }
 
-fn of_fields<'a>(items: &'a [DownwardAPIVolumeFile], part: Option<Part<'a>>) -> Vec<File<'a>> {
-    let items = items.iter();
-    items.map(|item| file(&item.path, part)).collect()
+fn downward_api_files<'a>(
+    items: &'a [DownwardAPIVolumeFile],
+    origin: Option<ProjectedSource<'a>>,
+) -> Vec<File<'a>> {
+    items.iter().map(|item| file(&item.path, origin)).collect()
 }
 
-fn of_projection(source: &VolumeProjection) -> Vec<File<'_>> {
+fn projected_files(source: &VolumeProjection) -> Vec<File<'_>> {
     if let Some(map) = &source.config_map {
-        let part = ("ConfigMap", Some(map.name.as_str()));
-        of_keys(map.items.given(), Some(part))
+        let origin = ("ConfigMap", Some(map.name.as_str()));
+        key_files(map.items.given(), Some(origin))
     } else if let Some(secret) = &source.secret {
-        let part = ("Secret", Some(secret.name.as_str()));
-        of_keys(secret.items.given(), Some(part))
+        let origin = ("Secret", Some(secret.name.as_str()));
+        key_files(secret.items.given(), Some(origin))
     } else if let Some(downward) = &source.downward_api {
-        of_fields(downward.items.given(), Some(("DownwardAPI", None)))
+        downward_api_files(downward.items.given(), Some(("DownwardAPI", None)))
     } else if let Some(token) = &source.service_account_token {
         vec![file(&token.path, Some(("ServiceAccountToken", None)))]
     } else {
@@ -121,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_in_one_place_are_told() {
+    fn overlapping_paths_produce_warnings() {
         let items = |paths: &[&str]| -> Vec<_> {
             let item = |path: &&str| json!({"key": "k", "path": path});
             paths.iter().map(item).collect()
@@ -147,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_is_not_told_for_each_file() {
+    fn warning_size_is_bounded_for_long_names() {
         let items = vec![json!({"key": "k", "path": "a"}); 1_000];
         let map = json!({"name": "n".repeat(100_000), "items": items});
         let volumes = json!([{"name": "p", "projected": {"sources": [{"configMap": map}]}}]);

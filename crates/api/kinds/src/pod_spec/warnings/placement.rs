@@ -3,127 +3,113 @@
 use k8s_openapi::api::core::v1::{Affinity, NodeSelectorTerm, PodAffinityTerm, PodSpec};
 use kontiki_apimachinery::field_path::{Given, Path};
 
-use super::former;
+use crate::deprecated_labels;
 
 const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
-/// Node labels that were renamed: (name, warning).
-const FORMER_LABELS: &[(&str, &str)] = &[
-    (
-        "failure-domain.beta.kubernetes.io/zone",
-        "deprecated since v1.17; use \"topology.kubernetes.io/zone\" instead",
-    ),
-    (
-        "failure-domain.beta.kubernetes.io/region",
-        "deprecated since v1.17; use \"topology.kubernetes.io/region\" instead",
-    ),
-    (
-        "beta.kubernetes.io/arch",
-        "deprecated since v1.14; use \"kubernetes.io/arch\" instead",
-    ),
-    (
-        "beta.kubernetes.io/os",
-        "deprecated since v1.14; use \"kubernetes.io/os\" instead",
-    ),
-    (
-        "beta.kubernetes.io/instance-type",
-        "deprecated since v1.17; use \"node.kubernetes.io/instance-type\" instead",
-    ),
-];
 
-/// Names of node labels, and selectors that select nothing.
-pub(super) fn labels(warnings: &mut Vec<String>, at: &Path<'_>, spec: &PodSpec) {
-    let selector_at = at.child("nodeSelector");
+/// Warns about deprecated node labels, and about spread constraints without a selector.
+pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
+    let selector_path = path.child("nodeSelector");
     for label in spec.node_selector.iter().flatten().map(|(label, _)| label) {
-        if let Some(said) = former(FORMER_LABELS, label) {
-            warnings.push(format!("{}: {said}", selector_at.key(label)));
+        if let Some(warning) = deprecated_labels::message(label) {
+            warnings.push(format!("{}: {warning}", selector_path.key(label)));
         }
     }
     let affinity = spec.affinity.as_ref();
     if let Some(nodes) = affinity.and_then(|affinity| affinity.node_affinity.as_ref()) {
-        let at = at.child("affinity.nodeAffinity");
+        let path = path.child("affinity.nodeAffinity");
         let required = nodes
             .required_during_scheduling_ignored_during_execution
             .as_ref();
-        let list_at = at.child("requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
+        let list_path =
+            path.child("requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
         let terms = required.map_or(&[][..], |required| &required.node_selector_terms);
-        for (i, one) in terms.iter().enumerate() {
-            term(warnings, &list_at.index(i), one);
+        for (i, item) in terms.iter().enumerate() {
+            warn_node_selector_term(warnings, &list_path.index(i), item);
         }
         let preferred = nodes
             .preferred_during_scheduling_ignored_during_execution
             .given();
-        let list_at = at.child("preferredDuringSchedulingIgnoredDuringExecution");
-        for (i, one) in preferred.iter().enumerate() {
-            let at = list_at.index(i);
-            term(warnings, &at.child("preference"), &one.preference);
+        let list_path = path.child("preferredDuringSchedulingIgnoredDuringExecution");
+        for (i, item) in preferred.iter().enumerate() {
+            let path = list_path.index(i);
+            warn_node_selector_term(warnings, &path.child("preference"), &item.preference);
         }
     }
-    let list_at = at.child("topologySpreadConstraints");
+    let list_path = path.child("topologySpreadConstraints");
     for (i, constraint) in spec.topology_spread_constraints.given().iter().enumerate() {
-        let at = list_at.index(i);
+        let path = list_path.index(i);
         let key = &constraint.topology_key;
-        if let Some(said) = former(FORMER_LABELS, key) {
-            warnings.push(format!("{}: {key} is {said}", at.child("topologyKey")));
+        if let Some(warning) = deprecated_labels::message(key) {
+            warnings.push(format!("{}: {key} is {warning}", path.child("topologyKey")));
         }
         if constraint.label_selector.is_none() {
-            warnings.push(format!("{}: {NO_SELECTOR}", at.child("labelSelector")));
+            warnings.push(format!("{}: {NO_SELECTOR}", path.child("labelSelector")));
         }
     }
 }
 
-fn term(warnings: &mut Vec<String>, at: &Path<'_>, term: &NodeSelectorTerm) {
-    let list_at = at.child("matchExpressions");
+fn warn_node_selector_term(warnings: &mut Vec<String>, path: &Path<'_>, term: &NodeSelectorTerm) {
+    let list_path = path.child("matchExpressions");
     for (i, requirement) in term.match_expressions.given().iter().enumerate() {
-        if let Some(said) = former(FORMER_LABELS, &requirement.key) {
-            let at = list_at.index(i);
+        if let Some(warning) = deprecated_labels::message(&requirement.key) {
+            let path = list_path.index(i);
             warnings.push(format!(
-                "{}: {} is {said}",
-                at.child("key"),
+                "{}: {} is {warning}",
+                path.child("key"),
                 requirement.key
             ));
         }
     }
 }
 
-/// Terms about other pods that select none.
-pub(super) fn selectors(warnings: &mut Vec<String>, at: &Path<'_>, affinity: Option<&Affinity>) {
+/// Warns about pod affinity terms without a label selector, which match no pod.
+pub(super) fn warn_missing_selectors(
+    warnings: &mut Vec<String>,
+    field_path: &Path<'_>,
+    affinity: Option<&Affinity>,
+) {
     let Some(affinity) = affinity else { return };
-    let to = affinity.pod_affinity.as_ref().map(|to| {
+    let attraction = affinity.pod_affinity.as_ref().map(|attraction| {
         (
-            to.required_during_scheduling_ignored_during_execution
+            attraction
+                .required_during_scheduling_ignored_during_execution
                 .given(),
-            to.preferred_during_scheduling_ignored_during_execution
+            attraction
+                .preferred_during_scheduling_ignored_during_execution
                 .given(),
         )
     });
-    let from = affinity.pod_anti_affinity.as_ref().map(|from| {
+    let repulsion = affinity.pod_anti_affinity.as_ref().map(|repulsion| {
         (
-            from.required_during_scheduling_ignored_during_execution
+            repulsion
+                .required_during_scheduling_ignored_during_execution
                 .given(),
-            from.preferred_during_scheduling_ignored_during_execution
+            repulsion
+                .preferred_during_scheduling_ignored_during_execution
                 .given(),
         )
     });
-    for (field, terms) in [("podAffinity", to), ("podAntiAffinity", from)] {
+    for (field, terms) in [("podAffinity", attraction), ("podAntiAffinity", repulsion)] {
         let Some((required, preferred)) = terms else {
             continue;
         };
-        let at = at.child(field);
-        let required_at = at.child("requiredDuringSchedulingIgnoredDuringExecution");
-        let preferred_at = at.child("preferredDuringSchedulingIgnoredDuringExecution");
-        let mut tell = |at: Path<'_>, term: &PodAffinityTerm| {
+        let field_path = field_path.child(field);
+        let required_path = field_path.child("requiredDuringSchedulingIgnoredDuringExecution");
+        let preferred_path = field_path.child("preferredDuringSchedulingIgnoredDuringExecution");
+        let mut warn_about = |field_path: Path<'_>, term: &PodAffinityTerm| {
             if term.label_selector.is_none() {
-                warnings.push(format!("{at}: {NO_SELECTOR}"));
+                warnings.push(format!("{field_path}: {NO_SELECTOR}"));
             }
         };
         for (i, term) in required.iter().enumerate() {
-            let item = required_at.index(i);
-            tell(item.child("labelSelector"), term);
+            let item = required_path.index(i);
+            warn_about(item.child("labelSelector"), term);
         }
         for (i, term) in preferred.iter().enumerate() {
-            let item = preferred_at.index(i);
+            let item = preferred_path.index(i);
             let path = item.child("podAffinityTerm.labelSelector");
-            tell(path, &term.pod_affinity_term);
+            warn_about(path, &term.pod_affinity_term);
         }
     }
 }

@@ -9,18 +9,18 @@ use kontiki_apimachinery::field_path::{Given, Path};
 
 use super::is_full;
 
-/// Earlier definitions of a port that one more is compared with.
-const COMPARED: usize = 32;
+/// The number of earlier definitions of a port that each one is compared with.
+const MAX_COMPARED: usize = 32;
 
-/// A port, and where it stands: list of containers, container, port.
-struct Listed<'a> {
-    place: (&'static str, usize, usize),
+/// A port and its position: the container list, the container's index and the port's index.
+struct PortEntry<'a> {
+    position: (&'static str, usize, usize),
     port: &'a ContainerPort,
 }
 
-impl Listed<'_> {
-    fn at(&self, spec: &Path<'_>) -> String {
-        let (list, container, port) = self.place;
+impl PortEntry<'_> {
+    fn field_path(&self, spec: &Path<'_>) -> String {
+        let (list, container, port) = self.position;
         let list = spec.child(list);
         let container = list.index(container);
         let ports = container.child("ports");
@@ -28,48 +28,49 @@ impl Listed<'_> {
     }
 }
 
-pub(super) fn warn(warnings: &mut Vec<String>, at: &Path<'_>, spec: &PodSpec) {
-    let ports = all(spec);
-    let mut known: BTreeMap<_, Vec<&Listed<'_>>> = BTreeMap::new();
-    for listed in &ports {
+pub(super) fn warn(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
+    let ports = all_ports(spec);
+    let mut seen: BTreeMap<_, Vec<&PortEntry<'_>>> = BTreeMap::new();
+    for entry in &ports {
         if is_full(warnings) {
             return;
         }
-        let port = listed.port;
+        let port = entry.port;
         if !port.host_ip.given().is_empty() && host_port(port) == 0 {
-            let (at, port) = (listed.at(at), as_go_prints(port));
-            warnings.push(format!("{at}: hostIP set without hostPort: {port}"));
+            let (path, port) = (entry.field_path(path), format_like_go(port));
+            warnings.push(format!("{path}: hostIP set without hostPort: {port}"));
         }
-        let others = known.entry((port.container_port, port.protocol.given()));
-        let others = others.or_default();
+        let others = seen
+            .entry((port.container_port, port.protocol.given()))
+            .or_default();
         for other in others.iter() {
-            if let Some(how) = clash(port, other.port) {
-                let (at, other) = (listed.at(at), other.at(at));
-                warnings.push(format!("{at}: {how} port definition with {other}"));
+            if let Some(kind) = conflict(port, other.port) {
+                let (path, other) = (entry.field_path(path), other.field_path(path));
+                warnings.push(format!("{path}: {kind} port definition with {other}"));
             }
         }
-        if others.len() < COMPARED {
-            others.push(listed);
+        if others.len() < MAX_COMPARED {
+            others.push(entry);
         }
     }
-    names(warnings, at, &ports);
+    warn_duplicate_names(warnings, path, &ports);
 }
 
-fn all(spec: &PodSpec) -> Vec<Listed<'_>> {
+fn all_ports(spec: &PodSpec) -> Vec<PortEntry<'_>> {
     let lists = [
         ("initContainers", spec.init_containers.given()),
         ("containers", &spec.containers),
     ];
-    let mut all = Vec::new();
+    let mut all_ports = Vec::new();
     for (list, containers) in lists {
         for (i, container) in containers.iter().enumerate() {
             for (j, port) in container.ports.given().iter().enumerate() {
-                let place = (list, i, j);
-                all.push(Listed { place, port });
+                let position = (list, i, j);
+                all_ports.push(PortEntry { position, port });
             }
         }
     }
-    all
+    all_ports
 }
 
 fn host_port(port: &ContainerPort) -> i32 {
@@ -77,7 +78,7 @@ fn host_port(port: &ContainerPort) -> i32 {
 }
 
 /// The conflict between two definitions with the same port and protocol, if any.
-fn clash(port: &ContainerPort, other: &ContainerPort) -> Option<&'static str> {
+fn conflict(port: &ContainerPort, other: &ContainerPort) -> Option<&'static str> {
     let (number, other_number) = (host_port(port), host_port(other));
     let (ip, other_ip) = (port.host_ip.given(), other.host_ip.given());
     if number == other_number && ip == other_ip {
@@ -91,23 +92,23 @@ fn clash(port: &ContainerPort, other: &ContainerPort) -> Option<&'static str> {
     }
 }
 
-/// Services and probes that name a port find the first of that name.
-fn names(warnings: &mut Vec<String>, at: &Path<'_>, ports: &[Listed<'_>]) {
-    let mut known = BTreeMap::new();
-    for listed in ports {
+/// Warns about duplicate port names, since Services and probes only find the first.
+fn warn_duplicate_names(warnings: &mut Vec<String>, path: &Path<'_>, ports: &[PortEntry<'_>]) {
+    let mut seen = BTreeMap::new();
+    for entry in ports {
         if is_full(warnings) {
             return;
         }
-        let name = listed.port.name.given();
-        match known.entry(name) {
+        let name = entry.port.name.given();
+        match seen.entry(name) {
             _ if name.is_empty() => {}
-            Entry::Vacant(entry) => {
-                entry.insert(listed);
+            Entry::Vacant(vacant) => {
+                vacant.insert(entry);
             }
             Entry::Occupied(first) => {
-                let (at, first) = (listed.at(at), first.get().at(at));
+                let (path, first) = (entry.field_path(path), first.get().field_path(path));
                 warnings.push(format!(
-                    "{at}: duplicate port name {} with {first}, services and probes that select ports by name \
+                    "{path}: duplicate port name {} with {first}, services and probes that select ports by name \
                      will use {first}",
                     go_quote(name)
                 ));
@@ -116,8 +117,8 @@ fn names(warnings: &mut Vec<String>, at: &Path<'_>, ports: &[Listed<'_>]) {
     }
 }
 
-/// Upstream prints the whole structure.
-fn as_go_prints(port: &ContainerPort) -> String {
+/// Formats a port like Go's `%+v`, as upstream's warning does.
+fn format_like_go(port: &ContainerPort) -> String {
     format!(
         "{{Name:{} HostPort:{} ContainerPort:{} Protocol:{} HostIP:{}}}",
         port.name.given(),
@@ -134,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    fn said(ports: serde_json::Value) -> Vec<String> {
+    fn warnings_for(ports: serde_json::Value) -> Vec<String> {
         let spec = json!({"containers": [{"name": "a", "ports": ports}]});
         let spec: PodSpec = serde_json::from_value(spec).unwrap();
         let mut warnings = Vec::new();
@@ -143,25 +144,25 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_taken_is_told() {
+    fn conflicting_ports_produce_warnings() {
         let [first, second] = ["spec.containers[0].ports[0]", "spec.containers[0].ports[1]"];
         let port = |number: i32, host_port: i32, ip: &str| json!({"containerPort": number, "protocol": "TCP", "hostPort": host_port, "hostIP": ip});
-        let clash = |how: &str| vec![format!("{second}: {how} port definition with {first}")];
+        let conflict = |kind: &str| vec![format!("{second}: {kind} port definition with {first}")];
         for (ports, expected) in [
             ([port(80, 0, ""), port(81, 0, "")], vec![]),
-            ([port(80, 0, ""), port(80, 0, "")], clash("duplicate")),
-            ([port(80, 0, ""), port(80, 80, "")], clash("overlapping")),
+            ([port(80, 0, ""), port(80, 0, "")], conflict("duplicate")),
+            ([port(80, 0, ""), port(80, 80, "")], conflict("overlapping")),
             ([port(80, 80, ""), port(80, 81, "")], vec![]),
             (
                 [port(80, 80, ""), port(80, 80, "10.0.0.1")],
-                clash("dangerously ambiguous"),
+                conflict("dangerously ambiguous"),
             ),
             ([port(80, 80, "10.0.0.2"), port(80, 80, "10.0.0.1")], vec![]),
         ] {
-            assert_eq!(said(json!(ports)), expected, "{ports:?}");
+            assert_eq!(warnings_for(json!(ports)), expected, "{ports:?}");
         }
         assert_eq!(
-            said(json!([port(80, 0, "10.0.0.1")])),
+            warnings_for(json!([port(80, 0, "10.0.0.1")])),
             [format!(
                 "{first}: hostIP set without hostPort: {{Name: HostPort:0 ContainerPort:80 Protocol:TCP \
                  HostIP:10.0.0.1}}"
@@ -170,12 +171,12 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_once_and_many_ports_are_no_work() {
+    fn duplicate_names_warn_and_warnings_are_bounded() {
         let named = json!([
             {"name": "web", "containerPort": 80}, {"name": "web", "containerPort": 81},
         ]);
         assert_eq!(
-            said(named),
+            warnings_for(named),
             [
                 "spec.containers[0].ports[1]: duplicate port name \"web\" with spec.containers[0].ports[0], services \
               and probes that select ports by name will use spec.containers[0].ports[0]"
@@ -184,8 +185,8 @@ mod tests {
         let many: Vec<_> = (1..=60_000)
             .map(|host_port| json!({"containerPort": 80, "hostPort": host_port}))
             .collect();
-        assert_eq!(said(many.into()), [""; 0]);
+        assert_eq!(warnings_for(many.into()), [""; 0]);
         let same = vec![json!({"containerPort": 80}); 60_000];
-        assert!(said(same.into()).len() < 1_000);
+        assert!(warnings_for(same.into()).len() < 1_000);
     }
 }

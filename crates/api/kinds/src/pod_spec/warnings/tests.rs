@@ -1,16 +1,16 @@
-//! The warnings that clients get.
+//! Warnings about pods and pod templates.
 
 use serde_json::json;
 
 use super::*;
 
-fn of_pod(new: &Value) -> Vec<String> {
-    let annotations = typed(find(new, "/metadata/annotations"));
-    pod(new, &annotations, &typed(new.get("spec")))
+fn pod_warnings_for(new: &Value) -> Vec<String> {
+    let annotations = decode(find(new, "/metadata/annotations")).unwrap();
+    pod(new, &annotations, &decode(new.get("spec")).unwrap())
 }
 
 #[test]
-fn what_does_nothing_is_told() {
+fn ineffective_settings_produce_warnings() {
     let template = json!({
         "metadata": {"annotations": {"container.seccomp.security.alpha.kubernetes.io/a": "x"}},
         "spec": {
@@ -44,28 +44,28 @@ fn what_does_nothing_is_told() {
              \"100m\" is invalid, must be an integer",
         ]
     );
-    // The generation did not move: nothing of the template is new.
+    // An unchanged generation means an unchanged template.
     assert_eq!(
         super::template(&object, Some(&object), "spec.template"),
         [""; 0]
     );
     let new = &object["spec"]["template"];
-    let pod_warnings = of_pod(new);
+    let pod_warnings = pod_warnings_for(new);
     assert!(pod_warnings[0].starts_with("spec.nodeSelector[beta.kubernetes.io/os]: "));
 }
 
 #[test]
-fn profiles_that_only_annotations_name_are_told_before_they_are_fields() {
-    let annotation = format!("{APP_ARMOR}a");
+fn app_armor_annotations_warn_before_they_are_copied_to_fields() {
+    let annotation = format!("{APP_ARMOR_PREFIX}a");
     let new = json!({
         "metadata": {"annotations": {annotation.as_str(): "unconfined"}},
         "spec": {"containers": [{"name": "a"}]},
     });
-    let said = format!("metadata.annotations[{annotation}]: {FORMER_APP_ARMOR}");
-    assert_eq!(unprepared_pod(&new, None), [said.as_str()]);
-    assert_eq!(unprepared_pod(&new, Some(&new)), [""; 0]);
-    assert_eq!(of_pod(&new), [""; 0]);
+    let expected = format!("metadata.annotations[{annotation}]: {APP_ARMOR_WARNING}");
+    assert_eq!(pod_app_armor(&new, None), [expected.as_str()]);
+    assert_eq!(pod_app_armor(&new, Some(&new)), [""; 0]);
+    assert_eq!(pod_warnings_for(&new), [""; 0]);
     let object = json!({"metadata": {}, "spec": {"template": new}});
-    let told = super::template(&object, None, "spec.template");
-    assert_eq!(told, [format!("spec.template.{said}")]);
+    let actual = super::template(&object, None, "spec.template");
+    assert_eq!(actual, [format!("spec.template.{expected}")]);
 }

@@ -11,19 +11,18 @@ use kontiki_apimachinery::meta::names;
 use serde_json::Value;
 
 use super::config;
-use super::names::{bounded, fully_qualified};
+use super::names::{check_len, validate_fully_qualified_name};
 use crate::resource::devices::compile;
 
 const MAX_REQUESTS: usize = 32;
-const MAX_ALTERNATIVES: usize = 8;
+const MAX_SUBREQUESTS: usize = 8;
 const MAX_CONSTRAINTS: usize = 32;
 pub(super) const MAX_CONFIGS: usize = 32;
 const MAX_SELECTORS: usize = 32;
 const MAX_EXPRESSION_BYTES: usize = 10 * 1024;
-const WRONG_REFERENCE: &str = "must be the name of a request in the claim or the name of a request and a subrequest \
+const INVALID_REFERENCE: &str = "must be the name of a request in the claim or the name of a request and a subrequest \
                                separated by '/'";
 
-/// Defaults of a claim's spec.
 pub fn default(spec: &mut Fields) {
     let Some(devices) = child(spec, "devices") else {
         return;
@@ -43,7 +42,7 @@ fn default_count(request: &mut Fields) {
     }
 }
 
-/// Drops what belongs to features that are off.
+/// Drops the fields of disabled features.
 pub fn drop_disabled(spec: &mut Fields) {
     let Some(devices) = child(spec, "devices") else {
         return;
@@ -63,208 +62,220 @@ pub fn drop_disabled(spec: &mut Fields) {
     }
 }
 
-/// The names of requests, and of the alternatives of each.
-pub struct Requests<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
+/// The names of a claim's requests, each with the names of its subrequests.
+pub struct RequestNames<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
-impl<'a> Requests<'a> {
-    /// Those of a claim.
-    pub fn of(claim: &'a DeviceClaim) -> Self {
-        let one = |request: &'a DeviceRequest| {
-            let alternatives = request.first_available.given().iter();
-            let names = alternatives.map(|one| one.name.as_str()).collect();
+impl<'a> RequestNames<'a> {
+    pub fn new(claim: &'a DeviceClaim) -> Self {
+        let item = |request: &'a DeviceRequest| {
+            let names = request
+                .first_available
+                .given()
+                .iter()
+                .map(|item| item.name.as_str())
+                .collect();
             (request.name.as_str(), names)
         };
-        Self(claim.requests.given().iter().map(one).collect())
+        Self(claim.requests.given().iter().map(item).collect())
     }
 
     fn has(&self, reference: &str) -> bool {
         match reference.split_once('/') {
             None => self.0.contains_key(reference),
-            Some((request, alternative)) => self
+            Some((request, subrequest)) => self
                 .0
                 .get(request)
-                .is_some_and(|names| names.contains(alternative)),
+                .is_some_and(|names| names.contains(subrequest)),
         }
     }
 
-    /// Checks a reference to a request.
-    pub fn validate(&self, errors: &mut Errors, at: Path<'_>, reference: &str) {
+    /// Validates a reference of the form `request` or `request/subrequest`.
+    pub fn validate(&self, errors: &mut Errors, path: Path<'_>, reference: &str) {
         if reference.split('/').count() > 2 {
-            return errors.invalid(at, reference, WRONG_REFERENCE);
+            return errors.invalid(path, reference, INVALID_REFERENCE);
         }
         for segment in reference.split('/') {
-            errors.invalid_each(at, segment, names::dns1123_label(segment));
+            errors.invalid_each(path, segment, names::dns1123_label(segment));
         }
         if !self.has(reference) {
-            errors.invalid(at, reference, WRONG_REFERENCE);
+            errors.invalid(path, reference, INVALID_REFERENCE);
         }
     }
 
-    /// Checks a list of references.
-    pub fn validate_all(&self, errors: &mut Errors, at: &Path<'_>, references: &[String]) {
-        if !bounded(errors, *at, references.len(), MAX_REQUESTS) {
+    pub fn validate_all(&self, errors: &mut Errors, path: &Path<'_>, references: &[String]) {
+        if !check_len(errors, *path, references.len(), MAX_REQUESTS) {
             return;
         }
         for (i, reference) in references.iter().enumerate() {
-            self.validate(errors, at.index(i), reference);
+            self.validate(errors, path.index(i), reference);
         }
         for (i, reference) in references.iter().enumerate() {
             if references[..i].contains(reference) {
-                errors.duplicate(at.index(i), reference.as_str());
+                errors.duplicate(path.index(i), reference.as_str());
             }
         }
     }
 }
 
-/// Checks a claim's devices.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, claim: &DeviceClaim) {
-    let known = Requests::of(claim);
+pub fn validate(errors: &mut Errors, path: &Path<'_>, claim: &DeviceClaim) {
+    let request_names = RequestNames::new(claim);
     let requests = claim.requests.given();
-    let list = at.child("requests");
-    if bounded(errors, list, requests.len(), MAX_REQUESTS) {
-        for (i, found) in requests.iter().enumerate() {
-            request(errors, &list.index(i), found);
+    let list_path = path.child("requests");
+    if check_len(errors, list_path, requests.len(), MAX_REQUESTS) {
+        for (i, value) in requests.iter().enumerate() {
+            validate_request(errors, &list_path.index(i), value);
         }
-        unique(errors, &list, requests.iter().map(|one| one.name.as_str()));
+        validate_unique_names(
+            errors,
+            &list_path,
+            requests.iter().map(|item| item.name.as_str()),
+        );
     }
-    let list = at.child("constraints");
+    let list_path = path.child("constraints");
     let constraints = claim.constraints.given();
-    if bounded(errors, list, constraints.len(), MAX_CONSTRAINTS) {
-        for (i, found) in constraints.iter().enumerate() {
-            constraint(errors, &list.index(i), found, &known);
+    if check_len(errors, list_path, constraints.len(), MAX_CONSTRAINTS) {
+        for (i, value) in constraints.iter().enumerate() {
+            validate_constraint(errors, &list_path.index(i), value, &request_names);
         }
     }
-    let list = at.child("config");
+    let list_path = path.child("config");
     let configs = claim.config.given();
-    if bounded(errors, list, configs.len(), MAX_CONFIGS) {
-        for (i, found) in configs.iter().enumerate() {
-            let at = list.index(i);
-            known.validate_all(errors, &at.child("requests"), found.requests.given());
-            config::validate(errors, &at, found.opaque.as_ref(), false);
+    if check_len(errors, list_path, configs.len(), MAX_CONFIGS) {
+        for (i, value) in configs.iter().enumerate() {
+            let path = list_path.index(i);
+            request_names.validate_all(errors, &path.child("requests"), value.requests.given());
+            config::validate(errors, &path, value.opaque.as_ref(), false);
         }
     }
 }
 
-fn unique<'a>(errors: &mut Errors, at: &Path<'_>, names: impl Iterator<Item = &'a str>) {
+fn validate_unique_names<'a>(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    names: impl Iterator<Item = &'a str>,
+) {
     let mut seen = BTreeSet::new();
     for (i, name) in names.enumerate() {
         if !seen.insert(name) {
-            errors.duplicate(at.index(i), name);
+            errors.duplicate(path.index(i), name);
         }
     }
 }
 
-fn request(errors: &mut Errors, at: &Path<'_>, request: &DeviceRequest) {
-    const ONE: &str = "exactly one of `exactly` or `firstAvailable` is required";
+fn validate_request(errors: &mut Errors, path: &Path<'_>, request: &DeviceRequest) {
+    const EXACTLY_ONE: &str = "exactly one of `exactly` or `firstAvailable` is required";
     let name = request.name.as_str();
-    errors.invalid_each(at.child("name"), name, names::dns1123_label(name));
-    let alternatives = request.first_available.given();
-    match (&request.exactly, alternatives) {
-        (None, []) => errors.required(*at, ONE),
+    errors.invalid_each(path.child("name"), name, names::dns1123_label(name));
+    let subrequests = request.first_available.given();
+    match (&request.exactly, subrequests) {
+        (None, []) => errors.required(*path, EXACTLY_ONE),
         (Some(exactly), []) => {
-            let wanted = Wanted {
+            let requirements = DeviceRequirements {
                 class: &exactly.device_class_name,
-                selectors: exactly.selectors.given(),
+                validate_selectors: exactly.selectors.given(),
                 mode: exactly.allocation_mode.given(),
                 count: exactly.count.unwrap_or_default(),
             };
-            wanted.validate(errors, &at.child("exactly"));
+            requirements.validate(errors, &path.child("exactly"));
         }
         (Some(_), _) => {
-            let detail = format!("{ONE}, but multiple fields are set");
-            errors.invalid(*at, Value::Null, detail);
+            let detail = format!("{EXACTLY_ONE}, but multiple fields are set");
+            errors.invalid(*path, Value::Null, detail);
         }
-        (None, alternatives) => {
-            let list = at.child("firstAvailable");
-            if !bounded(errors, list, alternatives.len(), MAX_ALTERNATIVES) {
+        (None, subrequests) => {
+            let list_path = path.child("firstAvailable");
+            if !check_len(errors, list_path, subrequests.len(), MAX_SUBREQUESTS) {
                 return;
             }
-            for (i, one) in alternatives.iter().enumerate() {
-                let at = list.index(i);
-                errors.invalid_each(at.child("name"), &one.name, names::dns1123_label(&one.name));
-                let wanted = Wanted {
-                    class: &one.device_class_name,
-                    selectors: one.selectors.given(),
-                    mode: one.allocation_mode.given(),
-                    count: one.count.unwrap_or_default(),
+            for (i, item) in subrequests.iter().enumerate() {
+                let path = list_path.index(i);
+                errors.invalid_each(
+                    path.child("name"),
+                    &item.name,
+                    names::dns1123_label(&item.name),
+                );
+                let requirements = DeviceRequirements {
+                    class: &item.device_class_name,
+                    validate_selectors: item.selectors.given(),
+                    mode: item.allocation_mode.given(),
+                    count: item.count.unwrap_or_default(),
                 };
-                wanted.validate(errors, &at);
+                requirements.validate(errors, &path);
             }
-            unique(
+            validate_unique_names(
                 errors,
-                &list,
-                alternatives.iter().map(|one| one.name.as_str()),
+                &list_path,
+                subrequests.iter().map(|item| item.name.as_str()),
             );
         }
     }
 }
 
-/// What a request and an alternative of one have in common.
-struct Wanted<'a> {
+/// The fields that an exact request and a subrequest have in common.
+struct DeviceRequirements<'a> {
     class: &'a str,
-    selectors: &'a [DeviceSelector],
+    validate_selectors: &'a [DeviceSelector],
     mode: &'a str,
     count: i64,
 }
 
-impl Wanted<'_> {
-    fn validate(&self, errors: &mut Errors, at: &Path<'_>) {
-        let class_at = at.child("deviceClassName");
+impl DeviceRequirements<'_> {
+    fn validate(&self, errors: &mut Errors, path: &Path<'_>) {
+        let class_path = path.child("deviceClassName");
         if self.class.is_empty() {
-            errors.required(class_at, "");
+            errors.required(class_path, "");
         } else {
-            errors.invalid_each(class_at, self.class, names::dns1123_subdomain(self.class));
+            errors.invalid_each(class_path, self.class, names::dns1123_subdomain(self.class));
         }
-        selectors(errors, &at.child("selectors"), self.selectors);
-        let count_at = at.child("count");
+        validate_selectors(errors, &path.child("selectors"), self.validate_selectors);
+        let count_path = path.child("count");
         match self.mode {
             "All" if self.count != 0 => {
                 let detail = "must not be specified when allocationMode is 'All'";
-                errors.invalid(count_at, self.count, detail);
+                errors.invalid(count_path, self.count, detail);
             }
             "ExactCount" if self.count <= 0 => {
-                errors.invalid(count_at, self.count, "must be greater than zero");
+                errors.invalid(count_path, self.count, "must be greater than zero");
             }
             "All" | "ExactCount" => {}
             other => {
-                let at = at.child("allocationMode");
-                errors.not_supported(at, other, &["All", "ExactCount"]);
+                let path = path.child("allocationMode");
+                errors.not_supported(path, other, &["All", "ExactCount"]);
             }
         }
     }
 }
 
-/// Checks selectors of devices.
-pub fn selectors(errors: &mut Errors, at: &Path<'_>, selectors: &[DeviceSelector]) {
-    if !bounded(errors, *at, selectors.len(), MAX_SELECTORS) {
+pub fn validate_selectors(errors: &mut Errors, path: &Path<'_>, selectors: &[DeviceSelector]) {
+    if !check_len(errors, *path, selectors.len(), MAX_SELECTORS) {
         return;
     }
     for (i, selector) in selectors.iter().enumerate() {
-        let at = at.index(i);
+        let path = path.index(i);
         match &selector.cel {
-            None => errors.required(at.child("cel"), ""),
+            None => errors.required(path.child("cel"), ""),
             Some(cel) if cel.expression.len() > MAX_EXPRESSION_BYTES => {
-                errors.too_long(at.child("cel.expression"), MAX_EXPRESSION_BYTES);
+                errors.too_long(path.child("cel.expression"), MAX_EXPRESSION_BYTES);
             }
             Some(cel) => {
                 if let Err(error) = compile(&cel.expression) {
-                    let at = at.child("cel.expression");
-                    errors.invalid(at, cel.expression.as_str(), error.detail());
+                    let path = path.child("cel.expression");
+                    errors.invalid(path, cel.expression.as_str(), error.detail());
                 }
             }
         }
     }
 }
 
-fn constraint(
+fn validate_constraint(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     constraint: &DeviceConstraint,
-    known: &Requests<'_>,
+    request_names: &RequestNames<'_>,
 ) {
-    known.validate_all(errors, &at.child("requests"), constraint.requests.given());
+    request_names.validate_all(errors, &path.child("requests"), constraint.requests.given());
     match constraint.match_attribute.as_deref() {
-        Some(name) => fully_qualified(errors, at.child("matchAttribute"), name),
-        None => errors.required(at.child("matchAttribute"), ""),
+        Some(name) => validate_fully_qualified_name(errors, path.child("matchAttribute"), name),
+        None => errors.required(path.child("matchAttribute"), ""),
     }
 }

@@ -7,35 +7,40 @@ use serde_json::Value;
 
 const MAX_PARAMETERS_BYTES: usize = 10 * 1024;
 
-/// Checks a configuration, `opaque` being the only way of it. A stored one may be longer than is allowed today.
+/// Validates a device configuration, which must be `opaque`. One that is already stored may exceed the size limit.
 pub fn validate(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     opaque: Option<&OpaqueDeviceConfiguration>,
     is_stored: bool,
 ) {
-    let at = at.child("opaque");
+    let path = path.child("opaque");
     let Some(opaque) = opaque else {
-        return errors.required(at, "");
+        return errors.required(path, "");
     };
-    csi_driver(errors, at.child("driver"), &opaque.driver);
+    csi_driver(errors, path.child("driver"), &opaque.driver);
     let max = (!is_stored).then_some(MAX_PARAMETERS_BYTES);
-    raw(
+    validate_json_object(
         errors,
-        at.child("parameters"),
+        path.child("parameters"),
         &to_value(&opaque.parameters),
         max,
     );
 }
 
-/// Checks a JSON object that only others understand.
-pub fn raw(errors: &mut Errors, at: Path<'_>, value: &Value, max_bytes: Option<usize>) {
+/// Validates an opaque JSON object.
+pub fn validate_json_object(
+    errors: &mut Errors,
+    path: Path<'_>,
+    value: &Value,
+    max_bytes: Option<usize>,
+) {
     let too_long = |max: &usize| value.to_string().len() > *max;
     if value.is_null() {
-        errors.required(at, "");
+        errors.required(path, "");
     } else if let Some(max) = max_bytes.filter(too_long) {
-        errors.too_long(at, max);
+        errors.too_long(path, max);
     } else if !value.is_object() {
-        errors.invalid(at, "<value omitted>", "must be a valid JSON object");
+        errors.invalid(path, "<value omitted>", "must be a valid JSON object");
     }
 }

@@ -5,14 +5,14 @@ use kontiki_apimachinery::field_path::{Errors, Path, to_value};
 use kontiki_apimachinery::json::{Fields, child};
 use kontiki_apimachinery::meta::names;
 
-use super::names::{is_semver, qualified};
+use super::names::{is_semver, validate_qualified_name};
 
 const MAX_PROPERTIES: usize = 32;
-/// Longest name of an attribute: a domain, a slash, an identifier.
+/// The longest attribute name: a domain, a slash and an identifier.
 const MAX_KEY_BYTES: usize = 63 + 1 + 32;
 const MAX_VALUE_BYTES: usize = 64;
 
-/// Drops what belongs to features that are off.
+/// Drops the fields of disabled features.
 pub fn drop_disabled(device: &mut Fields) {
     for field in [
         "taints",
@@ -35,35 +35,34 @@ pub fn drop_disabled(device: &mut Fields) {
     }
 }
 
-/// Checks a device.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, device: &Device) {
+pub fn validate(errors: &mut Errors, path: &Path<'_>, device: &Device) {
     let name = device.name.as_str();
-    errors.invalid_each(at.child("name"), name, names::dns1123_label(name));
+    errors.invalid_each(path.child("name"), name, names::dns1123_label(name));
     let (attributes, capacity) = (
         device.attributes.iter().flatten(),
         device.capacity.iter().flatten(),
     );
-    let n_properties = attributes.clone().count() + capacity.clone().count();
-    if n_properties > MAX_PROPERTIES {
+    let property_count = attributes.clone().count() + capacity.clone().count();
+    if property_count > MAX_PROPERTIES {
         let detail = format!(
             "the total number of attributes and capacities must not exceed {MAX_PROPERTIES}"
         );
-        errors.invalid(*at, n_properties, detail);
+        errors.invalid(*path, property_count, detail);
     }
-    let map = at.child("attributes");
-    for (key, found) in attributes {
+    let map = path.child("attributes");
+    for (key, value) in attributes {
         let short = shortened(key);
-        let at = map.key(&short);
-        qualified(errors, at, key);
-        attribute(errors, &at, found);
+        let path = map.key(&short);
+        validate_qualified_name(errors, path, key);
+        validate_attribute(errors, &path, value);
     }
-    let map = at.child("capacity");
+    let map = path.child("capacity");
     for (key, _) in capacity {
-        qualified(errors, map.key(&shortened(key)), key);
+        validate_qualified_name(errors, map.key(&shortened(key)), key);
     }
 }
 
-/// A key that is too long to be shown, without its middle.
+/// Elides the middle of a key that is too long to show in a field path.
 fn shortened(key: &str) -> String {
     if key.len() <= MAX_KEY_BYTES {
         return key.to_owned();
@@ -79,34 +78,34 @@ fn shortened(key: &str) -> String {
     format!("{}...{}", &key[..head], &key[tail..])
 }
 
-fn attribute(errors: &mut Errors, at: &Path<'_>, attribute: &DeviceAttribute) {
+fn validate_attribute(errors: &mut Errors, path: &Path<'_>, attribute: &DeviceAttribute) {
     if attribute
         .string
         .as_ref()
         .is_some_and(|text| text.len() > MAX_VALUE_BYTES)
     {
-        errors.too_long(at.child("string"), MAX_VALUE_BYTES);
+        errors.too_long(path.child("string"), MAX_VALUE_BYTES);
     }
     if let Some(version) = attribute.version.as_deref() {
-        let at = at.child("version");
+        let path = path.child("version");
         if !is_semver(version) {
             let detail = "must be a string compatible with semver.org spec 2.0.0";
-            errors.invalid(at, version, detail);
+            errors.invalid(path, version, detail);
         }
         if version.len() > MAX_VALUE_BYTES {
-            errors.too_long(at, MAX_VALUE_BYTES);
+            errors.too_long(path, MAX_VALUE_BYTES);
         }
     }
-    let given = [
+    let specified = [
         attribute.bool.is_some(),
         attribute.int.is_some(),
         attribute.string.is_some(),
         attribute.version.is_some(),
     ];
-    const ONE: &str = "exactly one value must be specified";
-    match given.iter().filter(|given| **given).count() {
-        0 => errors.invalid(*at, "", ONE),
+    const EXACTLY_ONE: &str = "exactly one value must be specified";
+    match specified.iter().filter(|specified| **specified).count() {
+        0 => errors.invalid(*path, "", EXACTLY_ONE),
         1 => {}
-        _ => errors.invalid(*at, to_value(attribute), ONE),
+        _ => errors.invalid(*path, to_value(attribute), EXACTLY_ONE),
     }
 }

@@ -7,70 +7,70 @@ use kontiki_apimachinery::names::csi_driver;
 const MAX_POOL_BYTES: usize = 253;
 const MAX_ID_BYTES: usize = 32;
 
-/// Whether a list is within its bound; tells when not, and its items are then not looked at.
-pub fn bounded(errors: &mut Errors, at: Path<'_>, len: usize, max: usize) -> bool {
+/// Reports a list that is longer than `max` and returns false, so that the caller skips its items.
+pub fn check_len(errors: &mut Errors, path: Path<'_>, len: usize, max: usize) -> bool {
     if len > max {
-        errors.too_many(at, len, max);
+        errors.too_many(path, len, max);
     }
     len <= max
 }
 
-/// A pool: subdomains between slashes.
-pub fn pool(errors: &mut Errors, at: Path<'_>, name: &str) {
+/// A pool name consists of DNS subdomains separated by slashes.
+pub fn validate_pool_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     if name.is_empty() {
-        return errors.required(at, "");
+        return errors.required(path, "");
     }
     if name.len() > MAX_POOL_BYTES {
-        errors.too_long(at, MAX_POOL_BYTES);
+        errors.too_long(path, MAX_POOL_BYTES);
     }
     for part in name.split('/') {
-        errors.invalid_each(at, part, dns1123_subdomain(part));
+        errors.invalid_each(path, part, dns1123_subdomain(part));
     }
 }
 
-/// An attribute's or a capacity's name: an identifier, with a domain or without.
-pub fn qualified(errors: &mut Errors, at: Path<'_>, name: &str) {
+/// An attribute or capacity name is an identifier with an optional domain.
+pub fn validate_qualified_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     let parts: Vec<&str> = name.split('/').collect();
     match parts.as_slice() {
-        [id] => identifier(errors, at, id),
+        [id] => validate_identifier(errors, path, id),
         [domain, id] => {
             if domain.is_empty() {
-                errors.invalid(at, "", "the domain must not be empty");
+                errors.invalid(path, "", "the domain must not be empty");
             } else {
-                csi_driver(errors, at, domain);
+                csi_driver(errors, path, domain);
             }
             if id.is_empty() {
-                errors.invalid(at, "", "the name must not be empty");
+                errors.invalid(path, "", "the name must not be empty");
             } else {
-                identifier(errors, at, id);
+                validate_identifier(errors, path, id);
             }
         }
-        // Upstream lets names with more slashes pass.
+        // Upstream accepts names with more slashes.
         _ => {}
     }
 }
 
-/// As [`qualified`], with a domain for sure.
-pub fn fully_qualified(errors: &mut Errors, at: Path<'_>, name: &str) {
-    qualified(errors, at, name);
+/// Like [`qualified`], but the domain is required.
+pub fn validate_fully_qualified_name(errors: &mut Errors, path: Path<'_>, name: &str) {
+    validate_qualified_name(errors, path, name);
     if !name.contains('/') {
         let detail = "a fully qualified name must be a domain and a name separated by a slash";
-        errors.invalid(at, name, detail);
+        errors.invalid(path, name, detail);
     }
 }
 
-fn identifier(errors: &mut Errors, at: Path<'_>, id: &str) {
+fn validate_identifier(errors: &mut Errors, path: Path<'_>, id: &str) {
     if id.len() > MAX_ID_BYTES {
-        errors.too_long(at, MAX_ID_BYTES);
+        errors.too_long(path, MAX_ID_BYTES);
     }
     let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    let begins = id.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    if !begins || !id.bytes().all(word) {
+    let has_valid_start = id.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    if !has_valid_start || !id.bytes().all(word) {
         let rule = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
                     alphanumeric characters or '_'";
         let examples = &["my_name", "MY_NAME", "MyName"];
         errors.invalid(
-            at,
+            path,
             id,
             regex_error(rule, "[A-Za-z_][A-Za-z0-9_]*", examples),
         );
@@ -96,8 +96,9 @@ pub fn is_semver(text: &str) -> bool {
     numbers.len() == 3
         && numbers.into_iter().all(number)
         && pre.is_none_or(|pre| {
-            pre.split('.')
-                .all(|one| part(one) && (!is_number(one) || number(one)))
+            pre.split('.').all(|identifier| {
+                part(identifier) && (!is_number(identifier) || number(identifier))
+            })
         })
         && build.is_none_or(|build| build.split('.').all(part))
 }
@@ -105,9 +106,10 @@ pub fn is_semver(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::first_error;
 
     #[test]
-    fn versions_are_semantic() {
+    fn is_semver_follows_semver_2() {
         for good in [
             "1.2.3",
             "0.0.0",
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_judged_as_upstream_does() {
+    fn qualified_name_errors_match_upstream() {
         for (name, expected) in [
             ("model", ""),
             ("gpu.example.com/model", ""),
@@ -133,18 +135,13 @@ mod tests {
             ("a.b/", "n: Invalid value: \"\": the name must not be empty"),
         ] {
             let mut errors = Errors::default();
-            qualified(&mut errors, Path::root("n"), name);
-            let first = errors
-                .0
-                .first()
-                .map(ToString::to_string)
-                .unwrap_or_default();
-            assert_eq!(first, expected);
+            validate_qualified_name(&mut errors, Path::root("n"), name);
+            assert_eq!(first_error(&errors.0), expected);
         }
         let mut errors = Errors::default();
-        identifier(&mut errors, Path::root("n"), "1a");
+        validate_identifier(&mut errors, Path::root("n"), "1a");
         assert_eq!(errors.0.len(), 1);
-        fully_qualified(&mut errors, Path::root("n"), "model");
+        validate_fully_qualified_name(&mut errors, Path::root("n"), "model");
         assert_eq!(errors.0.len(), 2);
     }
 }

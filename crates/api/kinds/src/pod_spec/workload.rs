@@ -1,4 +1,4 @@
-//! Validation that workloads share: selectors that must match the template, numbers of replicas, and percentages of them.
+//! Validation and table rows that workloads share: selectors, pod templates, replica counts and percentages.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -12,26 +12,22 @@ use kontiki_scheme::table;
 use serde_json::Value;
 
 use super::{print, validate};
+use crate::validation::{SPEC, decode_field, validate_immutable};
 
-/// The path of a spec.
-pub const SPEC: Path<'static> = Path::root("spec");
-
-/// Checks `spec.selector` of a workload; returns it when it is there.
-pub fn selector(errors: &mut Errors, object: &Value) -> Option<LabelSelector> {
-    let at = SPEC.child("selector");
-    let given = object
-        .pointer("/spec/selector")
-        .filter(|selector| !selector.is_null());
-    let Some(given) = given else {
-        errors.required(at, "");
+/// Validates a workload's `spec.selector`, and returns it if it is set.
+pub fn validate_selector(errors: &mut Errors, object: &Value) -> Option<LabelSelector> {
+    let path = SPEC.child("selector");
+    let specified = &object["spec"]["selector"];
+    if specified.is_null() {
+        errors.required(path, "");
         return None;
-    };
-    let selector: LabelSelector = json::typed(Some(given));
-    typed::validate(errors, &at, Some(&selector));
+    }
+    let selector: LabelSelector = decode_field(errors, path, specified)?;
+    typed::validate(errors, &path, Some(&selector));
     if typed::is_empty(&selector) {
-        // Upstream says deployment for replica sets as well.
+        // Upstream says "deployment" for ReplicaSets too.
         errors.invalid(
-            at,
+            path,
             to_value(&selector),
             "empty selector is invalid for deployment",
         );
@@ -39,37 +35,42 @@ pub fn selector(errors: &mut Errors, object: &Value) -> Option<LabelSelector> {
     Some(selector)
 }
 
-/// Checks the template of pods that always run.
-pub fn template(
+/// Validates the pod template of a Deployment or ReplicaSet.
+pub fn validate_template(
     errors: &mut Errors,
     template: Option<&PodTemplateSpec>,
     selector: Option<&LabelSelector>,
 ) {
-    let at = SPEC.child("template");
+    let path = SPEC.child("template");
     let Some(template) = template else {
-        return errors.required(at, "");
+        return errors.required(path, "");
     };
-    template_matches(errors, &at, template, selector);
-    validate::template(errors, &at, template);
-    always_running(errors, &at, template, "ReplicaSet");
+    validate_template_matches(errors, &path, template, selector);
+    validate::template(errors, &path, template);
+    validate_always_running(errors, &path, template, "ReplicaSet");
 }
 
-/// The pods of a workload of that `kind` run until they are deleted.
-pub fn always_running(errors: &mut Errors, at: &Path<'_>, template: &PodTemplateSpec, kind: &str) {
+/// Requires a template whose pods run until they are deleted. `kind` is only used in the message.
+pub fn validate_always_running(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    template: &PodTemplateSpec,
+    kind: &str,
+) {
     let Some(spec) = &template.spec else { return };
     if spec.restart_policy.given() != "Always" {
-        let at = at.child("spec.restartPolicy");
-        errors.not_supported(at, spec.restart_policy.given(), &["Always"]);
+        let path = path.child("spec.restartPolicy");
+        errors.not_supported(path, spec.restart_policy.given(), &["Always"]);
     }
     if spec.active_deadline_seconds.is_some() {
         let detail = format!("activeDeadlineSeconds in {kind} is not Supported");
-        errors.forbidden(at.child("spec.activeDeadlineSeconds"), detail);
+        errors.forbidden(path.child("spec.activeDeadlineSeconds"), detail);
     }
 }
 
-/// A disk that many pods mount has to be read-only.
-pub fn read_only_disks(errors: &mut Errors, at: &Path<'_>, template: &PodTemplateSpec) {
-    let list = at.child("spec.volumes");
+/// GCE persistent disks of replicated pods must be read-only.
+pub fn validate_read_only_disks(errors: &mut Errors, path: &Path<'_>, template: &PodTemplateSpec) {
+    let list_path = path.child("spec.volumes");
     let volumes = template
         .spec
         .as_ref()
@@ -79,57 +80,56 @@ pub fn read_only_disks(errors: &mut Errors, at: &Path<'_>, template: &PodTemplat
         if disk.is_some_and(|disk| disk.read_only != Some(true)) {
             let detail = "must be true for replicated pods > 1; GCE PD can only be mounted on multiple \
                           machines if it is read-only";
-            let at = list.index(i);
-            errors.invalid(at.child("gcePersistentDisk.readOnly"), false, detail);
+            let path = list_path.index(i);
+            errors.invalid(path.child("gcePersistentDisk.readOnly"), false, detail);
         }
     }
 }
 
-/// A share of all as a number of percents.
-pub fn percent(value: &IntOrString) -> Option<u64> {
+/// The number in a percentage such as `25%`.
+pub fn parse_percent(value: &IntOrString) -> Option<u64> {
     let IntOrString::String(text) = value else {
         return None;
     };
     text.strip_suffix('%')?.parse().ok()
 }
 
-/// Whether a number or share is none.
+/// Whether `value` is `0` or `0%`.
 pub fn is_zero(value: &IntOrString) -> bool {
-    matches!(value, IntOrString::Int(0)) || percent(value) == Some(0)
+    matches!(value, IntOrString::Int(0)) || parse_percent(value) == Some(0)
 }
 
-/// A number of pods or a share of all.
-pub fn int_or_percent(errors: &mut Errors, at: Path<'_>, value: &IntOrString) {
+/// Requires a non-negative integer or a percentage.
+pub fn validate_int_or_percent(errors: &mut Errors, path: Path<'_>, value: &IntOrString) {
     match value {
-        IntOrString::Int(number) => errors.nonnegative(at, *number),
-        IntOrString::String(text) => errors.invalid_each(at, text, names::percent(text)),
+        IntOrString::Int(number) => errors.nonnegative(path, *number),
+        IntOrString::String(text) => errors.invalid_each(path, text, names::percent(text)),
     }
 }
 
-/// A share of all is no more than all.
-pub fn at_most_all(errors: &mut Errors, at: Path<'_>, value: &IntOrString) {
-    if percent(value).is_some_and(|percent| percent > 100) {
-        errors.invalid(at, to_value(value), "must not be greater than 100%");
+pub fn validate_at_most_100_percent(errors: &mut Errors, path: Path<'_>, value: &IntOrString) {
+    if parse_percent(value).is_some_and(|percent| percent > 100) {
+        errors.invalid(path, to_value(value), "must not be greater than 100%");
     }
 }
 
-/// The count of name collisions only grows.
-pub fn collisions_only_grow(errors: &mut Errors, new: &Value, old: &Value) {
+/// `status.collisionCount` must not decrease.
+pub fn validate_collision_count(errors: &mut Errors, new: &Value, old: &Value) {
     let collisions = |object: &Value| object.pointer("/status/collisionCount")?.as_i64();
     if collisions(old).is_some_and(|old| collisions(new).is_none_or(|new| new < old)) {
-        let at = Path::root("status.collisionCount");
+        let path = Path::root("status.collisionCount");
         errors.invalid(
-            at,
+            path,
             collisions(new).unwrap_or_default(),
             "cannot be decremented",
         );
     }
 }
 
-/// A workload's selector must select the pods it makes; an absent one selects none.
-pub fn template_matches(
+/// The selector must match the template's labels. A missing selector matches nothing.
+pub fn validate_template_matches(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     template: &PodTemplateSpec,
     selector: Option<&LabelSelector>,
 ) {
@@ -139,35 +139,26 @@ pub fn template_matches(
         .and_then(|metadata| metadata.labels.as_ref());
     if !selector.is_some_and(|selector| typed::matches(selector, labels)) {
         let detail = "`selector` does not match template `labels`";
-        errors.invalid(at.child("metadata.labels"), to_value(&labels), detail);
+        errors.invalid(path.child("metadata.labels"), to_value(&labels), detail);
     }
 }
 
-/// The selector is fixed for life.
-pub fn selector_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
-    let selector = |object: &Value| {
-        object
-            .pointer("/spec/selector")
-            .cloned()
-            .unwrap_or_default()
-    };
-    unchanged(
+pub fn validate_selector_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
+    validate_immutable(
         errors,
         SPEC.child("selector"),
-        &selector(new),
-        &selector(old),
+        &new["spec"]["selector"],
+        &old["spec"]["selector"],
     );
 }
 
-/// A part of an object that is fixed for life.
-pub fn unchanged(errors: &mut Errors, at: Path<'_>, new: &Value, old: &Value) {
-    if !json::same(new, old) {
-        errors.invalid(at, new.clone(), "field is immutable");
-    }
-}
-
-/// Checks the counts of a status by name; all but the first two groups must not exceed `replicas`.
-pub fn counts(errors: &mut Errors, object: &Value, within_replicas: &[&str], others: &[&str]) {
+/// Validates the counts of a status. None may be negative, and those in `within_replicas` may not exceed `replicas`.
+pub fn validate_counts(
+    errors: &mut Errors,
+    object: &Value,
+    within_replicas: &[&str],
+    others: &[&str],
+) {
     let status = Path::root("status");
     let count = |field: &str| json::int(object, &format!("/status/{field}"));
     errors.nonnegative(status.child("replicas"), count("replicas"));
@@ -181,16 +172,16 @@ pub fn counts(errors: &mut Errors, object: &Value, within_replicas: &[&str], oth
         }
     }
     if count("availableReplicas") > count("readyReplicas") {
-        let at = status.child("availableReplicas");
+        let path = status.child("availableReplicas");
         errors.invalid(
-            at,
+            path,
             count("availableReplicas"),
             "cannot be greater than readyReplicas",
         );
     }
 }
 
-/// Columns of what keeps a number of equal pods: a ReplicaSet, a ReplicationController.
+/// The table columns of ReplicaSet and ReplicationController.
 pub const fn columns(selector_description: &'static str) -> [Column; 8] {
     [
         Column::NAME,
@@ -208,7 +199,7 @@ pub const fn columns(selector_description: &'static str) -> [Column; 8] {
     ]
 }
 
-/// Its cells, with the selector as that kind shows it.
+/// The cells for [`columns`], with an already formatted `selector`.
 pub fn row(object: &Value, now_unix_ms: u64, selector: String) -> Vec<Value> {
     let [names, images] = print::container_cells(object, "/spec/template");
     vec![
@@ -223,16 +214,16 @@ pub fn row(object: &Value, now_unix_ms: u64, selector: String) -> Vec<Value> {
     ]
 }
 
-/// Its selectable field.
+/// The selectable fields of ReplicaSet and ReplicationController.
 pub fn fields(object: &Value) -> Vec<(&'static str, String)> {
     let replicas = json::int(object, "/status/replicas");
     vec![("status.replicas", replicas.to_string())]
 }
 
-/// Rules of its status; `others` are further counts that are not negative.
+/// Validates the status of a ReplicaSet or ReplicationController. `others` are further counts that must not be negative.
 pub fn validate_status(status: &Value, others: &[&'static str]) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let counted = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
-    counts(&mut errors, status, &counted, others);
+    validate_counts(&mut errors, status, &counted, others);
     errors.0
 }

@@ -29,57 +29,57 @@ pub(super) fn policy(policy: &Policy) -> Vec<FieldError> {
         ));
     }
     for (idx, rule) in policy.rules.iter().enumerate() {
-        let at = format!("rules[{idx}]");
-        kinds_of_requests(&mut errors, &at, rule);
-        urls(&mut errors, &at, rule);
+        let path = format!("rules[{idx}]");
+        validate_request_type(&mut errors, &path, rule);
+        validate_urls(&mut errors, &path, rule);
         for (idx, group) in rule.resources.iter().enumerate() {
-            resources(&mut errors, &format!("{at}.resources[{idx}]"), group);
+            validate_resources(&mut errors, &format!("{path}.resources[{idx}]"), group);
         }
     }
     errors
 }
 
-fn kinds_of_requests(errors: &mut Vec<FieldError>, at: &str, rule: &Rule) {
-    let is_about_resources = !rule.resources.is_empty() || !rule.namespaces.is_empty();
-    if is_about_resources && !rule.non_resource_urls.is_empty() {
+fn validate_request_type(errors: &mut Vec<FieldError>, path: &str, rule: &Rule) {
+    let has_resources = !rule.resources.is_empty() || !rule.namespaces.is_empty();
+    if has_resources && !rule.non_resource_urls.is_empty() {
         errors.push(FieldError::invalid(
-            format!("{at}.nonResourceURLs"),
+            format!("{path}.nonResourceURLs"),
             rule.non_resource_urls.clone(),
             "rules cannot apply to both regular resources and non-resource URLs",
         ));
     }
 }
 
-fn urls(errors: &mut Vec<FieldError>, at: &str, rule: &Rule) {
+fn validate_urls(errors: &mut Vec<FieldError>, path: &str, rule: &Rule) {
     for (idx, url) in rule.non_resource_urls.iter().enumerate() {
-        let mut refuse = |detail: &str| {
-            let at = format!("{at}.nonResourceURLs[{idx}]");
-            errors.push(FieldError::invalid(at, url.as_str(), detail));
+        let mut reject = |detail: &str| {
+            let path = format!("{path}.nonResourceURLs[{idx}]");
+            errors.push(FieldError::invalid(path, url.as_str(), detail));
         };
         if url == "*" {
             continue;
         }
         if !url.starts_with('/') {
-            refuse("non-resource URL rules must begin with a '/' character");
+            reject("non-resource URL rules must begin with a '/' character");
         }
         if url.strip_suffix('*').unwrap_or(url).contains('*') {
-            refuse("non-resource URL wildcards '*' must be the final character of the rule");
+            reject("non-resource URL wildcards '*' must be the final character of the rule");
         }
     }
 }
 
-fn resources(errors: &mut Vec<FieldError>, at: &str, group: &GroupResources) {
+fn validate_resources(errors: &mut Vec<FieldError>, path: &str, group: &GroupResources) {
     if !group.group.is_empty() {
         for detail in kontiki_apimachinery::meta::names::subdomain(&group.group, false) {
-            let at = format!("{at}.group");
-            errors.push(FieldError::invalid(at, group.group.as_str(), detail));
+            let path = format!("{path}.group");
+            errors.push(FieldError::invalid(path, group.group.as_str(), detail));
         }
     }
     if !group.resource_names.is_empty() && group.resources.is_empty() {
         let detail = "using resourceNames requires at least one resource";
-        let at = format!("{at}.resourceNames");
+        let path = format!("{path}.resourceNames");
         errors.push(FieldError::invalid(
-            at,
+            path,
             group.resource_names.clone(),
             detail,
         ));

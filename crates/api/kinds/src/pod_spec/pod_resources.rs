@@ -3,142 +3,161 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PodSpec;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{Fields, child, into_object, typed};
+use kontiki_apimachinery::json::{Fields, child, into_object};
 use kontiki_apimachinery::pod::resources::{is_hugepages, parse};
 use kontiki_apimachinery::pod::totals::is_of_pods;
 use kontiki_apimachinery::pod::{resources, totals};
 use kontiki_apimachinery::quantity::Quantity;
 use serde_json::{Map, Value};
 
-/// Fills in what follows from its containers and its limits; nothing where the pod says nothing itself.
+use crate::decode;
+
+/// Defaults pod-level requests and hugepage limits from the containers and the pod-level limits, if the pod has any of its own.
 pub fn default(spec: &mut Fields) {
-    let is_given = |resources: &Fields, list: &str| {
+    let is_set = |resources: &Fields, list: &str| {
         let amounts = resources.get(list).and_then(Value::as_object);
         amounts.is_some_and(|amounts| !amounts.is_empty())
     };
     let Some(resources) = child(spec, "resources") else {
         return;
     };
-    let has_limits = is_given(resources, "limits");
-    if !has_limits && !is_given(resources, "requests") {
+    let has_limits = is_set(resources, "limits");
+    if !has_limits && !is_set(resources, "requests") {
         return;
     }
-    let of: PodSpec = typed(Some(&Value::Object(spec.clone())));
-    let limits = totals::of_containers(&of, |it| it.limits.as_ref());
-    let requests = totals::of_containers(&of, |it| it.requests.as_ref());
+    let Ok(decoded) = decode::<PodSpec>(Some(&Value::Object(spec.clone()))) else {
+        // Validation rejects the pod.
+        return;
+    };
+    let limits = totals::of_containers(&decoded, |resources| resources.limits.as_ref());
+    let requests = totals::of_containers(&decoded, |resources| resources.requests.as_ref());
     let Some(resources) = child(spec, "resources") else {
         return;
     };
-    let requested = list(resources, "requests").clone();
-    let own = list(resources, "limits");
+    let requested = resource_list(resources, "requests").clone();
+    let pod_level = resource_list(resources, "limits");
     for (name, amount) in limits.iter().filter(|(name, _)| is_hugepages(name)) {
         if !requested.contains_key(name) {
             let amount = || amount.to_string().into();
-            own.entry(name.clone()).or_insert_with(amount);
+            pod_level.entry(name.clone()).or_insert_with(amount);
         }
     }
-    let limits = own.clone();
-    let own = list(resources, "requests");
+    let limits = pod_level.clone();
+    let pod_level = resource_list(resources, "requests");
     if !limits.is_empty() {
         for (name, amount) in requests {
             if is_of_pods(&name) && !is_hugepages(&name) {
                 let amount = || amount.to_string().into();
-                own.entry(name).or_insert_with(amount);
+                pod_level.entry(name).or_insert_with(amount);
             }
         }
         for (name, limit) in limits.into_iter().filter(|(name, _)| is_of_pods(name)) {
-            own.entry(name).or_insert(limit);
+            pod_level.entry(name).or_insert(limit);
         }
     }
-    resources.retain(|_, amounts| amounts.as_object().is_none_or(|it| !it.is_empty()));
+    resources.retain(|_, amounts| {
+        amounts
+            .as_object()
+            .is_none_or(|amounts| !amounts.is_empty())
+    });
 }
 
-fn list<'a>(resources: &'a mut Fields, name: &str) -> &'a mut Fields {
+fn resource_list<'a>(resources: &'a mut Fields, name: &str) -> &'a mut Fields {
     let list = resources.entry(name);
     into_object(list.or_insert_with(|| Map::new().into()))
 }
 
 /// Validates pod-level resources, also in relation to those of the containers.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, spec: &PodSpec) {
+pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     let Some(requirements) = &spec.resources else {
         return;
     };
     if spec.os.as_ref().is_some_and(|os| os.name == "windows") {
-        return errors.forbidden(*at, "may not be set for a windows pod");
+        return errors.forbidden(*path, "may not be set for a windows pod");
     }
     if requirements.claims.is_some() {
         let detail = "claims may not be set for Resources at pod-level";
-        errors.forbidden(at.child("claims"), detail);
+        errors.forbidden(path.child("claims"), detail);
     }
-    resources::lists(errors, at, requirements, name);
-    let none = BTreeMap::new();
-    let requests = requirements.requests.as_ref().unwrap_or(&none);
-    let limits = requirements.limits.as_ref().unwrap_or(&none);
-    let requests_at = at.child("requests");
-    for (name, asked) in totals::of_containers(spec, |it| it.requests.as_ref()) {
-        covers(
+    resources::lists(errors, path, requirements, validate_name);
+    let empty = BTreeMap::new();
+    let requests = requirements.requests.as_ref().unwrap_or(&empty);
+    let limits = requirements.limits.as_ref().unwrap_or(&empty);
+    let requests_path = path.child("requests");
+    for (name, aggregate) in totals::of_containers(spec, |resources| resources.requests.as_ref()) {
+        validate_covers_containers(
             errors,
-            requests_at.key(&name),
+            requests_path.key(&name),
             requests.get(&name),
-            asked,
+            aggregate,
             "requests",
         );
     }
-    let limits_at = at.child("limits");
-    for (name, asked) in totals::of_containers(spec, |it| it.limits.as_ref()) {
+    let limits_path = path.child("limits");
+    for (name, aggregate) in totals::of_containers(spec, |resources| resources.limits.as_ref()) {
         if is_hugepages(&name) {
-            covers(
+            validate_covers_containers(
                 errors,
-                limits_at.key(&name),
+                limits_path.key(&name),
                 limits.get(&name),
-                asked,
+                aggregate,
                 "limits",
             );
         }
     }
-    containers_fit(errors, at, spec, limits);
+    validate_container_limits(errors, path, spec, limits);
 }
 
-/// Names of resources that pods can ask for as a whole.
-fn name(errors: &mut Errors, at: Path<'_>, name: &str) {
-    let n_before = errors.0.len();
-    resources::name(errors, at, name);
-    if errors.0.len() == n_before && !is_of_pods(name) {
-        errors.not_supported(at, name, &["cpu", "hugepages-", "memory"]);
+/// Validates the name of a pod-level resource.
+fn validate_name(errors: &mut Errors, path: Path<'_>, name: &str) {
+    let previous_error_count = errors.0.len();
+    resources::name(errors, path, name);
+    if errors.0.len() == previous_error_count && !is_of_pods(name) {
+        errors.not_supported(path, name, &["cpu", "hugepages-", "memory"]);
     }
 }
 
-fn covers(errors: &mut Errors, at: Path<'_>, given: Option<&Text>, asked: Quantity, what: &str) {
-    if let Some(given) = given.and_then(parse)
-        && asked > given
+fn validate_covers_containers(
+    errors: &mut Errors,
+    path: Path<'_>,
+    specified: Option<&RawQuantity>,
+    aggregate: Quantity,
+    list_name: &str,
+) {
+    if let Some(specified) = specified.and_then(parse)
+        && aggregate > specified
     {
-        let detail =
-            format!("must be greater than or equal to aggregate container {what} of {asked}");
-        errors.invalid(at, given.to_string(), detail);
+        let detail = format!(
+            "must be greater than or equal to aggregate container {list_name} of {aggregate}"
+        );
+        errors.invalid(path, specified.to_string(), detail);
     }
 }
 
 /// No container may have a higher limit than its pod.
-fn containers_fit(
+fn validate_container_limits(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     spec: &PodSpec,
-    limits: &BTreeMap<String, Text>,
+    limits: &BTreeMap<String, RawQuantity>,
 ) {
-    let list = at.child("containers");
+    let list_path = path.child("containers");
     for (i, container) in spec.containers.iter().enumerate() {
-        let own = container.resources.as_ref();
-        let own = own.and_then(|resources| resources.limits.as_ref());
-        for (name, limit) in own.into_iter().flatten() {
-            let (Some(limit), Some(most)) = (parse(limit), limits.get(name).and_then(parse)) else {
+        let pod_level = container
+            .resources
+            .as_ref()
+            .and_then(|resources| resources.limits.as_ref());
+        for (name, limit) in pod_level.into_iter().flatten() {
+            let (Some(limit), Some(pod_limit)) = (parse(limit), limits.get(name).and_then(parse))
+            else {
                 continue;
             };
-            if limit > most {
-                let item = list.index(i);
+            if limit > pod_limit {
+                let item = list_path.index(i);
                 let item = item.key(name);
-                let detail = format!("must be less than or equal to pod limits of {most}");
+                let detail = format!("must be less than or equal to pod limits of {pod_limit}");
                 errors.invalid(item.child("limits"), limit.to_string(), detail);
             }
         }
@@ -150,6 +169,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::texts;
 
     fn defaulted(resources: Value) -> Value {
         let mut spec = json!({"resources": resources, "containers": [
@@ -175,8 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_asks_for_what_its_containers_ask_for() {
-        let said = |resources: Value| -> Vec<String> {
+    fn pod_level_resources_must_cover_the_containers() {
+        let errors_for = |resources: Value| -> Vec<String> {
             let spec = json!({"resources": resources, "containers": [
                 {"name": "a", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}},
             ]});
@@ -184,14 +204,14 @@ mod tests {
             validate(
                 &mut errors,
                 &Path::root("spec.resources"),
-                &typed(Some(&spec)),
+                &serde_json::from_value(spec).unwrap(),
             );
-            errors.0.iter().map(ToString::to_string).collect()
+            texts(&errors.0)
         };
         let good = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2"}});
-        assert_eq!(said(good), [""; 0]);
+        assert_eq!(errors_for(good), [""; 0]);
         assert_eq!(
-            said(json!({"requests": {"cpu": "500m"}, "limits": {"cpu": "1"}})),
+            errors_for(json!({"requests": {"cpu": "500m"}, "limits": {"cpu": "1"}})),
             [
                 "spec.resources.requests[cpu]: Invalid value: \"500m\": must be greater than or equal to aggregate \
                  container requests of 1",
@@ -200,7 +220,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            said(json!({"limits": {"ephemeral-storage": "1"}})),
+            errors_for(json!({"limits": {"ephemeral-storage": "1"}})),
             [
                 "spec.resources.limits[ephemeral-storage]: Unsupported value: \"ephemeral-storage\": supported values: \
               \"cpu\", \"hugepages-\", \"memory\""

@@ -1,0 +1,145 @@
+//! Helpers that the validation of all kinds shares, above all the decoding of JSON into `k8s_openapi` types.
+//!
+//! The schema check normally guarantees that an object decodes. If it does not, that is a validation error, so that validation
+//! never checks a default in place of the user's value. An object that is already stored must stay updatable and deletable, though.
+
+use kontiki_apimachinery::field_path::{Errors, Path};
+use kontiki_apimachinery::json::{find, same};
+use kontiki_scheme::kind::{Column, Kind};
+use kontiki_scheme::table;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::decode;
+
+pub const SPEC: Path<'static> = Path::root("spec");
+
+/// The field path that upstream prints for errors about the whole object.
+pub const OBJECT: Path<'static> = Path::root("[]");
+
+/// Decodes `value`, or reports at `path` that it does not decode.
+pub fn decode_field<T: DeserializeOwned + Default>(
+    errors: &mut Errors,
+    path: Path<'_>,
+    value: &Value,
+) -> Option<T> {
+    decode(Some(value))
+        .map_err(|error| errors.invalid_without_value(path, format!("failed to decode: {error}")))
+        .ok()
+}
+
+/// Decodes the part of `new` at a JSON pointer. An absent part is the default.
+///
+/// Returns `None` if the part does not decode, and reports that unless an update leaves it as it was in `old`.
+pub fn decode_new<T: DeserializeOwned + Default>(
+    errors: &mut Errors,
+    new: &Value,
+    old: Option<&Value>,
+    pointer: &str,
+) -> Option<T> {
+    let part = find(new, pointer).unwrap_or(&Value::Null);
+    if let Ok(decoded) = decode(Some(part)) {
+        return Some(decoded);
+    }
+    if old.is_some_and(|old| is_same_part(new, old, pointer)) {
+        return None;
+    }
+    match pointer.strip_prefix('/') {
+        Some(field) => decode_field(errors, Path::root(&field.replace('/', ".")), part),
+        None => decode_field(errors, OBJECT, part),
+    }
+}
+
+/// Whole objects are compared without their metadata, so that finalizers can always be removed.
+fn is_same_part(new: &Value, old: &Value, pointer: &str) -> bool {
+    if !pointer.is_empty() {
+        return find(new, pointer) == find(old, pointer);
+    }
+    let mut fields = [new, old]
+        .into_iter()
+        .filter_map(Value::as_object)
+        .flat_map(|fields| fields.keys());
+    fields.all(|field| field == "metadata" || new[field] == old[field])
+}
+
+/// Decodes a part of the stored object. If it does not decode, the caller skips the checks that compare with it.
+pub fn decode_old<T: DeserializeOwned + Default>(old: &Value, pointer: &str) -> Option<T> {
+    decode(find(old, pointer)).ok()
+}
+
+/// Reports `new` at `path` if it differs from `old`.
+pub fn validate_immutable(errors: &mut Errors, path: Path<'_>, new: &Value, old: &Value) {
+    if !same(new, old) {
+        errors.invalid(path, new.clone(), "field is immutable");
+    }
+}
+
+/// The table row of an object that does not decode: its name, its age, and `<invalid>` in all other columns.
+pub fn invalid_row(kind: &Kind, object: &Value, now_unix_ms: u64) -> Vec<Value> {
+    let Kind::BuiltIn(kind) = kind else {
+        return vec![table::name(object)];
+    };
+    let cell = |column: &Column| {
+        if column.name == Column::NAME.name {
+            table::name(object)
+        } else if column.name == Column::AGE.name {
+            table::age(object, now_unix_ms)
+        } else {
+            "<invalid>".into()
+        }
+    };
+    kind.columns.iter().map(cell).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::by_resource;
+    use crate::testing::{created, texts, with};
+
+    #[test]
+    fn undecodable_part_is_an_error_unless_it_is_already_stored() {
+        let pod = json!({"spec": {"containers": [{"name": "a", "image": "x"}]}});
+        let quota = json!({"spec": {"hard": {"pods": "1"}}});
+        let class = json!({"provisioner": "example.com/disk"});
+        for (resource, object, pointer, path) in [
+            ("pods", pod, "/spec/hostNetwork", "spec"),
+            ("resourcequotas", quota, "/spec/scopes", "spec"),
+            (
+                "storageclasses.storage.k8s.io",
+                class,
+                "/mountOptions",
+                "[]",
+            ),
+        ] {
+            let kind = by_resource(resource).unwrap();
+            let valid = created(kind, &object);
+            let broken = with(&valid, pointer, &json!(7));
+            let expected =
+                format!("{path}: Invalid value: failed to decode: invalid type: integer `7`");
+            for old in [None, Some(&valid)] {
+                let errors = texts(&kind.validate(&broken, old));
+                assert!(
+                    errors.len() == 1 && errors[0].starts_with(&expected),
+                    "{errors:?}"
+                );
+            }
+
+            let labelled = with(&broken, "/metadata/labels", &json!({"a": "b"}));
+            assert_eq!(kind.validate(&labelled, Some(&broken)), [], "{resource}");
+            assert_eq!(kind.validate(&valid, Some(&broken)), [], "{resource}");
+        }
+    }
+
+    #[test]
+    fn row_of_undecodable_object_is_marked_invalid() {
+        let kind = by_resource("services").unwrap();
+        let cells = kind.row(
+            &json!({"metadata": {"name": "web"}, "spec": {"ports": 7}}),
+            0,
+        );
+        assert_eq!(cells.len(), kind.n_columns());
+        assert_eq!(cells[..3], ["web", "<invalid>", "<invalid>"]);
+    }
+}
