@@ -367,75 +367,35 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn violation_messages_match_upstream() {
         for (item, requests, limits, expected) in [
-            (
-                json!({"type": "Container", "min": {"cpu": "100m"}}),
-                json!({}),
-                json!({}),
-                "minimum cpu usage per Container is 100m.  No request is specified",
-            ),
-            (
-                json!({"type": "Container", "min": {"cpu": "100m"}}),
-                json!({"cpu": "50m"}),
-                json!({}),
-                "minimum cpu usage per Container is 100m, but request is 50m",
-            ),
-            (
-                json!({"type": "Container", "min": {"cpu": "100m"}}),
-                json!({"cpu": "100m"}),
-                json!({"cpu": "50m"}),
-                "minimum cpu usage per Container is 100m, but limit is 50m",
-            ),
-            (
-                json!({"type": "Container", "max": {"memory": "1Gi"}}),
-                json!({}),
-                json!({}),
-                "maximum memory usage per Container is 1Gi.  No limit is specified",
-            ),
-            (
-                json!({"type": "Container", "max": {"cpu": "1", "memory": "1Gi"}}),
-                json!({"cpu": "2"}),
-                json!({"cpu": "1", "memory": "2Gi"}),
-                "[maximum cpu usage per Container is 1, but request is 2, maximum memory usage per Container is 1Gi, \
-                 but limit is 2Gi]",
-            ),
-            (
-                json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "2"}}),
-                json!({"cpu": "300m"}),
-                json!({"cpu": "1"}),
-                "cpu max limit to request ratio per Container is 2, but provided ratio is 3.333333",
-            ),
-            (
-                json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "2"}}),
-                json!({"cpu": "0"}),
-                json!({"cpu": "1"}),
-                "cpu max limit to request ratio per Container is 2, but no request is specified or request is 0",
-            ),
-            (
-                json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "2"}}),
-                json!({"cpu": "1"}),
-                json!({}),
-                "cpu max limit to request ratio per Container is 2, but no limit is specified or limit is 0",
-            ),
-            (
-                json!({"type": "Pod", "max": {"cpu": "1"}}),
-                json!({"cpu": "1"}),
-                json!({"cpu": "1500m"}),
-                "maximum cpu usage per Pod is 1, but limit is 1500m",
-            ),
-            (
-                json!({"type": "PersistentVolumeClaim", "max": {"storage": "1"}}),
-                json!({}),
-                json!({}),
-                "",
-            ),
-            (
-                json!({"type": "Container", "min": {"cpu": "1"}, "max": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "2"}}),
-                json!({"cpu": "1"}),
-                json!({"cpu": "2"}),
-                "",
-            ),
+            (json!({"type": "Container", "min": {"cpu": "100m"}}), json!({}), json!({}),
+             "minimum cpu usage per Container is 100m.  No request is specified"),
+            (json!({"type": "Container", "min": {"cpu": "100m"}}), json!({"cpu": "50m"}), json!({}),
+             "minimum cpu usage per Container is 100m, but request is 50m"),
+            (json!({"type": "Container", "min": {"cpu": "100m"}}), json!({"cpu": "100m"}), json!({"cpu": "50m"}),
+             "minimum cpu usage per Container is 100m, but limit is 50m"),
+            (json!({"type": "Container", "max": {"memory": "1Gi"}}), json!({}), json!({}),
+             "maximum memory usage per Container is 1Gi.  No limit is specified"),
+            (json!({"type": "Container", "max": {"cpu": "1", "memory": "1Gi"}}),
+             json!({"cpu": "2"}),
+             json!({"cpu": "1", "memory": "2Gi"}),
+             "[maximum cpu usage per Container is 1, but request is 2, maximum memory usage per Container is 1Gi, \
+              but limit is 2Gi]"),
+            (json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "2"}}), json!({"cpu": "300m"}), json!({"cpu": "1"}),
+             "cpu max limit to request ratio per Container is 2, but provided ratio is 3.333333"),
+            (json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "2"}}), json!({"cpu": "0"}), json!({"cpu": "1"}),
+             "cpu max limit to request ratio per Container is 2, but no request is specified or request is 0"),
+            (json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "2"}}), json!({"cpu": "1"}), json!({}),
+             "cpu max limit to request ratio per Container is 2, but no limit is specified or limit is 0"),
+            (json!({"type": "Pod", "max": {"cpu": "1"}}), json!({"cpu": "1"}), json!({"cpu": "1500m"}),
+             "maximum cpu usage per Pod is 1, but limit is 1500m"),
+            (json!({"type": "PersistentVolumeClaim", "max": {"storage": "1"}}), json!({}), json!({}), ""),
+            (json!({"type": "Container", "min": {"cpu": "1"}, "max": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "2"}}),
+             json!({"cpu": "1"}),
+             json!({"cpu": "2"}),
+             ""),
         ] {
             let result = check_pod(&pod(requests, limits), &range(item.clone()));
             assert_eq!(result.err().unwrap_or_default(), expected, "{item}");

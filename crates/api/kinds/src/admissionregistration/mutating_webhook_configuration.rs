@@ -83,77 +83,41 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &configuration(),
             &[
-                (
-                    "/webhooks/0/name",
-                    json!(""),
-                    "webhooks[0].name: Required value",
-                ),
-                (
-                    "/webhooks/0/name",
-                    json!("example.com"),
-                    "webhooks[0].name: Invalid value: \"example.com\": should be a domain with at least three segments \
-                     separated by dots",
-                ),
-                (
-                    "/webhooks/0/rules/0/operations",
-                    json!([]),
-                    "webhooks[0].rules[0].operations: Required value",
-                ),
-                (
-                    "/webhooks/0/failurePolicy",
-                    json!("Shrug"),
-                    "webhooks[0].failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\"",
-                ),
-                (
-                    "/webhooks/0/sideEffects",
-                    Value::Null,
-                    "webhooks[0].sideEffects: Required value: must specify one of None, NoneOnDryRun",
-                ),
-                (
-                    "/webhooks/0/sideEffects",
-                    json!("Some"),
-                    "webhooks[0].sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\"",
-                ),
-                (
-                    "/webhooks/0/timeoutSeconds",
-                    json!(31),
-                    "webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds",
-                ),
-                (
-                    "/webhooks/0/reinvocationPolicy",
-                    json!("Twice"),
-                    "webhooks[0].reinvocationPolicy: Unsupported value: \"Twice\": supported values: \"IfNeeded\", \
-                     \"Never\"",
-                ),
-                (
-                    "/webhooks/0/matchConditions",
-                    json!([{"name": "a", "expression": " "}]),
-                    "webhooks[0].matchConditions[0].expression: Required value",
-                ),
-                (
-                    "/webhooks/0/admissionReviewVersions",
-                    json!([]),
-                    "webhooks[0].admissionReviewVersions: Required value: must specify one of v1, v1beta1",
-                ),
-                (
-                    "/webhooks/0/admissionReviewVersions",
-                    json!(["v2"]),
-                    "webhooks[0].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, \
-                     v1beta1",
-                ),
-                (
-                    "/webhooks",
-                    json!([
-                        configuration()["webhooks"][0],
-                        configuration()["webhooks"][0]
-                    ]),
-                    "webhooks[1].name: Duplicate value: \"pods.hooks.example.com\"",
-                ),
+                ("/webhooks/0/name", json!(""), "webhooks[0].name: Required value"),
+                ("/webhooks/0/name", json!("example.com"),
+                 "webhooks[0].name: Invalid value: \"example.com\": should be a domain with at least three segments \
+                  separated by dots"),
+                ("/webhooks/0/rules/0/operations", json!([]), "webhooks[0].rules[0].operations: Required value"),
+                ("/webhooks/0/failurePolicy", json!("Shrug"),
+                 "webhooks[0].failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\""),
+                ("/webhooks/0/sideEffects", Value::Null,
+                 "webhooks[0].sideEffects: Required value: must specify one of None, NoneOnDryRun"),
+                ("/webhooks/0/sideEffects", json!("Some"),
+                 "webhooks[0].sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\""),
+                ("/webhooks/0/timeoutSeconds", json!(31),
+                 "webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds"),
+                ("/webhooks/0/reinvocationPolicy", json!("Twice"),
+                 "webhooks[0].reinvocationPolicy: Unsupported value: \"Twice\": supported values: \"IfNeeded\", \
+                  \"Never\""),
+                ("/webhooks/0/matchConditions", json!([{"name": "a", "expression": " "}]),
+                 "webhooks[0].matchConditions[0].expression: Required value"),
+                ("/webhooks/0/admissionReviewVersions", json!([]),
+                 "webhooks[0].admissionReviewVersions: Required value: must specify one of v1, v1beta1"),
+                ("/webhooks/0/admissionReviewVersions", json!(["v2"]),
+                 "webhooks[0].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, \
+                  v1beta1"),
+                ("/webhooks",
+                 json!([
+                     configuration()["webhooks"][0],
+                     configuration()["webhooks"][0]
+                 ]),
+                 "webhooks[1].name: Duplicate value: \"pods.hooks.example.com\""),
             ],
         );
     }

@@ -149,6 +149,7 @@ mod tests {
     use crate::testing::{check_creates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let binding = json!({"spec": {
             "policyName": "replicas", "validationActions": ["Deny"],
@@ -158,43 +159,17 @@ mod tests {
             &KIND,
             &binding,
             &[
-                (
-                    "/spec/policyName",
-                    json!(""),
-                    "spec.policyName: Required value",
-                ),
-                (
-                    "/spec/paramRef/selector",
-                    json!({}),
-                    "spec.paramRef.name: Forbidden: name and selector are mutually exclusive",
-                ),
-                (
-                    "/spec/paramRef/name",
-                    json!(""),
-                    "spec.paramRef: Required value: one of name or selector must be specified",
-                ),
-                (
-                    "/spec/paramRef/parameterNotFoundAction",
-                    Value::Null,
-                    "spec.paramRef.parameterNotFoundAction: Required value",
-                ),
-                (
-                    "/spec/validationActions",
-                    json!([]),
-                    "spec.validationActions: Required value: at least one validation action is required",
-                ),
-                (
-                    "/spec/validationActions",
-                    json!(["Deny", "Deny"]),
-                    "spec.validationActions[1]: Duplicate value: \"Deny\"",
-                ),
-                (
-                    "/spec/validationActions",
-                    json!(["Deny", "Warn"]),
-                    "spec.validationActions: Invalid value: [\"Deny\",\"Warn\"]: must not contain both Deny and Warn \
-                     (repeating the same validation failure information in the API response and headers serves no \
-                     purpose)",
-                ),
+                ("/spec/policyName", json!(""), "spec.policyName: Required value"),
+                ("/spec/paramRef/selector", json!({}), "spec.paramRef.name: Forbidden: name and selector are mutually exclusive"),
+                ("/spec/paramRef/name", json!(""), "spec.paramRef: Required value: one of name or selector must be specified"),
+                ("/spec/paramRef/parameterNotFoundAction", Value::Null, "spec.paramRef.parameterNotFoundAction: Required value"),
+                ("/spec/validationActions", json!([]),
+                 "spec.validationActions: Required value: at least one validation action is required"),
+                ("/spec/validationActions", json!(["Deny", "Deny"]), "spec.validationActions[1]: Duplicate value: \"Deny\""),
+                ("/spec/validationActions", json!(["Deny", "Warn"]),
+                 "spec.validationActions: Invalid value: [\"Deny\",\"Warn\"]: must not contain both Deny and Warn \
+                  (repeating the same validation failure information in the API response and headers serves no \
+                  purpose)"),
             ],
         );
         let binding = created(&KIND, &binding);

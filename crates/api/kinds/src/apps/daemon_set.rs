@@ -242,48 +242,26 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         assert_eq!(validate(&daemon(), None), []);
         for (pointer, value, expected) in [
-            (
-                "/updateStrategy",
-                json!({"type": "Odd"}),
-                "spec.updateStrategy: Unsupported value: {\"type\":\"Odd\"}: supported values: \
-                 \"OnDelete\", \"RollingUpdate\"",
-            ),
-            (
-                "/updateStrategy/rollingUpdate",
-                json!(null),
-                "spec.updateStrategy.rollingUpdate: Required value",
-            ),
-            (
-                "/updateStrategy/rollingUpdate/maxSurge",
-                json!("10%"),
-                "spec.updateStrategy.rollingUpdate.maxSurge: Invalid value: \"10%\": may not be set \
-                 when maxUnavailable is non-zero",
-            ),
-            (
-                "/updateStrategy/rollingUpdate/maxUnavailable",
-                json!(0),
-                "spec.updateStrategy.rollingUpdate.maxUnavailable: Required value: cannot be 0 when \
-                 maxSurge is 0",
-            ),
-            (
-                "/selector",
-                json!({}),
-                "spec.selector: Invalid value: {}: empty selector is invalid for daemonset",
-            ),
-            (
-                "/template/spec/restartPolicy",
-                json!("OnFailure"),
-                "spec.template.spec.restartPolicy: Unsupported value: \"OnFailure\": supported \
-                 values: \"Always\"",
-            ),
-            (
-                "/revisionHistoryLimit",
-                json!(-1),
-                "spec.revisionHistoryLimit: Invalid value: -1: must be greater than or equal to 0",
-            ),
+            ("/updateStrategy", json!({"type": "Odd"}),
+             "spec.updateStrategy: Unsupported value: {\"type\":\"Odd\"}: supported values: \
+              \"OnDelete\", \"RollingUpdate\""),
+            ("/updateStrategy/rollingUpdate", json!(null), "spec.updateStrategy.rollingUpdate: Required value"),
+            ("/updateStrategy/rollingUpdate/maxSurge", json!("10%"),
+             "spec.updateStrategy.rollingUpdate.maxSurge: Invalid value: \"10%\": may not be set \
+              when maxUnavailable is non-zero"),
+            ("/updateStrategy/rollingUpdate/maxUnavailable", json!(0),
+             "spec.updateStrategy.rollingUpdate.maxUnavailable: Required value: cannot be 0 when \
+              maxSurge is 0"),
+            ("/selector", json!({}), "spec.selector: Invalid value: {}: empty selector is invalid for daemonset"),
+            ("/template/spec/restartPolicy", json!("OnFailure"),
+             "spec.template.spec.restartPolicy: Unsupported value: \"OnFailure\": supported \
+              values: \"Always\""),
+            ("/revisionHistoryLimit", json!(-1),
+             "spec.revisionHistoryLimit: Invalid value: -1: must be greater than or equal to 0"),
         ] {
             let mut object = daemon();
             *object.pointer_mut(&format!("/spec{pointer}")).unwrap() = value;

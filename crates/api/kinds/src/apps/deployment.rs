@@ -222,50 +222,28 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let labels = "`selector` does not match template `labels`";
         for (pointer, value, expected) in [
-            (
-                "/replicas",
-                json!(-1),
-                "spec.replicas: Invalid value: -1: must be greater than or equal to 0",
-            ),
+            ("/replicas", json!(-1), "spec.replicas: Invalid value: -1: must be greater than or equal to 0"),
             ("/selector", json!(null), "spec.selector: Required value"),
-            (
-                "/selector/matchLabels/app",
-                json!("x"),
-                &format!(
-                    "spec.template.metadata.labels: Invalid value: {{\"app\":\"web\"}}: {labels}"
-                ),
-            ),
-            (
-                "/template/spec/restartPolicy",
-                json!("Never"),
-                "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \
-                 \"Always\"",
-            ),
-            (
-                "/strategy/rollingUpdate/maxUnavailable",
-                json!("101%"),
-                "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"101%\": must not be \
-                 greater than 100%",
-            ),
-            (
-                "/strategy/type",
-                json!("Recreate"),
-                "spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` \
-                 is 'Recreate'",
-            ),
-            (
-                "/progressDeadlineSeconds",
-                json!(0),
-                "spec.progressDeadlineSeconds: Invalid value: 0: must be greater than minReadySeconds",
-            ),
-            (
-                "/template/spec/containers",
-                json!([]),
-                "spec.template.spec.containers: Required value",
-            ),
+            ("/selector/matchLabels/app", json!("x"),
+             &format!(
+                 "spec.template.metadata.labels: Invalid value: {{\"app\":\"web\"}}: {labels}"
+             )),
+            ("/template/spec/restartPolicy", json!("Never"),
+             "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \
+              \"Always\""),
+            ("/strategy/rollingUpdate/maxUnavailable", json!("101%"),
+             "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"101%\": must not be \
+              greater than 100%"),
+            ("/strategy/type", json!("Recreate"),
+             "spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` \
+              is 'Recreate'"),
+            ("/progressDeadlineSeconds", json!(0),
+             "spec.progressDeadlineSeconds: Invalid value: 0: must be greater than minReadySeconds"),
+            ("/template/spec/containers", json!([]), "spec.template.spec.containers: Required value"),
         ] {
             let mut object = web();
             *object.pointer_mut(&format!("/spec{pointer}")).unwrap() = value;

@@ -357,71 +357,37 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         for (pointer, value, expected) in [
-            (
-                "/podManagementPolicy",
-                json!("Chaotic"),
-                "spec.podManagementPolicy: Invalid value: \"Chaotic\": must be 'OrderedReady' or \
-                 'Parallel'",
-            ),
-            (
-                "/updateStrategy/type",
-                json!("OnDelete"),
-                "spec.updateStrategy.rollingUpdate: Invalid value: {\"maxUnavailable\":1,\
-                 \"partition\":0}: only allowed for updateStrategy 'RollingUpdate'",
-            ),
-            (
-                "/updateStrategy/type",
-                json!("Odd"),
-                "spec.updateStrategy: Invalid value: {\"rollingUpdate\":{\"maxUnavailable\":1,\
-                 \"partition\":0},\"type\":\"Odd\"}: must be 'RollingUpdate' or 'OnDelete'",
-            ),
-            (
-                "/updateStrategy/rollingUpdate/maxUnavailable",
-                json!("0%"),
-                "spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: \"0%\": cannot be 0",
-            ),
-            (
-                "/updateStrategy/rollingUpdate/partition",
-                json!(-1),
-                "spec.updateStrategy.rollingUpdate.partition: Invalid value: -1: must be greater \
-                 than or equal to 0",
-            ),
-            (
-                "/persistentVolumeClaimRetentionPolicy/whenScaled",
-                json!("Keep"),
-                "spec.persistentVolumeClaimRetentionPolicy.whenScaled: Unsupported value: \"Keep\": \
-                 supported values: \"Delete\", \"Retain\"",
-            ),
-            (
-                "/selector",
-                json!({}),
-                "spec.selector: Invalid value: {}: empty selector is invalid for statefulset",
-            ),
-            (
-                "/selector/matchLabels/app",
-                json!("x"),
-                "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does \
-                 not match template `labels`",
-            ),
-            (
-                "/volumeClaimTemplates",
-                json!([]),
-                "spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\"",
-            ),
-            (
-                "/volumeClaimTemplates/0/spec/accessModes",
-                json!([]),
-                "spec.volumeClaimTemplates[0].spec.accessModes: Required value: at least 1 access mode is \
-                 required",
-            ),
-            (
-                "/template/spec/restartPolicy",
-                json!("Never"),
-                "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \
-                 \"Always\"",
-            ),
+            ("/podManagementPolicy", json!("Chaotic"),
+             "spec.podManagementPolicy: Invalid value: \"Chaotic\": must be 'OrderedReady' or \
+              'Parallel'"),
+            ("/updateStrategy/type", json!("OnDelete"),
+             "spec.updateStrategy.rollingUpdate: Invalid value: {\"maxUnavailable\":1,\
+              \"partition\":0}: only allowed for updateStrategy 'RollingUpdate'"),
+            ("/updateStrategy/type", json!("Odd"),
+             "spec.updateStrategy: Invalid value: {\"rollingUpdate\":{\"maxUnavailable\":1,\
+              \"partition\":0},\"type\":\"Odd\"}: must be 'RollingUpdate' or 'OnDelete'"),
+            ("/updateStrategy/rollingUpdate/maxUnavailable", json!("0%"),
+             "spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: \"0%\": cannot be 0"),
+            ("/updateStrategy/rollingUpdate/partition", json!(-1),
+             "spec.updateStrategy.rollingUpdate.partition: Invalid value: -1: must be greater \
+              than or equal to 0"),
+            ("/persistentVolumeClaimRetentionPolicy/whenScaled", json!("Keep"),
+             "spec.persistentVolumeClaimRetentionPolicy.whenScaled: Unsupported value: \"Keep\": \
+              supported values: \"Delete\", \"Retain\""),
+            ("/selector", json!({}), "spec.selector: Invalid value: {}: empty selector is invalid for statefulset"),
+            ("/selector/matchLabels/app", json!("x"),
+             "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does \
+              not match template `labels`"),
+            ("/volumeClaimTemplates", json!([]), "spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\""),
+            ("/volumeClaimTemplates/0/spec/accessModes", json!([]),
+             "spec.volumeClaimTemplates[0].spec.accessModes: Required value: at least 1 access mode is \
+              required"),
+            ("/template/spec/restartPolicy", json!("Never"),
+             "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \
+              \"Always\""),
         ] {
             let mut object = web();
             *object.pointer_mut(&format!("/spec{pointer}")).unwrap() = value;

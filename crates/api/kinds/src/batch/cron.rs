@@ -296,69 +296,20 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn next_after_finds_the_next_run() {
         for (schedule, tz, from, next) in [
-            (
-                "*/15 * * * *",
-                None,
-                "2026-01-01T00:00:00Z",
-                "2026-01-01T00:15:00Z",
-            ),
-            (
-                "* * * * *",
-                None,
-                "2026-01-01T00:00:59.9Z",
-                "2026-01-01T00:01:00Z",
-            ),
-            (
-                "5/20 * * * *",
-                None,
-                "2026-01-01T00:26:00Z",
-                "2026-01-01T00:45:00Z",
-            ),
-            (
-                "@hourly",
-                None,
-                "2026-01-01T00:00:00Z",
-                "2026-01-01T01:00:00Z",
-            ),
-            (
-                "@weekly",
-                None,
-                "2026-01-01T00:00:00Z",
-                "2026-01-04T00:00:00Z",
-            ),
-            (
-                "0 9 * * MON-fri",
-                None,
-                "2026-01-02T10:00:00Z",
-                "2026-01-05T09:00:00Z",
-            ),
+            ("*/15 * * * *", None, "2026-01-01T00:00:00Z", "2026-01-01T00:15:00Z"),
+            ("* * * * *", None, "2026-01-01T00:00:59.9Z", "2026-01-01T00:01:00Z"),
+            ("5/20 * * * *", None, "2026-01-01T00:26:00Z", "2026-01-01T00:45:00Z"),
+            ("@hourly", None, "2026-01-01T00:00:00Z", "2026-01-01T01:00:00Z"),
+            ("@weekly", None, "2026-01-01T00:00:00Z", "2026-01-04T00:00:00Z"),
+            ("0 9 * * MON-fri", None, "2026-01-02T10:00:00Z", "2026-01-05T09:00:00Z"),
             // Day of month or day of week, when both are given.
-            (
-                "0 0 13 * 5",
-                None,
-                "2026-01-03T00:00:00Z",
-                "2026-01-09T00:00:00Z",
-            ),
-            (
-                "0 3 * * *",
-                Some("Europe/Berlin"),
-                "2026-07-01T12:00:00Z",
-                "2026-07-02T01:00:00Z",
-            ),
-            (
-                "0 0 29 2 *",
-                None,
-                "2026-01-01T00:00:00Z",
-                "2028-02-29T00:00:00Z",
-            ),
-            (
-                "@every 1h30m",
-                None,
-                "2026-01-01T00:00:00.7Z",
-                "2026-01-01T01:30:00Z",
-            ),
+            ("0 0 13 * 5", None, "2026-01-03T00:00:00Z", "2026-01-09T00:00:00Z"),
+            ("0 3 * * *", Some("Europe/Berlin"), "2026-07-01T12:00:00Z", "2026-07-02T01:00:00Z"),
+            ("0 0 29 2 *", None, "2026-01-01T00:00:00Z", "2028-02-29T00:00:00Z"),
+            ("@every 1h30m", None, "2026-01-01T00:00:00.7Z", "2026-01-01T01:30:00Z"),
         ] {
             let parsed = Schedule::parse(schedule, tz).unwrap();
             assert_eq!(parsed.next_after(ms(from)), Some(ms(next)), "{schedule}");
@@ -382,51 +333,20 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn parse_errors_match_upstream() {
         for (schedule, tz, error) in [
             ("", None, "empty spec string"),
             ("* * *", None, "expected exactly 5 fields, found 3: [* * *]"),
-            (
-                "* * * * * *",
-                None,
-                "expected exactly 5 fields, found 6: [* * * * * *]",
-            ),
-            (
-                "60 * * * *",
-                None,
-                "end of range (60) above maximum (59): 60",
-            ),
-            (
-                "* * 0 * *",
-                None,
-                "beginning of range (0) below minimum (1): 0",
-            ),
+            ("* * * * * *", None, "expected exactly 5 fields, found 6: [* * * * * *]"),
+            ("60 * * * *", None, "end of range (60) above maximum (59): 60"),
+            ("* * 0 * *", None, "beginning of range (0) below minimum (1): 0"),
             ("* * * * 7", None, "end of range (7) above maximum (6): 7"),
-            (
-                "*/0 * * * *",
-                None,
-                "step of range should be a positive number: */0",
-            ),
-            (
-                "x * * * *",
-                None,
-                "failed to parse int from x: strconv.Atoi: parsing \"x\": invalid syntax",
-            ),
-            (
-                "L * * * *",
-                None,
-                "failed to parse int from L: strconv.Atoi: parsing \"L\": invalid syntax",
-            ),
-            (
-                "@fortnightly",
-                None,
-                "unrecognized descriptor: @fortnightly",
-            ),
-            (
-                "* * * * *",
-                Some("Mars/Olympus"),
-                "unknown time zone Mars/Olympus",
-            ),
+            ("*/0 * * * *", None, "step of range should be a positive number: */0"),
+            ("x * * * *", None, "failed to parse int from x: strconv.Atoi: parsing \"x\": invalid syntax"),
+            ("L * * * *", None, "failed to parse int from L: strconv.Atoi: parsing \"L\": invalid syntax"),
+            ("@fortnightly", None, "unrecognized descriptor: @fortnightly"),
+            ("* * * * *", Some("Mars/Olympus"), "unknown time zone Mars/Olympus"),
         ] {
             assert_eq!(
                 Schedule::parse(schedule, tz).unwrap_err().to_string(),

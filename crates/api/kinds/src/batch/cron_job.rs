@@ -248,32 +248,20 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn invalid_schedules_and_time_zones_are_rejected() {
         for (field, value, expected) in [
             ("schedule", json!(""), "spec.schedule: Required value"),
-            (
-                "schedule",
-                json!("TZ=UTC 0 0 * * *"),
-                "spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use TZ or CRON_TZ in \
-                 schedule, use timeZone field instead",
-            ),
-            (
-                "schedule",
-                json!("* * *"),
-                "spec.schedule: Invalid value: \"* * *\": expected exactly 5 fields, found 3: \
-                 [* * *]",
-            ),
-            (
-                "timeZone",
-                json!("Nowhere/City"),
-                "spec.timeZone: Invalid value: \"Nowhere/City\": unknown time zone Nowhere/City",
-            ),
-            (
-                "concurrencyPolicy",
-                json!("Maybe"),
-                "spec.concurrencyPolicy: Unsupported value: \"Maybe\": supported values: \
-                 \"Allow\", \"Forbid\", \"Replace\"",
-            ),
+            ("schedule", json!("TZ=UTC 0 0 * * *"),
+             "spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use TZ or CRON_TZ in \
+              schedule, use timeZone field instead"),
+            ("schedule", json!("* * *"),
+             "spec.schedule: Invalid value: \"* * *\": expected exactly 5 fields, found 3: \
+              [* * *]"),
+            ("timeZone", json!("Nowhere/City"), "spec.timeZone: Invalid value: \"Nowhere/City\": unknown time zone Nowhere/City"),
+            ("concurrencyPolicy", json!("Maybe"),
+             "spec.concurrencyPolicy: Unsupported value: \"Maybe\": supported values: \
+              \"Allow\", \"Forbid\", \"Replace\""),
         ] {
             let mut object = nightly();
             object["spec"][field] = value;

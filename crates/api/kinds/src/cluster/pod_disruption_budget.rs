@@ -159,26 +159,17 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         for (spec, expected) in [
-            (
-                json!({"minAvailable": 1, "maxUnavailable": 1}),
-                "spec: Invalid value: {\"maxUnavailable\":1,\"minAvailable\":1}: minAvailable and \
-                 maxUnavailable cannot be both set",
-            ),
-            (
-                json!({"minAvailable": -1}),
-                "spec.minAvailable: Invalid value: -1: must be greater than or equal to 0",
-            ),
-            (
-                json!({"maxUnavailable": "101%"}),
-                "spec.maxUnavailable: Invalid value: \"101%\": must not be greater than 100%",
-            ),
-            (
-                json!({"unhealthyPodEvictionPolicy": "Never"}),
-                "spec.unhealthyPodEvictionPolicy: Unsupported value: \"Never\": supported values: \
-                 \"AlwaysAllow\", \"IfHealthyBudget\"",
-            ),
+            (json!({"minAvailable": 1, "maxUnavailable": 1}),
+             "spec: Invalid value: {\"maxUnavailable\":1,\"minAvailable\":1}: minAvailable and \
+              maxUnavailable cannot be both set"),
+            (json!({"minAvailable": -1}), "spec.minAvailable: Invalid value: -1: must be greater than or equal to 0"),
+            (json!({"maxUnavailable": "101%"}), "spec.maxUnavailable: Invalid value: \"101%\": must not be greater than 100%"),
+            (json!({"unhealthyPodEvictionPolicy": "Never"}),
+             "spec.unhealthyPodEvictionPolicy: Unsupported value: \"Never\": supported values: \
+              \"AlwaysAllow\", \"IfHealthyBudget\""),
         ] {
             let errors = validate(&json!({"spec": spec}), None);
             assert_eq!(errors[0].to_string(), expected);

@@ -204,51 +204,32 @@ mod tests {
     use crate::testing::{FakeObjects, check_creates, check_updates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let class = json!({"value": 1000});
         check_creates(
             &KIND,
             &class,
             &[
-                (
-                    "/value",
-                    json!(1_000_000_001),
-                    "value: Forbidden: maximum allowed value of a user defined priority is 1000000000",
-                ),
-                (
-                    "/metadata",
-                    json!({"name": "system-mine"}),
-                    "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
-                     only. error: system-mine is not a known system priority class",
-                ),
-                (
-                    "/metadata",
-                    json!({"name": "system-node-critical"}),
-                    "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
-                     only. error: value of system-node-critical PriorityClass must be 2000001000",
-                ),
-                (
-                    "/preemptionPolicy",
-                    json!("Maybe"),
-                    "preemptionPolicy: Unsupported value: \"Maybe\": supported values: \"PreemptLowerPriority\", \
-                     \"Never\"",
-                ),
+                ("/value", json!(1_000_000_001),
+                 "value: Forbidden: maximum allowed value of a user defined priority is 1000000000"),
+                ("/metadata", json!({"name": "system-mine"}),
+                 "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
+                  only. error: system-mine is not a known system priority class"),
+                ("/metadata", json!({"name": "system-node-critical"}),
+                 "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
+                  only. error: value of system-node-critical PriorityClass must be 2000001000"),
+                ("/preemptionPolicy", json!("Maybe"),
+                 "preemptionPolicy: Unsupported value: \"Maybe\": supported values: \"PreemptLowerPriority\", \
+                  \"Never\""),
             ],
         );
         check_updates(
             &KIND,
             &class,
             &[
-                (
-                    "/value",
-                    json!(1),
-                    "value: Forbidden: may not be changed in an update.",
-                ),
-                (
-                    "/preemptionPolicy",
-                    json!("Never"),
-                    "preemptionPolicy: Invalid value: \"Never\": field is immutable",
-                ),
+                ("/value", json!(1), "value: Forbidden: may not be changed in an update."),
+                ("/preemptionPolicy", json!("Never"), "preemptionPolicy: Invalid value: \"Never\": field is immutable"),
                 ("/description", json!("x"), ""),
             ],
         );

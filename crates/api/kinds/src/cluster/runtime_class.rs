@@ -104,47 +104,31 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let class = json!({"handler": "runsc", "overhead": {"podFixed": {"cpu": "10m"}}});
         check_creates(
             &KIND,
             &class,
             &[
-                (
-                    "/handler",
-                    json!("a.b"),
-                    "handler: Invalid value: \"a.b\": must not contain dots",
-                ),
-                (
-                    "/overhead/podFixed/cpu",
-                    json!("-1"),
-                    "overhead.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0",
-                ),
-                (
-                    "/scheduling",
-                    json!({"nodeSelector": {"a b": "c"}}),
-                    "scheduling.nodeSelector: Invalid value: \"a b\": name part must consist of alphanumeric \
-                     characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
-                     'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
-                     '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')",
-                ),
-                (
-                    "/scheduling",
-                    json!({"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}]}),
-                    "scheduling.tolerations[0].operator: Invalid value: \"b\": value must be empty when `operator` is \
-                     'Exists'",
-                ),
+                ("/handler", json!("a.b"), "handler: Invalid value: \"a.b\": must not contain dots"),
+                ("/overhead/podFixed/cpu", json!("-1"),
+                 "overhead.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"),
+                ("/scheduling", json!({"nodeSelector": {"a b": "c"}}),
+                 "scheduling.nodeSelector: Invalid value: \"a b\": name part must consist of alphanumeric \
+                  characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
+                  'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
+                  '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"),
+                ("/scheduling", json!({"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}]}),
+                 "scheduling.tolerations[0].operator: Invalid value: \"b\": value must be empty when `operator` is \
+                  'Exists'"),
             ],
         );
         check_updates(
             &KIND,
             &class,
             &[
-                (
-                    "/handler",
-                    json!("kata"),
-                    "handler: Invalid value: \"kata\": field is immutable",
-                ),
+                ("/handler", json!("kata"), "handler: Invalid value: \"kata\": field is immutable"),
                 ("/overhead/podFixed/cpu", json!("20m"), ""),
             ],
         );

@@ -284,53 +284,36 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         for (item, expected) in [
-            (
-                json!({"type": "Node"}),
-                "spec.limits[0].type: Invalid value: \"Node\": must be a standard limit type or \
-                 fully qualified",
-            ),
-            (
-                json!({"type": "Pod", "default": {"cpu": "1"}}),
-                "spec.limits[0].default: Forbidden: may not be specified when `type` is 'Pod'",
-            ),
-            (
-                json!({"type": "Container", "max": {"storage": "1"}}),
-                "spec.limits[0].max[storage]: Invalid value: \"storage\": must be a standard \
-                 resource for containers",
-            ),
-            (
-                json!({"type": "PersistentVolumeClaim"}),
-                "spec.limits[0].limits: Required value: either minimum or maximum storage value is \
-                 required, but neither was provided",
-            ),
-            (
-                json!({"type": "Pod", "min": {"cpu": "2"}, "max": {"cpu": "1"}}),
-                "spec.limits[0].min[cpu]: Invalid value: \"2\": min value 2 is greater than max \
-                 value 1",
-            ),
-            (
-                json!({"type": "Container", "default": {"cpu": "3"}, "max": {"cpu": "1"}}),
-                "spec.limits[0].default[cpu]: Invalid value: \"1\": default value 3 is greater than \
-                 max value 1",
-            ),
-            (
-                json!({"type": "Container", "default": {"cpu": "1"}, "defaultRequest": {"cpu": "2"}}),
-                "spec.limits[0].defaultRequest[cpu]: Invalid value: \"2\": default request value 2 \
-                 is greater than default limit value 1",
-            ),
-            (
-                json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "500m"}}),
-                "spec.limits[0].maxLimitRequestRatio[cpu]: Invalid value: \"500m\": ratio 500m is \
-                 less than 1",
-            ),
-            (
-                json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"},
-                    "maxLimitRequestRatio": {"cpu": "3"}}),
-                "spec.limits[0].maxLimitRequestRatio[cpu]: Invalid value: \"3\": ratio 3 is greater \
-                 than max/min = 2.000000",
-            ),
+            (json!({"type": "Node"}),
+             "spec.limits[0].type: Invalid value: \"Node\": must be a standard limit type or \
+              fully qualified"),
+            (json!({"type": "Pod", "default": {"cpu": "1"}}),
+             "spec.limits[0].default: Forbidden: may not be specified when `type` is 'Pod'"),
+            (json!({"type": "Container", "max": {"storage": "1"}}),
+             "spec.limits[0].max[storage]: Invalid value: \"storage\": must be a standard \
+              resource for containers"),
+            (json!({"type": "PersistentVolumeClaim"}),
+             "spec.limits[0].limits: Required value: either minimum or maximum storage value is \
+              required, but neither was provided"),
+            (json!({"type": "Pod", "min": {"cpu": "2"}, "max": {"cpu": "1"}}),
+             "spec.limits[0].min[cpu]: Invalid value: \"2\": min value 2 is greater than max \
+              value 1"),
+            (json!({"type": "Container", "default": {"cpu": "3"}, "max": {"cpu": "1"}}),
+             "spec.limits[0].default[cpu]: Invalid value: \"1\": default value 3 is greater than \
+              max value 1"),
+            (json!({"type": "Container", "default": {"cpu": "1"}, "defaultRequest": {"cpu": "2"}}),
+             "spec.limits[0].defaultRequest[cpu]: Invalid value: \"2\": default request value 2 \
+              is greater than default limit value 1"),
+            (json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "500m"}}),
+             "spec.limits[0].maxLimitRequestRatio[cpu]: Invalid value: \"500m\": ratio 500m is \
+              less than 1"),
+            (json!({"type": "Pod", "min": {"cpu": "1"}, "max": {"cpu": "2"},
+                 "maxLimitRequestRatio": {"cpu": "3"}}),
+             "spec.limits[0].maxLimitRequestRatio[cpu]: Invalid value: \"3\": ratio 3 is greater \
+              than max/min = 2.000000"),
         ] {
             let errors = validate(&json!({"spec": {"limits": [item]}}), None);
             assert_eq!(errors[0].to_string(), expected);

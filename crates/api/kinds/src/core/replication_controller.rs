@@ -127,34 +127,22 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         for (pointer, value, expected) in [
             ("/selector", json!({}), "spec.selector: Required value"),
-            (
-                "/selector/app",
-                json!("y"),
-                "spec.template.metadata.labels: Invalid value: {\"app\":\"x\"}: `selector` does not \
-                 match template `labels`",
-            ),
-            (
-                "/replicas",
-                json!(-1),
-                "spec.replicas: Invalid value: -1: must be greater than or equal to 0",
-            ),
+            ("/selector/app", json!("y"),
+             "spec.template.metadata.labels: Invalid value: {\"app\":\"x\"}: `selector` does not \
+              match template `labels`"),
+            ("/replicas", json!(-1), "spec.replicas: Invalid value: -1: must be greater than or equal to 0"),
             ("/template", json!(null), "spec.template: Required value"),
-            (
-                "/template/spec/volumes",
-                json!([{"name": "v", "gcePersistentDisk": {"pdName": "d"}}]),
-                "spec.template.spec.volumes[0].gcePersistentDisk.readOnly: Invalid value: false: must \
-                 be true for replicated pods > 1; GCE PD can only be mounted on multiple machines if \
-                 it is read-only",
-            ),
-            (
-                "/template/spec/activeDeadlineSeconds",
-                json!(5),
-                "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in \
-                 ReplicationController is not Supported",
-            ),
+            ("/template/spec/volumes", json!([{"name": "v", "gcePersistentDisk": {"pdName": "d"}}]),
+             "spec.template.spec.volumes[0].gcePersistentDisk.readOnly: Invalid value: false: must \
+              be true for replicated pods > 1; GCE PD can only be mounted on multiple machines if \
+              it is read-only"),
+            ("/template/spec/activeDeadlineSeconds", json!(5),
+             "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in \
+              ReplicationController is not Supported"),
         ] {
             let mut object = controller();
             let (parent, field) = pointer.rsplit_once('/').unwrap();

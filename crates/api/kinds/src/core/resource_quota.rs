@@ -278,47 +278,29 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         for (spec, expected) in [
-            (
-                json!({"hard": {"storage": "1"}}),
-                "spec.hard[storage]: Invalid value: \"storage\": must be a standard resource for \
-                 quotas",
-            ),
-            (
-                json!({"hard": {"pods": "-1"}}),
-                "spec.hard[pods]: Invalid value: \"-1\": must be greater than or equal to 0",
-            ),
-            (
-                json!({"hard": {"pods": "500m"}}),
-                "spec.hard[pods]: Invalid value: \"500m\": must be an integer",
-            ),
-            (
-                json!({"scopes": ["Odd"]}),
-                "spec.scopes: Invalid value: [\"Odd\"]: unsupported scope",
-            ),
-            (
-                json!({"hard": {"cpu": "1"}, "scopes": ["BestEffort"]}),
-                "spec.scopes: Invalid value: [\"BestEffort\"]: unsupported scope applied to resource",
-            ),
-            (
-                json!({"scopes": ["Terminating", "NotTerminating"]}),
-                "spec.scopes: Invalid value: [\"Terminating\",\"NotTerminating\"]: conflicting scopes",
-            ),
-            (
-                json!({"scopeSelector": {"matchExpressions": [
-                    {"scopeName": "PriorityClass", "operator": "In"}]}}),
-                "spec.scopeSelector.matchExpressions.values: Required value: must be at least one \
-                 value when `operator` is 'In' or 'NotIn' for scope selector",
-            ),
-            (
-                json!({"scopeSelector": {"matchExpressions": [
-                    {"scopeName": "BestEffort", "operator": "DoesNotExist"}]}}),
-                "spec.scopeSelector.matchExpressions.operator: Invalid value: \"DoesNotExist\": must \
-                 be 'Exist' when scope is any of ResourceQuotaScopeTerminating, \
-                 ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
-                 ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity",
-            ),
+            (json!({"hard": {"storage": "1"}}),
+             "spec.hard[storage]: Invalid value: \"storage\": must be a standard resource for \
+              quotas"),
+            (json!({"hard": {"pods": "-1"}}), "spec.hard[pods]: Invalid value: \"-1\": must be greater than or equal to 0"),
+            (json!({"hard": {"pods": "500m"}}), "spec.hard[pods]: Invalid value: \"500m\": must be an integer"),
+            (json!({"scopes": ["Odd"]}), "spec.scopes: Invalid value: [\"Odd\"]: unsupported scope"),
+            (json!({"hard": {"cpu": "1"}, "scopes": ["BestEffort"]}),
+             "spec.scopes: Invalid value: [\"BestEffort\"]: unsupported scope applied to resource"),
+            (json!({"scopes": ["Terminating", "NotTerminating"]}),
+             "spec.scopes: Invalid value: [\"Terminating\",\"NotTerminating\"]: conflicting scopes"),
+            (json!({"scopeSelector": {"matchExpressions": [
+                 {"scopeName": "PriorityClass", "operator": "In"}]}}),
+             "spec.scopeSelector.matchExpressions.values: Required value: must be at least one \
+              value when `operator` is 'In' or 'NotIn' for scope selector"),
+            (json!({"scopeSelector": {"matchExpressions": [
+                 {"scopeName": "BestEffort", "operator": "DoesNotExist"}]}}),
+             "spec.scopeSelector.matchExpressions.operator: Invalid value: \"DoesNotExist\": must \
+              be 'Exist' when scope is any of ResourceQuotaScopeTerminating, \
+              ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
+              ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity"),
         ] {
             let errors = validate(&json!({"spec": spec}), None);
             assert_eq!(errors[0].to_string(), expected);

@@ -254,24 +254,14 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn type_requires_its_keys_and_is_immutable() {
         for (secret, expected) in [
-            (
-                json!({"type": "kubernetes.io/tls", "data": {"tls.crt": ""}}),
-                vec!["data[tls.key]: Required value"],
-            ),
-            (
-                json!({"type": "kubernetes.io/basic-auth", "data": {"password": ""}}),
-                vec![],
-            ),
-            (
-                json!({"type": "kubernetes.io/ssh-auth"}),
-                vec!["data[ssh-privatekey]: Required value"],
-            ),
-            (
-                json!({"type": "kubernetes.io/service-account-token"}),
-                vec!["metadata.annotations[kubernetes.io/service-account.name]: Required value"],
-            ),
+            (json!({"type": "kubernetes.io/tls", "data": {"tls.crt": ""}}), vec!["data[tls.key]: Required value"]),
+            (json!({"type": "kubernetes.io/basic-auth", "data": {"password": ""}}), vec![]),
+            (json!({"type": "kubernetes.io/ssh-auth"}), vec!["data[ssh-privatekey]: Required value"]),
+            (json!({"type": "kubernetes.io/service-account-token"}),
+             vec!["metadata.annotations[kubernetes.io/service-account.name]: Required value"]),
         ] {
             let errors = texts(&validate(&secret, None));
             assert_eq!(errors, expected);

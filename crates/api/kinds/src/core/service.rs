@@ -191,30 +191,21 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn row_shows_addresses_and_ports() {
         for (spec, status, expected) in [
-            (
-                json!({"type": "ClusterIP", "clusterIPs": ["10.96.0.7"],
-                    "ports": [{"port": 80, "protocol": "TCP"}]}),
-                json!({}),
-                ["ClusterIP", "10.96.0.7", "<none>", "80/TCP"],
-            ),
-            (
-                json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.7"],
-                    "ports": [{"port": 80, "nodePort": 30080, "protocol": "TCP"}]}),
-                json!({"loadBalancer": {"ingress": [{"ip": "5.6.7.8"}, {"hostname": "a.b"}]}}),
-                ["LoadBalancer", "10.96.0.7", "5.6.7.8,a.b", "80:30080/TCP"],
-            ),
-            (
-                json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.7"]}),
-                json!({}),
-                ["LoadBalancer", "10.96.0.7", "<pending>", "<none>"],
-            ),
-            (
-                json!({"type": "ExternalName", "externalName": "a.example"}),
-                json!({}),
-                ["ExternalName", "<none>", "a.example", "<none>"],
-            ),
+            (json!({"type": "ClusterIP", "clusterIPs": ["10.96.0.7"],
+                 "ports": [{"port": 80, "protocol": "TCP"}]}),
+             json!({}),
+             ["ClusterIP", "10.96.0.7", "<none>", "80/TCP"]),
+            (json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.7"],
+                 "ports": [{"port": 80, "nodePort": 30080, "protocol": "TCP"}]}),
+             json!({"loadBalancer": {"ingress": [{"ip": "5.6.7.8"}, {"hostname": "a.b"}]}}),
+             ["LoadBalancer", "10.96.0.7", "5.6.7.8,a.b", "80:30080/TCP"]),
+            (json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.7"]}), json!({}),
+             ["LoadBalancer", "10.96.0.7", "<pending>", "<none>"]),
+            (json!({"type": "ExternalName", "externalName": "a.example"}), json!({}),
+             ["ExternalName", "<none>", "a.example", "<none>"]),
         ] {
             let service = json!({"metadata": {"name": "s"}, "spec": spec, "status": status});
             let cells = row(&service, 0);

@@ -185,44 +185,26 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         assert_eq!(created(&KIND, &service())["spec"]["service"]["port"], 443);
         check_creates(
             &KIND,
             &service(),
             &[
-                (
-                    "/spec/version",
-                    json!("v2"),
-                    "metadata.name: Invalid value: \"v1beta1.metrics.example.com\": must be \
-                     `spec.version+\".\"+spec.group`: \"v2.metrics.example.com\"",
-                ),
-                (
-                    "/spec/groupPriorityMinimum",
-                    json!(20001),
-                    "spec.groupPriorityMinimum: Invalid value: 20001: must be positive and less than 20000",
-                ),
-                (
-                    "/spec/versionPriority",
-                    json!(0),
-                    "spec.versionPriority: Invalid value: 0: must be positive and less than 1000",
-                ),
-                (
-                    "/spec/service/name",
-                    json!(""),
-                    "spec.service.name: Required value",
-                ),
-                (
-                    "/spec/caBundle",
-                    json!("Zm9v"),
-                    "spec.insecureSkipTLSVerify: Invalid value: true: may not be true if caBundle is present",
-                ),
-                (
-                    "/spec/service",
-                    Value::Null,
-                    "spec.insecureSkipTLSVerify: Invalid value: true: local APIServices may not have \
-                     insecureSkipTLSVerify",
-                ),
+                ("/spec/version", json!("v2"),
+                 "metadata.name: Invalid value: \"v1beta1.metrics.example.com\": must be \
+                  `spec.version+\".\"+spec.group`: \"v2.metrics.example.com\""),
+                ("/spec/groupPriorityMinimum", json!(20001),
+                 "spec.groupPriorityMinimum: Invalid value: 20001: must be positive and less than 20000"),
+                ("/spec/versionPriority", json!(0),
+                 "spec.versionPriority: Invalid value: 0: must be positive and less than 1000"),
+                ("/spec/service/name", json!(""), "spec.service.name: Required value"),
+                ("/spec/caBundle", json!("Zm9v"),
+                 "spec.insecureSkipTLSVerify: Invalid value: true: may not be true if caBundle is present"),
+                ("/spec/service", Value::Null,
+                 "spec.insecureSkipTLSVerify: Invalid value: true: local APIServices may not have \
+                  insecureSkipTLSVerify"),
             ],
         );
     }

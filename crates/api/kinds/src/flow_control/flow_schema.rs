@@ -351,68 +351,38 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const RULE: &str = "/spec/rules/0/resourceRules/0";
         check_creates(
             &KIND,
             &schema(),
             &[
-                (
-                    "/spec/matchingPrecedence",
-                    json!(-1),
-                    "spec.matchingPrecedence: Invalid value: -1: must be a positive value",
-                ),
-                (
-                    "/spec/matchingPrecedence",
-                    json!(1),
-                    "spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have \
-                     matchingPrecedence 1",
-                ),
-                (
-                    "/spec/distinguisherMethod",
-                    json!({"type": "ByMood"}),
-                    "spec.distinguisherMethod.type: Unsupported value: {\"type\":\"ByMood\"}: supported values: \
-                     \"ByNamespace\", \"ByUser\"",
-                ),
-                (
-                    "/spec/priorityLevelConfiguration/name",
-                    json!(""),
-                    "spec.priorityLevelConfiguration.name: Required value: must reference a priority level",
-                ),
-                (
-                    "/spec/rules/0/subjects/0",
-                    json!({"kind": "User"}),
-                    "spec.rules[0].subjects[0].user: Required value: user is required when subject kind is 'User'",
-                ),
-                (
-                    "/spec/rules/0/subjects/0/group",
-                    json!({"name": "x"}),
-                    "spec.rules[0].subjects[0].group: Forbidden: group is forbidden when subject kind is not 'Group'",
-                ),
-                (
-                    &format!("{RULE}/verbs"),
-                    json!(["read"]),
-                    "spec.rules[0].resourceRules[0].verbs: Unsupported value: [\"read\"]: supported values: \"create\", \
-                     \"delete\", \"deletecollection\", \"get\", \"list\", \"patch\", \"proxy\", \"update\", \"watch\"",
-                ),
-                (
-                    &format!("{RULE}/resources"),
-                    json!(["*", "pods"]),
-                    "spec.rules[0].resourceRules[0].resources: Invalid value: [\"*\",\"pods\"]: if '*' is present, must \
-                     not specify other resources",
-                ),
-                (
-                    &format!("{RULE}/namespaces"),
-                    json!([]),
-                    "spec.rules[0].resourceRules[0].namespaces: Required value: resource rules that are not cluster \
-                     scoped must supply at least one namespace",
-                ),
-                (
-                    "/spec/rules/0/nonResourceRules/0/nonResourceURLs/0",
-                    json!("/a*"),
-                    "spec.rules[0].nonResourceRules[0].nonResourceURLs[0]: Invalid value: \"/a*\": wildcard can only do \
-                     suffix matching",
-                ),
+                ("/spec/matchingPrecedence", json!(-1), "spec.matchingPrecedence: Invalid value: -1: must be a positive value"),
+                ("/spec/matchingPrecedence", json!(1),
+                 "spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have \
+                  matchingPrecedence 1"),
+                ("/spec/distinguisherMethod", json!({"type": "ByMood"}),
+                 "spec.distinguisherMethod.type: Unsupported value: {\"type\":\"ByMood\"}: supported values: \
+                  \"ByNamespace\", \"ByUser\""),
+                ("/spec/priorityLevelConfiguration/name", json!(""),
+                 "spec.priorityLevelConfiguration.name: Required value: must reference a priority level"),
+                ("/spec/rules/0/subjects/0", json!({"kind": "User"}),
+                 "spec.rules[0].subjects[0].user: Required value: user is required when subject kind is 'User'"),
+                ("/spec/rules/0/subjects/0/group", json!({"name": "x"}),
+                 "spec.rules[0].subjects[0].group: Forbidden: group is forbidden when subject kind is not 'Group'"),
+                (&format!("{RULE}/verbs"), json!(["read"]),
+                 "spec.rules[0].resourceRules[0].verbs: Unsupported value: [\"read\"]: supported values: \"create\", \
+                  \"delete\", \"deletecollection\", \"get\", \"list\", \"patch\", \"proxy\", \"update\", \"watch\""),
+                (&format!("{RULE}/resources"), json!(["*", "pods"]),
+                 "spec.rules[0].resourceRules[0].resources: Invalid value: [\"*\",\"pods\"]: if '*' is present, must \
+                  not specify other resources"),
+                (&format!("{RULE}/namespaces"), json!([]),
+                 "spec.rules[0].resourceRules[0].namespaces: Required value: resource rules that are not cluster \
+                  scoped must supply at least one namespace"),
+                ("/spec/rules/0/nonResourceRules/0/nonResourceURLs/0", json!("/a*"),
+                 "spec.rules[0].nonResourceRules[0].nonResourceURLs[0]: Invalid value: \"/a*\": wildcard can only do \
+                  suffix matching"),
             ],
         );
         let mut exempt = created(&KIND, &schema());

@@ -253,55 +253,31 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const QUEUING: &str = "/spec/limited/limitResponse/queuing";
         check_creates(
             &KIND,
             &level(),
             &[
-                (
-                    "/spec/type",
-                    json!("Exempt"),
-                    "spec.type: Invalid value: \"Exempt\": type must be 'Exempt' if and only if name is 'exempt'",
-                ),
-                (
-                    "/spec/type",
-                    json!("Wild"),
-                    "spec.type: Unsupported value: \"Wild\": supported values: \"Exempt\", \"Limited\"",
-                ),
-                (
-                    "/spec/limited",
-                    Value::Null,
-                    "spec.limited: Required value: must not be empty when type is Limited",
-                ),
-                (
-                    "/spec/limited/nominalConcurrencyShares",
-                    json!(-1),
-                    "spec.limited.nominalConcurrencyShares: Invalid value: -1: must be a non-negative integer",
-                ),
-                (
-                    "/spec/limited/lendablePercent",
-                    json!(101),
-                    "spec.limited.lendablePercent: Invalid value: 101: must be between 0 and 100, inclusive",
-                ),
-                (
-                    "/spec/limited/limitResponse/type",
-                    json!("Reject"),
-                    "spec.limited.limitResponse.queuing: Forbidden: must be nil if limited.limitResponse.type is not \
-                     Limited",
-                ),
-                (
-                    &format!("{QUEUING}/queues"),
-                    json!(7),
-                    "spec.limited.limitResponse.queuing.handSize: Invalid value: 8: should not be greater than queues \
-                     (7)",
-                ),
-                (
-                    &format!("{QUEUING}/handSize"),
-                    json!(11),
-                    "spec.limited.limitResponse.queuing.handSize: Invalid value: 11: required entropy bits of deckSize \
-                     64 and handSize 11 should not be greater than 60",
-                ),
+                ("/spec/type", json!("Exempt"),
+                 "spec.type: Invalid value: \"Exempt\": type must be 'Exempt' if and only if name is 'exempt'"),
+                ("/spec/type", json!("Wild"),
+                 "spec.type: Unsupported value: \"Wild\": supported values: \"Exempt\", \"Limited\""),
+                ("/spec/limited", Value::Null, "spec.limited: Required value: must not be empty when type is Limited"),
+                ("/spec/limited/nominalConcurrencyShares", json!(-1),
+                 "spec.limited.nominalConcurrencyShares: Invalid value: -1: must be a non-negative integer"),
+                ("/spec/limited/lendablePercent", json!(101),
+                 "spec.limited.lendablePercent: Invalid value: 101: must be between 0 and 100, inclusive"),
+                ("/spec/limited/limitResponse/type", json!("Reject"),
+                 "spec.limited.limitResponse.queuing: Forbidden: must be nil if limited.limitResponse.type is not \
+                  Limited"),
+                (&format!("{QUEUING}/queues"), json!(7),
+                 "spec.limited.limitResponse.queuing.handSize: Invalid value: 8: should not be greater than queues \
+                  (7)"),
+                (&format!("{QUEUING}/handSize"), json!(11),
+                 "spec.limited.limitResponse.queuing.handSize: Invalid value: 11: required entropy bits of deckSize \
+                  64 and handSize 11 should not be greater than 60"),
             ],
         );
     }

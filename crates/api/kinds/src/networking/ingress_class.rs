@@ -135,54 +135,29 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &class(),
             &[
-                (
-                    "/spec/controller",
-                    Value::Null,
-                    "spec.controller: Required value",
-                ),
-                (
-                    "/spec/controller",
-                    json!("nginx"),
-                    "spec.controller: Invalid value: \"nginx\": must be a domain-prefixed path (such as \
-                     \"acme.io/foo\")",
-                ),
-                (
-                    "/spec/controller",
-                    json!(format!("example.com/{}", "x".repeat(250))),
-                    "spec.controller: Too long: may not be more than 250 bytes",
-                ),
-                (
-                    "/spec/controller",
-                    json!("example.com/a b"),
-                    "spec.controller: Invalid value: \"a b\": Invalid path (regex used for validation is \
-                     '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')",
-                ),
-                (
-                    "/spec/parameters/kind",
-                    json!(""),
-                    "spec.parameters.kind: Required value",
-                ),
-                (
-                    "/spec/parameters/scope",
-                    json!("Namespace"),
-                    "spec.parameters.namespace: Required value: `parameters.scope` is set to 'Namespace'",
-                ),
-                (
-                    "/spec/parameters/namespace",
-                    json!("x"),
-                    "spec.parameters.namespace: Forbidden: `parameters.scope` is set to 'Cluster'",
-                ),
-                (
-                    "/spec/parameters/scope",
-                    json!("Galaxy"),
-                    "spec.parameters.scope: Unsupported value: \"Galaxy\": supported values: \"Cluster\", \
-                     \"Namespace\"",
-                ),
+                ("/spec/controller", Value::Null, "spec.controller: Required value"),
+                ("/spec/controller", json!("nginx"),
+                 "spec.controller: Invalid value: \"nginx\": must be a domain-prefixed path (such as \
+                  \"acme.io/foo\")"),
+                ("/spec/controller", json!(format!("example.com/{}", "x".repeat(250))),
+                 "spec.controller: Too long: may not be more than 250 bytes"),
+                ("/spec/controller", json!("example.com/a b"),
+                 "spec.controller: Invalid value: \"a b\": Invalid path (regex used for validation is \
+                  '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')"),
+                ("/spec/parameters/kind", json!(""), "spec.parameters.kind: Required value"),
+                ("/spec/parameters/scope", json!("Namespace"),
+                 "spec.parameters.namespace: Required value: `parameters.scope` is set to 'Namespace'"),
+                ("/spec/parameters/namespace", json!("x"),
+                 "spec.parameters.namespace: Forbidden: `parameters.scope` is set to 'Cluster'"),
+                ("/spec/parameters/scope", json!("Galaxy"),
+                 "spec.parameters.scope: Unsupported value: \"Galaxy\": supported values: \"Cluster\", \
+                  \"Namespace\""),
             ],
         );
         check_updates(

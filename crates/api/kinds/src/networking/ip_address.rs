@@ -105,36 +105,19 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &address(),
             &[
-                (
-                    "/metadata/name",
-                    json!("10.96.0.010"),
-                    "metadata.name: Invalid value: \"10.96.0.010\": must not have leading 0s",
-                ),
-                (
-                    "/metadata/name",
-                    json!("2001:DB8::1"),
-                    "metadata.name: Invalid value: \"2001:DB8::1\": must be in canonical form (\"2001:db8::1\")",
-                ),
-                (
-                    "/spec/parentRef",
-                    Value::Null,
-                    "spec.parentRef: Required value",
-                ),
-                (
-                    "/spec/parentRef/resource",
-                    json!(""),
-                    "spec.parentRef.resource: Required value",
-                ),
-                (
-                    "/spec/parentRef/name",
-                    json!("a%b"),
-                    "spec.parentRef.name: Invalid value: \"a%b\": may not contain '%'",
-                ),
+                ("/metadata/name", json!("10.96.0.010"),
+                 "metadata.name: Invalid value: \"10.96.0.010\": must not have leading 0s"),
+                ("/metadata/name", json!("2001:DB8::1"),
+                 "metadata.name: Invalid value: \"2001:DB8::1\": must be in canonical form (\"2001:db8::1\")"),
+                ("/spec/parentRef", Value::Null, "spec.parentRef: Required value"),
+                ("/spec/parentRef/resource", json!(""), "spec.parentRef.resource: Required value"),
+                ("/spec/parentRef/name", json!("a%b"), "spec.parentRef.name: Invalid value: \"a%b\": may not contain '%'"),
             ],
         );
         check_updates(

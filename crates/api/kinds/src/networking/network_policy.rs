@@ -297,86 +297,48 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
         check_creates(
             &KIND,
             &policy(),
             &[
-                (
-                    "/spec/ingress/0/ports/0/protocol",
-                    json!("ICMP"),
-                    "spec.ingress[0].ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"TCP\", \
-                     \"UDP\", \"SCTP\"",
-                ),
-                (
-                    "/spec/ingress/0/ports/0/port",
-                    json!(0),
-                    "spec.ingress[0].ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive",
-                ),
-                (
-                    "/spec/ingress/0/ports/0/endPort",
-                    json!(79),
-                    "spec.ingress[0].ports[0].endPort: Invalid value: 79: must be greater than or equal to `port`",
-                ),
-                (
-                    "/spec/ingress/0/ports/0",
-                    json!({"endPort": 79}),
-                    "spec.ingress[0].ports[0].endPort: Invalid value: 79: may not be specified when `port` is not \
-                     specified",
-                ),
-                (
-                    "/spec/ingress/0/from/0",
-                    json!({}),
-                    "spec.ingress[0].from[0]: Required value: must specify a peer",
-                ),
-                (
-                    "/spec/ingress/0/from/0/podSelector",
-                    json!({}),
-                    "spec.ingress[0].from[0]: Forbidden: may not specify both ipBlock and another peer",
-                ),
-                (
-                    "/spec/ingress/0/from/0/ipBlock/cidr",
-                    json!(""),
-                    "spec.ingress[0].from[0].ipBlock.cidr: Required value",
-                ),
-                (
-                    "/spec/ingress/0/from/0/ipBlock/cidr",
-                    json!("10.0.0.0"),
-                    &format!(
-                        "spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"10.0.0.0\": {CIDR}"
-                    ),
-                ),
-                (
-                    "/spec/ingress/0/from/0/ipBlock/except/0",
-                    json!("10.0.0.0/16"),
-                    "spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: \"10.0.0.0/16\": must be a strict \
-                     subset of `cidr`",
-                ),
-                (
-                    "/spec/policyTypes",
-                    json!(["Sideways"]),
-                    "spec.policyTypes[0]: Unsupported value: \"Sideways\": supported values: \"Ingress\", \"Egress\"",
-                ),
-                (
-                    "/spec/egress",
-                    json!([{"to": [{"namespaceSelector": {"matchLabels": {"a b": ""}}}]}]),
-                    "spec.egress[0].to[0].namespaceSelector.matchLabels: Invalid value: \"a b\": name part must \
-                     consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric \
-                     character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
-                     '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')",
-                ),
+                ("/spec/ingress/0/ports/0/protocol", json!("ICMP"),
+                 "spec.ingress[0].ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"TCP\", \
+                  \"UDP\", \"SCTP\""),
+                ("/spec/ingress/0/ports/0/port", json!(0),
+                 "spec.ingress[0].ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"),
+                ("/spec/ingress/0/ports/0/endPort", json!(79),
+                 "spec.ingress[0].ports[0].endPort: Invalid value: 79: must be greater than or equal to `port`"),
+                ("/spec/ingress/0/ports/0", json!({"endPort": 79}),
+                 "spec.ingress[0].ports[0].endPort: Invalid value: 79: may not be specified when `port` is not \
+                  specified"),
+                ("/spec/ingress/0/from/0", json!({}), "spec.ingress[0].from[0]: Required value: must specify a peer"),
+                ("/spec/ingress/0/from/0/podSelector", json!({}),
+                 "spec.ingress[0].from[0]: Forbidden: may not specify both ipBlock and another peer"),
+                ("/spec/ingress/0/from/0/ipBlock/cidr", json!(""), "spec.ingress[0].from[0].ipBlock.cidr: Required value"),
+                ("/spec/ingress/0/from/0/ipBlock/cidr", json!("10.0.0.0"),
+                 &format!(
+                     "spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"10.0.0.0\": {CIDR}"
+                 )),
+                ("/spec/ingress/0/from/0/ipBlock/except/0", json!("10.0.0.0/16"),
+                 "spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: \"10.0.0.0/16\": must be a strict \
+                  subset of `cidr`"),
+                ("/spec/policyTypes", json!(["Sideways"]),
+                 "spec.policyTypes[0]: Unsupported value: \"Sideways\": supported values: \"Ingress\", \"Egress\""),
+                ("/spec/egress", json!([{"to": [{"namespaceSelector": {"matchLabels": {"a b": ""}}}]}]),
+                 "spec.egress[0].to[0].namespaceSelector.matchLabels: Invalid value: \"a b\": name part must \
+                  consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric \
+                  character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
+                  '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"),
             ],
         );
         check_updates(
             &KIND,
             &policy(),
             &[
-                (
-                    "/spec/ingress/0/from/0/ipBlock/cidr",
-                    json!("10.0.0.0/20"),
-                    "",
-                ),
+                ("/spec/ingress/0/from/0/ipBlock/cidr", json!("10.0.0.0/20"), ""),
                 ("/spec/policyTypes", json!(["Ingress", "Egress"]), ""),
             ],
         );

@@ -107,51 +107,31 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let cidr = json!({"spec": {"cidrs": ["10.96.0.0/16"]}});
         check_creates(
             &KIND,
             &cidr,
             &[
-                (
-                    "/spec/cidrs",
-                    json!([]),
-                    "spec.cidrs: Required value: at least one CIDR required",
-                ),
-                (
-                    "/spec/cidrs",
-                    json!(["10.96.0.0/16", "::/64", "10.0.0.0/8"]),
-                    "spec.cidrs: Invalid value: {\"cidrs\":[\"10.96.0.0/16\",\"::/64\",\"10.0.0.0/8\"]}: may only \
-                     hold up to 2 values",
-                ),
-                (
-                    "/spec/cidrs/0",
-                    json!("10.96.0.1/16"),
-                    "spec.cidrs[0]: Invalid value: \"10.96.0.1/16\": must not have bits set beyond the prefix length",
-                ),
-                (
-                    "/spec/cidrs",
-                    json!(["10.96.0.0/16", "10.97.0.0/16"]),
-                    "spec.cidrs: Invalid value: [\"10.96.0.0/16\",\"10.97.0.0/16\"]: may specify no more than one IP \
-                     for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64",
-                ),
+                ("/spec/cidrs", json!([]), "spec.cidrs: Required value: at least one CIDR required"),
+                ("/spec/cidrs", json!(["10.96.0.0/16", "::/64", "10.0.0.0/8"]),
+                 "spec.cidrs: Invalid value: {\"cidrs\":[\"10.96.0.0/16\",\"::/64\",\"10.0.0.0/8\"]}: may only \
+                  hold up to 2 values"),
+                ("/spec/cidrs/0", json!("10.96.0.1/16"),
+                 "spec.cidrs[0]: Invalid value: \"10.96.0.1/16\": must not have bits set beyond the prefix length"),
+                ("/spec/cidrs", json!(["10.96.0.0/16", "10.97.0.0/16"]),
+                 "spec.cidrs: Invalid value: [\"10.96.0.0/16\",\"10.97.0.0/16\"]: may specify no more than one IP \
+                  for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64"),
             ],
         );
         check_updates(
             &KIND,
             &cidr,
             &[
-                (
-                    "/spec/cidrs/0",
-                    json!("10.97.0.0/16"),
-                    "spec.cidrs[0]: Invalid value: \"10.97.0.0/16\": field is immutable",
-                ),
+                ("/spec/cidrs/0", json!("10.97.0.0/16"), "spec.cidrs[0]: Invalid value: \"10.97.0.0/16\": field is immutable"),
                 ("/spec/cidrs", json!(["10.96.0.0/16", "2001:db8::/112"]), ""),
-                (
-                    "/spec/cidrs",
-                    json!([]),
-                    "spec.cidrs: Invalid value: []: field is immutable",
-                ),
+                ("/spec/cidrs", json!([]), "spec.cidrs: Invalid value: []: field is immutable"),
             ],
         );
         assert_eq!(row(&created(&KIND, &cidr), 0)[1], "10.96.0.0/16");

@@ -100,23 +100,17 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn sources_get_default_modes_and_types() {
         for (input, expected) in [
             (json!({"name": "v"}), json!({"name": "v", "emptyDir": {}})),
-            (
-                json!({"name": "v", "secret": {"secretName": "s"}}),
-                json!({"name": "v", "secret": {"secretName": "s", "defaultMode": 420}}),
-            ),
-            (
-                json!({"name": "v", "hostPath": {"path": "/x"}}),
-                json!({"name": "v", "hostPath": {"path": "/x", "type": ""}}),
-            ),
-            (
-                json!({"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}),
-                json!({"name": "v", "projected": {"defaultMode": 420, "sources": [
-                    {"serviceAccountToken": {"path": "t", "expirationSeconds": 3600}},
-                ]}}),
-            ),
+            (json!({"name": "v", "secret": {"secretName": "s"}}),
+             json!({"name": "v", "secret": {"secretName": "s", "defaultMode": 420}})),
+            (json!({"name": "v", "hostPath": {"path": "/x"}}), json!({"name": "v", "hostPath": {"path": "/x", "type": ""}})),
+            (json!({"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}),
+             json!({"name": "v", "projected": {"defaultMode": 420, "sources": [
+                 {"serviceAccountToken": {"path": "t", "expirationSeconds": 3600}},
+             ]}})),
         ] {
             let mut value = input;
             default_volume(into_object(&mut value));

@@ -143,33 +143,16 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn each_source_needs_its_fields() {
         for (field, source, expected) in [
-            (
-                "rbd",
-                json!({"monitors": []}),
-                "v.rbd.monitors: Required value",
-            ),
-            (
-                "fc",
-                json!({"targetWWNs": ["x"]}),
-                "v.fc.lun: Required value: lun is required if targetWWNs is specified",
-            ),
-            (
-                "flocker",
-                json!({}),
-                "v.flocker: Required value: one of datasetName and datasetUUID is required",
-            ),
-            (
-                "iscsi",
-                json!({"targetPortal": "p", "iqn": "x"}),
-                "v.iscsi.iqn: Invalid value: \"x\": must be valid format starting with iqn, eui, or naa",
-            ),
-            (
-                "gcePersistentDisk",
-                json!({"pdName": "d", "partition": 256}),
-                "v.gcePersistentDisk.partition: Invalid value: 256: must be between 0 and 255, inclusive",
-            ),
+            ("rbd", json!({"monitors": []}), "v.rbd.monitors: Required value"),
+            ("fc", json!({"targetWWNs": ["x"]}), "v.fc.lun: Required value: lun is required if targetWWNs is specified"),
+            ("flocker", json!({}), "v.flocker: Required value: one of datasetName and datasetUUID is required"),
+            ("iscsi", json!({"targetPortal": "p", "iqn": "x"}),
+             "v.iscsi.iqn: Invalid value: \"x\": must be valid format starting with iqn, eui, or naa"),
+            ("gcePersistentDisk", json!({"pdName": "d", "partition": 256}),
+             "v.gcePersistentDisk.partition: Invalid value: 256: must be between 0 and 255, inclusive"),
         ] {
             let mut errors = Errors::default();
             let path = Path::root("v");

@@ -58,26 +58,20 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn aggregation_rule_needs_valid_selectors() {
         for (rule, expected) in [
-            (
-                json!({}),
-                vec![
-                    "aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required \
-                     if aggregationRule is non-nil",
-                ],
-            ),
-            (
-                json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]}),
-                vec![],
-            ),
-            (
-                json!({"clusterRoleSelectors": [{"matchExpressions": [{"key": "a", "operator": "In"}]}]}),
-                vec![
-                    "aggregationRule.clusterRoleSelectors[0].matchExpressions[0].values: Required value: must be \
-                     specified when `operator` is 'In' or 'NotIn'",
-                ],
-            ),
+            (json!({}),
+             vec![
+                 "aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required \
+                  if aggregationRule is non-nil",
+             ]),
+            (json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]}), vec![]),
+            (json!({"clusterRoleSelectors": [{"matchExpressions": [{"key": "a", "operator": "In"}]}]}),
+             vec![
+                 "aggregationRule.clusterRoleSelectors[0].matchExpressions[0].values: Required value: must be \
+                  specified when `operator` is 'In' or 'NotIn'",
+             ]),
         ] {
             let errors: Vec<String> = validate(&json!({"aggregationRule": rule}), None)
                 .iter()

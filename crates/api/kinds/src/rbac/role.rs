@@ -93,37 +93,24 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn rule_needs_verbs_and_either_resources_or_urls() {
         for (rule, namespaced, expected) in [
-            (
-                json!({}),
-                true,
-                vec![
-                    "rules[0].verbs: Required value: verbs must contain at least one value",
-                    "rules[0].apiGroups: Required value: resource rules must supply at least one api group",
-                    "rules[0].resources: Required value: resource rules must supply at least one resource",
-                ],
-            ),
-            (
-                json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}),
-                true,
-                vec![],
-            ),
-            (
-                json!({"verbs": ["get"], "nonResourceURLs": ["/x"]}),
-                false,
-                vec![],
-            ),
-            (
-                json!({"verbs": ["get"], "nonResourceURLs": ["/x"], "resources": ["pods"]}),
-                true,
-                vec![
-                    "rules[0].nonResourceURLs: Invalid value: [\"/x\"]: namespaced rules cannot apply to \
-                     non-resource URLs",
-                    "rules[0].nonResourceURLs: Invalid value: [\"/x\"]: rules cannot apply to both regular \
-                     resources and non-resource URLs",
-                ],
-            ),
+            (json!({}), true,
+             vec![
+                 "rules[0].verbs: Required value: verbs must contain at least one value",
+                 "rules[0].apiGroups: Required value: resource rules must supply at least one api group",
+                 "rules[0].resources: Required value: resource rules must supply at least one resource",
+             ]),
+            (json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}), true, vec![]),
+            (json!({"verbs": ["get"], "nonResourceURLs": ["/x"]}), false, vec![]),
+            (json!({"verbs": ["get"], "nonResourceURLs": ["/x"], "resources": ["pods"]}), true,
+             vec![
+                 "rules[0].nonResourceURLs: Invalid value: [\"/x\"]: namespaced rules cannot apply to \
+                  non-resource URLs",
+                 "rules[0].nonResourceURLs: Invalid value: [\"/x\"]: rules cannot apply to both regular \
+                  resources and non-resource URLs",
+             ]),
         ] {
             let errors: Vec<String> = validate_rules(&json!({"rules": [rule]}), namespaced)
                 .iter()

@@ -72,6 +72,7 @@ mod tests {
     use crate::testing::{check_creates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let class = json!({"spec": {
             "selectors": [{"cel": {"expression": "device.driver == 'gpu.example.com'"}}],
@@ -82,41 +83,16 @@ mod tests {
             &KIND,
             &class,
             &[
-                (
-                    "/spec/selectors/0",
-                    json!({}),
-                    "spec.selectors[0].cel: Required value",
-                ),
-                (
-                    "/spec/selectors/0/cel/expression",
-                    json!("x".repeat(10_241)),
-                    "spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes",
-                ),
-                (
-                    "/spec/selectors/0/cel/expression",
-                    json!("'a'"),
-                    "spec.selectors[0].cel.expression: Invalid value: \"'a'\": must evaluate to bool",
-                ),
-                (
-                    "/spec/selectors",
-                    json!(vec![json!({}); 33]),
-                    "spec.selectors: Too many: 33: must have at most 32 items",
-                ),
-                (
-                    "/spec/config/0",
-                    json!({}),
-                    "spec.config[0].opaque: Required value",
-                ),
-                (
-                    "/spec/config/0/opaque/driver",
-                    json!(""),
-                    "spec.config[0].opaque.driver: Required value",
-                ),
-                (
-                    "/spec/config/0/opaque/parameters",
-                    json!([1]),
-                    "spec.config[0].opaque.parameters: Invalid value: \"<value omitted>\": must be a valid JSON object",
-                ),
+                ("/spec/selectors/0", json!({}), "spec.selectors[0].cel: Required value"),
+                ("/spec/selectors/0/cel/expression", json!("x".repeat(10_241)),
+                 "spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"),
+                ("/spec/selectors/0/cel/expression", json!("'a'"),
+                 "spec.selectors[0].cel.expression: Invalid value: \"'a'\": must evaluate to bool"),
+                ("/spec/selectors", json!(vec![json!({}); 33]), "spec.selectors: Too many: 33: must have at most 32 items"),
+                ("/spec/config/0", json!({}), "spec.config[0].opaque: Required value"),
+                ("/spec/config/0/opaque/driver", json!(""), "spec.config[0].opaque.driver: Required value"),
+                ("/spec/config/0/opaque/parameters", json!([1]),
+                 "spec.config[0].opaque.parameters: Invalid value: \"<value omitted>\": must be a valid JSON object"),
             ],
         );
         assert_eq!(

@@ -172,51 +172,31 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const REQUEST: &str = "/spec/devices/requests/0";
         check_creates(
             &KIND,
             &claim(),
             &[
-                (
-                    REQUEST,
-                    json!({"name": "gpu"}),
-                    "spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required",
-                ),
-                (
-                    &format!("{REQUEST}/firstAvailable"),
-                    json!([{"name": "a", "deviceClassName": "b"}]),
-                    "spec.devices.requests[0]: Invalid value: null: exactly one of `exactly` or `firstAvailable` is \
-                     required, but multiple fields are set",
-                ),
-                (
-                    &format!("{REQUEST}/exactly/deviceClassName"),
-                    json!(""),
-                    "spec.devices.requests[0].exactly.deviceClassName: Required value",
-                ),
-                (
-                    &format!("{REQUEST}/exactly/count"),
-                    json!(-1),
-                    "spec.devices.requests[0].exactly.count: Invalid value: -1: must be greater than zero",
-                ),
-                (
-                    &format!("{REQUEST}/exactly/allocationMode"),
-                    json!("Some"),
-                    "spec.devices.requests[0].exactly.allocationMode: Unsupported value: \"Some\": supported values: \
-                     \"All\", \"ExactCount\"",
-                ),
-                (
-                    "/spec/devices/constraints/0/requests/0",
-                    json!("nic"),
-                    "spec.devices.constraints[0].requests[0]: Invalid value: \"nic\": must be the name of a request in \
-                     the claim or the name of a request and a subrequest separated by '/'",
-                ),
-                (
-                    "/spec/devices/constraints/0/matchAttribute",
-                    json!("numa"),
-                    "spec.devices.constraints[0].matchAttribute: Invalid value: \"numa\": a fully qualified name must be \
-                     a domain and a name separated by a slash",
-                ),
+                (REQUEST, json!({"name": "gpu"}),
+                 "spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required"),
+                (&format!("{REQUEST}/firstAvailable"), json!([{"name": "a", "deviceClassName": "b"}]),
+                 "spec.devices.requests[0]: Invalid value: null: exactly one of `exactly` or `firstAvailable` is \
+                  required, but multiple fields are set"),
+                (&format!("{REQUEST}/exactly/deviceClassName"), json!(""),
+                 "spec.devices.requests[0].exactly.deviceClassName: Required value"),
+                (&format!("{REQUEST}/exactly/count"), json!(-1),
+                 "spec.devices.requests[0].exactly.count: Invalid value: -1: must be greater than zero"),
+                (&format!("{REQUEST}/exactly/allocationMode"), json!("Some"),
+                 "spec.devices.requests[0].exactly.allocationMode: Unsupported value: \"Some\": supported values: \
+                  \"All\", \"ExactCount\""),
+                ("/spec/devices/constraints/0/requests/0", json!("nic"),
+                 "spec.devices.constraints[0].requests[0]: Invalid value: \"nic\": must be the name of a request in \
+                  the claim or the name of a request and a subrequest separated by '/'"),
+                ("/spec/devices/constraints/0/matchAttribute", json!("numa"),
+                 "spec.devices.constraints[0].matchAttribute: Invalid value: \"numa\": a fully qualified name must be \
+                  a domain and a name separated by a slash"),
             ],
         );
         let old = created(&KIND, &claim());
@@ -239,6 +219,7 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn status_must_match_requests_and_allocation() {
         let result =
             json!({"request": "gpu", "driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"});
@@ -247,30 +228,18 @@ mod tests {
             &KIND,
             &claim(),
             &[
-                (
-                    "/status",
-                    json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [consumer]}),
-                    "",
-                ),
-                (
-                    "/status",
-                    json!({"reservedFor": [consumer]}),
-                    "status.reservedFor: Forbidden: may not be specified when `allocated` is not set",
-                ),
-                (
-                    "/status",
-                    json!({"allocation": {"devices": {"results": [
-                        {"request": "nic", "driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"},
-                    ]}}}),
-                    "status.allocation.devices.results[0].request: Invalid value: \"nic\": must be the name of a request \
-                     in the claim or the name of a request and a subrequest separated by '/'",
-                ),
-                (
-                    "/status",
-                    json!({"devices": [{"driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"}]}),
-                    "status.devices[0]: Invalid value: {\"Device\":\"gpu-0\",\"Driver\":\"gpu.example.com\",\
-                     \"Pool\":\"n1\",\"ShareID\":\"\"}: must be an allocated device in the claim",
-                ),
+                ("/status", json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [consumer]}), ""),
+                ("/status", json!({"reservedFor": [consumer]}),
+                 "status.reservedFor: Forbidden: may not be specified when `allocated` is not set"),
+                ("/status",
+                 json!({"allocation": {"devices": {"results": [
+                     {"request": "nic", "driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"},
+                 ]}}}),
+                 "status.allocation.devices.results[0].request: Invalid value: \"nic\": must be the name of a request \
+                  in the claim or the name of a request and a subrequest separated by '/'"),
+                ("/status", json!({"devices": [{"driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"}]}),
+                 "status.devices[0]: Invalid value: {\"Device\":\"gpu-0\",\"Driver\":\"gpu.example.com\",\
+                  \"Pool\":\"n1\",\"ShareID\":\"\"}: must be an allocated device in the claim"),
             ],
         );
     }

@@ -179,66 +179,36 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &slice(),
             &[
                 ("/spec/driver", json!(""), "spec.driver: Required value"),
-                (
-                    "/spec/pool/name",
-                    json!(""),
-                    "spec.pool.name: Required value",
-                ),
-                (
-                    "/spec/pool/resourceSliceCount",
-                    json!(0),
-                    "spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero",
-                ),
-                (
-                    "/spec/nodeName",
-                    Value::Null,
-                    "spec: Required value: exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
-                     `perDeviceNodeSelection` is required",
-                ),
-                (
-                    "/spec/allNodes",
-                    json!(true),
-                    "spec: Invalid value: \"{`nodeName`, `allNodes`}\": exactly one of `nodeName`, `nodeSelector`, \
-                     `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set",
-                ),
-                (
-                    "/spec/devices",
-                    json!([{"name": "a"}, {"name": "a"}]),
-                    "spec.devices[1]: Duplicate value: \"a\"",
-                ),
-                (
-                    "/spec/devices/0/attributes/model",
-                    json!({}),
-                    "spec.devices[0].attributes[model]: Invalid value: \"\": exactly one value must be specified",
-                ),
-                (
-                    "/spec/devices/0/attributes/model",
-                    json!({"version": "1"}),
-                    "spec.devices[0].attributes[model].version: Invalid value: \"1\": must be a string compatible with \
-                     semver.org spec 2.0.0",
-                ),
+                ("/spec/pool/name", json!(""), "spec.pool.name: Required value"),
+                ("/spec/pool/resourceSliceCount", json!(0),
+                 "spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero"),
+                ("/spec/nodeName", Value::Null,
+                 "spec: Required value: exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
+                  `perDeviceNodeSelection` is required"),
+                ("/spec/allNodes", json!(true),
+                 "spec: Invalid value: \"{`nodeName`, `allNodes`}\": exactly one of `nodeName`, `nodeSelector`, \
+                  `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set"),
+                ("/spec/devices", json!([{"name": "a"}, {"name": "a"}]), "spec.devices[1]: Duplicate value: \"a\""),
+                ("/spec/devices/0/attributes/model", json!({}),
+                 "spec.devices[0].attributes[model]: Invalid value: \"\": exactly one value must be specified"),
+                ("/spec/devices/0/attributes/model", json!({"version": "1"}),
+                 "spec.devices[0].attributes[model].version: Invalid value: \"1\": must be a string compatible with \
+                  semver.org spec 2.0.0"),
             ],
         );
         check_updates(
             &KIND,
             &slice(),
             &[
-                (
-                    "/spec/pool/name",
-                    json!("n2"),
-                    "spec.pool.name: Invalid value: \"n2\": field is immutable",
-                ),
-                (
-                    "/spec/nodeName",
-                    json!("n2"),
-                    "spec.nodeName: Invalid value: \"n2\": field is immutable",
-                ),
+                ("/spec/pool/name", json!("n2"), "spec.pool.name: Invalid value: \"n2\": field is immutable"),
+                ("/spec/nodeName", json!("n2"), "spec.nodeName: Invalid value: \"n2\": field is immutable"),
                 ("/spec/devices", json!([]), ""),
             ],
         );

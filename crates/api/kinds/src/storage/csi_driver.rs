@@ -205,57 +205,36 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let driver = json!({"spec": {"tokenRequests": [{"audience": "a"}]}});
         check_creates(
             &KIND,
             &driver,
             &[
-                (
-                    "/spec/fsGroupPolicy",
-                    json!("Some"),
-                    "spec.fsGroupPolicy: Unsupported value: \"Some\": supported values: \"File\", \"None\", \
-                     \"ReadWriteOnceWithFSType\"",
-                ),
-                (
-                    "/spec/tokenRequests",
-                    json!([{"audience": "a"}, {"audience": "a"}]),
-                    "spec.tokenRequests[1].audience: Duplicate value: \"a\"",
-                ),
-                (
-                    "/spec/tokenRequests/0/expirationSeconds",
-                    json!(599),
-                    "spec.tokenRequests[0].expirationSeconds: Invalid value: 599: may not specify a duration less \
-                     than 10 minutes",
-                ),
-                (
-                    "/spec/volumeLifecycleModes",
-                    json!(["Eternal"]),
-                    "spec.volumeLifecycleModes: Unsupported value: \"Eternal\": supported values: \"Persistent\", \
-                     \"Ephemeral\"",
-                ),
-                (
-                    "/spec/nodeAllocatableUpdatePeriodSeconds",
-                    json!(9),
-                    "spec.nodeAllocatableUpdatePeriodSeconds: Invalid value: 9: must be greater than or equal to 10 \
-                     seconds",
-                ),
+                ("/spec/fsGroupPolicy", json!("Some"),
+                 "spec.fsGroupPolicy: Unsupported value: \"Some\": supported values: \"File\", \"None\", \
+                  \"ReadWriteOnceWithFSType\""),
+                ("/spec/tokenRequests", json!([{"audience": "a"}, {"audience": "a"}]),
+                 "spec.tokenRequests[1].audience: Duplicate value: \"a\""),
+                ("/spec/tokenRequests/0/expirationSeconds", json!(599),
+                 "spec.tokenRequests[0].expirationSeconds: Invalid value: 599: may not specify a duration less \
+                  than 10 minutes"),
+                ("/spec/volumeLifecycleModes", json!(["Eternal"]),
+                 "spec.volumeLifecycleModes: Unsupported value: \"Eternal\": supported values: \"Persistent\", \
+                  \"Ephemeral\""),
+                ("/spec/nodeAllocatableUpdatePeriodSeconds", json!(9),
+                 "spec.nodeAllocatableUpdatePeriodSeconds: Invalid value: 9: must be greater than or equal to 10 \
+                  seconds"),
             ],
         );
         check_updates(
             &KIND,
             &driver,
             &[
-                (
-                    "/spec/attachRequired",
-                    json!(false),
-                    "spec.attachedRequired: Invalid value: false: field is immutable",
-                ),
-                (
-                    "/spec/volumeLifecycleModes",
-                    json!(["Ephemeral"]),
-                    "spec.volumeLifecycleModes: Invalid value: [\"Ephemeral\"]: field is immutable",
-                ),
+                ("/spec/attachRequired", json!(false), "spec.attachedRequired: Invalid value: false: field is immutable"),
+                ("/spec/volumeLifecycleModes", json!(["Ephemeral"]),
+                 "spec.volumeLifecycleModes: Invalid value: [\"Ephemeral\"]: field is immutable"),
                 ("/spec/podInfoOnMount", json!(true), ""),
             ],
         );

@@ -120,6 +120,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let node = json!({"spec": {"drivers": [
             {"name": "csi.example.com", "nodeID": "n1", "topologyKeys": ["example.com/zone"]},
@@ -128,34 +129,16 @@ mod tests {
             &KIND,
             &node,
             &[
-                (
-                    "/spec/drivers/0/name",
-                    json!(""),
-                    "spec.drivers[0].name: Required value",
-                ),
-                (
-                    "/spec/drivers/0/nodeID",
-                    json!(""),
-                    "spec.drivers[0].nodeID: Required value",
-                ),
-                (
-                    "/spec/drivers/0/nodeID",
-                    json!("n".repeat(193)),
-                    &format!(
-                        "spec.drivers[0].nodeID: Invalid value: \"{}\": must be 192 characters or less",
-                        "n".repeat(193)
-                    ),
-                ),
-                (
-                    "/spec/drivers/0/allocatable",
-                    json!({"count": -1}),
-                    "spec.drivers[0].allocatable.count: Invalid value: -1: must be greater than or equal to 0",
-                ),
-                (
-                    "/spec/drivers/0/topologyKeys",
-                    json!(["a", "a"]),
-                    "spec.drivers[0]: Duplicate value: \"a\"",
-                ),
+                ("/spec/drivers/0/name", json!(""), "spec.drivers[0].name: Required value"),
+                ("/spec/drivers/0/nodeID", json!(""), "spec.drivers[0].nodeID: Required value"),
+                ("/spec/drivers/0/nodeID", json!("n".repeat(193)),
+                 &format!(
+                     "spec.drivers[0].nodeID: Invalid value: \"{}\": must be 192 characters or less",
+                     "n".repeat(193)
+                 )),
+                ("/spec/drivers/0/allocatable", json!({"count": -1}),
+                 "spec.drivers[0].allocatable.count: Invalid value: -1: must be greater than or equal to 0"),
+                ("/spec/drivers/0/topologyKeys", json!(["a", "a"]), "spec.drivers[0]: Duplicate value: \"a\""),
             ],
         );
         check_updates(
@@ -163,12 +146,9 @@ mod tests {
             &node,
             &[
                 ("/spec/drivers/0/allocatable", json!({"count": 3}), ""),
-                (
-                    "/spec/drivers/0/nodeID",
-                    json!("n2"),
-                    "spec.drivers: Invalid value: {\"name\":\"csi.example.com\",\"nodeID\":\"n2\",\
-                     \"topologyKeys\":[\"example.com/zone\"]}: field is immutable",
-                ),
+                ("/spec/drivers/0/nodeID", json!("n2"),
+                 "spec.drivers: Invalid value: {\"name\":\"csi.example.com\",\"nodeID\":\"n2\",\
+                  \"topologyKeys\":[\"example.com/zone\"]}: field is immutable"),
             ],
         );
         assert_eq!(row(&created(&KIND, &node), 0)[1], 1);

@@ -102,6 +102,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let capacity = json!({
             "storageClassName": "fast", "capacity": "10Gi",
@@ -111,17 +112,10 @@ mod tests {
             &KIND,
             &capacity,
             &[
-                (
-                    "/capacity",
-                    json!("-1"),
-                    "capacity: Invalid value: \"-1\": must be greater than or equal to 0",
-                ),
-                (
-                    "/nodeTopology/matchExpressions",
-                    json!([{"key": "a", "operator": "In"}]),
-                    "nodeTopology.matchExpressions[0].values: Required value: must be specified when `operator` is \
-                     'In' or 'NotIn'",
-                ),
+                ("/capacity", json!("-1"), "capacity: Invalid value: \"-1\": must be greater than or equal to 0"),
+                ("/nodeTopology/matchExpressions", json!([{"key": "a", "operator": "In"}]),
+                 "nodeTopology.matchExpressions[0].values: Required value: must be specified when `operator` is \
+                  'In' or 'NotIn'"),
             ],
         );
         check_updates(
@@ -129,16 +123,8 @@ mod tests {
             &capacity,
             &[
                 ("/capacity", json!("1Gi"), ""),
-                (
-                    "/storageClassName",
-                    json!("slow"),
-                    "storageClassName: Invalid value: \"slow\": field is immutable",
-                ),
-                (
-                    "/nodeTopology",
-                    json!({}),
-                    "nodeTopology: Invalid value: {}: field is immutable",
-                ),
+                ("/storageClassName", json!("slow"), "storageClassName: Invalid value: \"slow\": field is immutable"),
+                ("/nodeTopology", json!({}), "nodeTopology: Invalid value: {}: field is immutable"),
             ],
         );
         let capacity = created(&KIND, &capacity);

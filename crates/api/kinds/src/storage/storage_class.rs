@@ -274,6 +274,7 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let term = |key: &str, values: Value| json!([{"matchLabelExpressions": [{"key": key, "values": values}]}]);
         check_creates(
@@ -281,77 +282,36 @@ mod tests {
             &class(),
             &[
                 ("/provisioner", json!(""), "provisioner: Required value"),
-                (
-                    "/provisioner",
-                    json!("a/b/c"),
-                    "provisioner: Invalid value: \"a/b/c\": a valid label key must consist of alphanumeric \
-                     characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
-                     'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
-                     '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. \
-                     'example.com/MyName')",
-                ),
-                (
-                    "/parameters",
-                    json!({"": "x"}),
-                    "parameters: Invalid value: \"\": field can not be empty.",
-                ),
-                (
-                    "/parameters",
-                    json!({"x": "y".repeat(MAX_PARAMETERS_BYTES)}),
-                    "parameters: Too long: may not be more than 262144 bytes",
-                ),
-                (
-                    "/reclaimPolicy",
-                    json!("Recycle"),
-                    "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\"",
-                ),
-                (
-                    "/volumeBindingMode",
-                    json!("Later"),
-                    "volumeBindingMode: Unsupported value: \"Later\": supported values: \"Immediate\", \
-                     \"WaitForFirstConsumer\"",
-                ),
-                (
-                    "/allowedTopologies",
-                    term("zone", json!([])),
-                    "allowedTopologies[0].matchLabelExpressions[0].values: Required value",
-                ),
-                (
-                    "/allowedTopologies",
-                    term("zone", json!(["a", "a"])),
-                    "allowedTopologies[0].matchLabelExpressions[0].values[1]: Duplicate value: \"a\"",
-                ),
-                (
-                    "/allowedTopologies",
-                    json!([{}]),
-                    "allowedTopologies[0].matchLabelExpressions: Duplicate value: \"\"",
-                ),
+                ("/provisioner", json!("a/b/c"),
+                 "provisioner: Invalid value: \"a/b/c\": a valid label key must consist of alphanumeric \
+                  characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
+                  'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
+                  '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. \
+                  'example.com/MyName')"),
+                ("/parameters", json!({"": "x"}), "parameters: Invalid value: \"\": field can not be empty."),
+                ("/parameters", json!({"x": "y".repeat(MAX_PARAMETERS_BYTES)}),
+                 "parameters: Too long: may not be more than 262144 bytes"),
+                ("/reclaimPolicy", json!("Recycle"),
+                 "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\""),
+                ("/volumeBindingMode", json!("Later"),
+                 "volumeBindingMode: Unsupported value: \"Later\": supported values: \"Immediate\", \
+                  \"WaitForFirstConsumer\""),
+                ("/allowedTopologies", term("zone", json!([])),
+                 "allowedTopologies[0].matchLabelExpressions[0].values: Required value"),
+                ("/allowedTopologies", term("zone", json!(["a", "a"])),
+                 "allowedTopologies[0].matchLabelExpressions[0].values[1]: Duplicate value: \"a\""),
+                ("/allowedTopologies", json!([{}]), "allowedTopologies[0].matchLabelExpressions: Duplicate value: \"\""),
             ],
         );
         check_updates(
             &KIND,
             &class(),
             &[
-                (
-                    "/parameters/type",
-                    json!("hdd"),
-                    "parameters: Forbidden: updates to parameters are forbidden.",
-                ),
-                (
-                    "/provisioner",
-                    json!("other"),
-                    "provisioner: Forbidden: updates to provisioner are forbidden.",
-                ),
-                (
-                    "/reclaimPolicy",
-                    json!("Retain"),
-                    "reclaimPolicy: Forbidden: updates to reclaimPolicy are forbidden.",
-                ),
-                (
-                    "/volumeBindingMode",
-                    json!("WaitForFirstConsumer"),
-                    "volumeBindingMode: Invalid value: \"WaitForFirstConsumer\": field is immutable",
-                ),
+                ("/parameters/type", json!("hdd"), "parameters: Forbidden: updates to parameters are forbidden."),
+                ("/provisioner", json!("other"), "provisioner: Forbidden: updates to provisioner are forbidden."),
+                ("/reclaimPolicy", json!("Retain"), "reclaimPolicy: Forbidden: updates to reclaimPolicy are forbidden."),
+                ("/volumeBindingMode", json!("WaitForFirstConsumer"),
+                 "volumeBindingMode: Invalid value: \"WaitForFirstConsumer\": field is immutable"),
                 ("/allowVolumeExpansion", json!(true), ""),
             ],
         );

@@ -167,28 +167,19 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &attachment(),
             &[
                 ("/spec/attacher", json!(""), "spec.attacher: Required value"),
-                (
-                    "/spec/source",
-                    json!({}),
-                    "spec.source: Required value: must specify exactly one of inlineVolumeSpec and \
-                     persistentVolumeName",
-                ),
-                (
-                    "/spec/source/persistentVolumeName",
-                    json!(""),
-                    "spec.source.persistentVolumeName: Required value: must specify non empty persistentVolumeName",
-                ),
-                (
-                    "/spec/attacher",
-                    json!("x".repeat(64)),
-                    "spec.attacher: Too long: may not be more than 63 bytes",
-                ),
+                ("/spec/source", json!({}),
+                 "spec.source: Required value: must specify exactly one of inlineVolumeSpec and \
+                  persistentVolumeName"),
+                ("/spec/source/persistentVolumeName", json!(""),
+                 "spec.source.persistentVolumeName: Required value: must specify non empty persistentVolumeName"),
+                ("/spec/attacher", json!("x".repeat(64)), "spec.attacher: Too long: may not be more than 63 bytes"),
             ],
         );
         check_updates(

@@ -65,6 +65,7 @@ mod tests {
     use crate::testing::{check_creates, check_updates, created};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let class = json!({"driverName": "csi.example.com", "parameters": {"iops": "3000"}});
         check_creates(
@@ -72,27 +73,15 @@ mod tests {
             &class,
             &[
                 ("/driverName", json!(""), "driverName: Required value"),
-                (
-                    "/parameters",
-                    Value::Null,
-                    "parameters: Required value: must contain at least one key/value pair",
-                ),
+                ("/parameters", Value::Null, "parameters: Required value: must contain at least one key/value pair"),
             ],
         );
         check_updates(
             &KIND,
             &class,
             &[
-                (
-                    "/driverName",
-                    json!("other"),
-                    "driverName: Forbidden: updates to driverName are forbidden.",
-                ),
-                (
-                    "/parameters/iops",
-                    json!("1"),
-                    "parameters: Forbidden: updates to parameters are forbidden.",
-                ),
+                ("/driverName", json!("other"), "driverName: Forbidden: updates to driverName are forbidden."),
+                ("/parameters/iops", json!("1"), "parameters: Forbidden: updates to parameters are forbidden."),
             ],
         );
         assert_eq!(

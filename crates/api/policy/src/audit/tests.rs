@@ -145,38 +145,25 @@ fn first_matching_rule_applies_and_omitted_stages_combine() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn invalid_policies_are_rejected() {
     for (rule, expected) in [
         (json!({"level": "All"}), "unknown variant `All`"),
         (json!({"level": "None", "user": []}), "unknown field `user`"),
         (json!({"verbs": []}), "missing field `level`"),
-        (
-            json!({"level": "None", "omitStages": ["Later"]}),
-            "unknown variant `Later`",
-        ),
-        (
-            json!({"level": "None", "nonResourceURLs": ["metrics"]}),
-            "rules[0].nonResourceURLs[0]: Invalid value: \"metrics\": non-resource URL rules must begin with a '/' \
-             character",
-        ),
-        (
-            json!({"level": "None", "nonResourceURLs": ["/a*b"]}),
-            "rules[0].nonResourceURLs[0]: Invalid value: \"/a*b\": non-resource URL wildcards '*' must be the final \
-             character of the rule",
-        ),
-        (
-            json!({"level": "None", "nonResourceURLs": ["/a"], "namespaces": ["b"]}),
-            "rules cannot apply to both regular resources and non-resource URLs",
-        ),
-        (
-            json!({"level": "None", "resources": [{"resourceNames": ["a"]}]}),
-            "rules[0].resources[0].resourceNames: Invalid value: [\"a\"]: using resourceNames requires at least one \
-             resource",
-        ),
-        (
-            json!({"level": "None", "resources": [{"group": "Apps"}]}),
-            "rules[0].resources[0].group: Invalid value: \"Apps\"",
-        ),
+        (json!({"level": "None", "omitStages": ["Later"]}), "unknown variant `Later`"),
+        (json!({"level": "None", "nonResourceURLs": ["metrics"]}),
+         "rules[0].nonResourceURLs[0]: Invalid value: \"metrics\": non-resource URL rules must begin with a '/' \
+          character"),
+        (json!({"level": "None", "nonResourceURLs": ["/a*b"]}),
+         "rules[0].nonResourceURLs[0]: Invalid value: \"/a*b\": non-resource URL wildcards '*' must be the final \
+          character of the rule"),
+        (json!({"level": "None", "nonResourceURLs": ["/a"], "namespaces": ["b"]}),
+         "rules cannot apply to both regular resources and non-resource URLs"),
+        (json!({"level": "None", "resources": [{"resourceNames": ["a"]}]}),
+         "rules[0].resources[0].resourceNames: Invalid value: [\"a\"]: using resourceNames requires at least one \
+          resource"),
+        (json!({"level": "None", "resources": [{"group": "Apps"}]}), "rules[0].resources[0].group: Invalid value: \"Apps\""),
     ] {
         let tree = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]});
         let error = Policy::read(tree).unwrap_err();

@@ -27,69 +27,46 @@ fn pod_with(container: Value) -> Value {
 }
 
 #[test]
+#[rustfmt::skip]
 fn baseline_messages_match_upstream() {
     for (spec, expected) in [
         (pod_with(json!({})), ""),
-        (
-            pod_with(json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}})),
-            "forbidden AppArmor profile (container \"a\" must not set AppArmor profile type to \"Unconfined\")",
-        ),
-        (
-            pod_with(
-                json!({"securityContext": {"capabilities": {"add": ["SYS_ADMIN", "NET_RAW", "CHOWN"]}}}),
-            ),
-            "non-default capabilities (container \"a\" must not include \"NET_RAW\", \"SYS_ADMIN\" in \
-             securityContext.capabilities.add)",
-        ),
-        (
-            json!({"hostNetwork": true, "hostPID": true, "hostIPC": true, "containers": []}),
-            "host namespaces (hostNetwork=true, hostPID=true, hostIPC=true)",
-        ),
-        (
-            json!({"containers": [], "volumes": [
-                {"name": "root", "hostPath": {"path": "/"}},
-                {"name": "docker", "hostPath": {"path": "/var/run/docker.sock"}}]}),
-            "hostPath volumes (volumes \"root\", \"docker\")",
-        ),
-        (
-            pod_with(
-                json!({"ports": [{"containerPort": 1, "hostPort": 90}, {"containerPort": 2, "hostPort": 8}]}),
-            ),
-            "hostPort (container \"a\" uses hostPorts 8, 90)",
-        ),
-        (
-            pod_with(
-                json!({"livenessProbe": {"httpGet": {"port": 1, "host": "evil"}},
-                "lifecycle": {"preStop": {"tcpSocket": {"port": 1, "host": "127.0.0.1"}}}}),
-            ),
-            "probe or lifecycle host (container \"a\" uses probe or lifecycle hosts \"127.0.0.1\", \"evil\")",
-        ),
-        (
-            pod_with(json!({"securityContext": {"privileged": true}})),
-            "privileged (container \"a\" must not set securityContext.privileged=true)",
-        ),
-        (
-            pod_with(json!({"securityContext": {"procMount": "Unmasked"}})),
-            "procMount (container \"a\" must not set securityContext.procMount to \"Unmasked\")",
-        ),
-        (
-            json!({"securityContext": {"seLinuxOptions": {"type": "x", "user": "u", "role": "r"}}, "containers": []}),
-            "seLinuxOptions (pod set forbidden securityContext.seLinuxOptions: type \"x\"; user may not be set; role \
-             may not be set)",
-        ),
-        (
-            pod_with(json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}})),
-            "seccompProfile (container \"a\" must not set securityContext.seccompProfile.type to \"Unconfined\")",
-        ),
-        (
-            json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax", "value": "1"},
-                {"name": "net.ipv4.tcp_rmem", "value": "1"}]}, "containers": []}),
-            "forbidden sysctls (kernel.msgmax)",
-        ),
-        (
-            json!({"securityContext": {"windowsOptions": {"hostProcess": true}}, "containers": []}),
-            "hostProcess (pod must not set securityContext.windowsOptions.hostProcess=true)",
-        ),
+        (pod_with(json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}})),
+         "forbidden AppArmor profile (container \"a\" must not set AppArmor profile type to \"Unconfined\")"),
+        (pod_with(
+             json!({"securityContext": {"capabilities": {"add": ["SYS_ADMIN", "NET_RAW", "CHOWN"]}}}),
+         ),
+         "non-default capabilities (container \"a\" must not include \"NET_RAW\", \"SYS_ADMIN\" in \
+          securityContext.capabilities.add)"),
+        (json!({"hostNetwork": true, "hostPID": true, "hostIPC": true, "containers": []}),
+         "host namespaces (hostNetwork=true, hostPID=true, hostIPC=true)"),
+        (json!({"containers": [], "volumes": [
+             {"name": "root", "hostPath": {"path": "/"}},
+             {"name": "docker", "hostPath": {"path": "/var/run/docker.sock"}}]}),
+         "hostPath volumes (volumes \"root\", \"docker\")"),
+        (pod_with(
+             json!({"ports": [{"containerPort": 1, "hostPort": 90}, {"containerPort": 2, "hostPort": 8}]}),
+         ),
+         "hostPort (container \"a\" uses hostPorts 8, 90)"),
+        (pod_with(
+             json!({"livenessProbe": {"httpGet": {"port": 1, "host": "evil"}},
+             "lifecycle": {"preStop": {"tcpSocket": {"port": 1, "host": "127.0.0.1"}}}}),
+         ),
+         "probe or lifecycle host (container \"a\" uses probe or lifecycle hosts \"127.0.0.1\", \"evil\")"),
+        (pod_with(json!({"securityContext": {"privileged": true}})),
+         "privileged (container \"a\" must not set securityContext.privileged=true)"),
+        (pod_with(json!({"securityContext": {"procMount": "Unmasked"}})),
+         "procMount (container \"a\" must not set securityContext.procMount to \"Unmasked\")"),
+        (json!({"securityContext": {"seLinuxOptions": {"type": "x", "user": "u", "role": "r"}}, "containers": []}),
+         "seLinuxOptions (pod set forbidden securityContext.seLinuxOptions: type \"x\"; user may not be set; role \
+          may not be set)"),
+        (pod_with(json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}})),
+         "seccompProfile (container \"a\" must not set securityContext.seccompProfile.type to \"Unconfined\")"),
+        (json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax", "value": "1"},
+             {"name": "net.ipv4.tcp_rmem", "value": "1"}]}, "containers": []}),
+         "forbidden sysctls (kernel.msgmax)"),
+        (json!({"securityContext": {"windowsOptions": {"hostProcess": true}}, "containers": []}),
+         "hostProcess (pod must not set securityContext.windowsOptions.hostProcess=true)"),
     ] {
         assert_eq!(
             violations_of("baseline:latest", json!({}), spec.clone()),

@@ -44,50 +44,32 @@ fn pod(requests: Value, limits: Value) -> Value {
 }
 
 #[test]
+#[rustfmt::skip]
 fn usage_matches_upstream() {
     for (resource, object, expected) in [
-        (
-            "pods",
-            pod(
-                json!({"cpu": "1", "example.com/gpu": "2", "hugepages-2Mi": "4Mi"}),
-                json!({"cpu": "2", "memory": "1Gi"}),
-            ),
-            "count/pods=1 cpu=1 hugepages-2Mi=4Mi limits.cpu=2 limits.memory=1Gi pods=1 requests.cpu=1 \
-             requests.example.com/gpu=2 requests.hugepages-2Mi=4Mi",
-        ),
-        (
-            "pods",
-            json!({"spec": {"containers": []}, "status": {"phase": "Succeeded"}}),
-            "count/pods=1",
-        ),
-        (
-            "pods",
-            json!({"metadata": {"deletionTimestamp": "2025-12-31T23:59:00Z", "deletionGracePeriodSeconds": 30},
-                "spec": {"containers": []}}),
-            "count/pods=1",
-        ),
-        (
-            "services",
-            json!({"spec": {"type": "ClusterIP", "ports": [{"port": 1}]}}),
-            "count/services=1 services=1 services.loadbalancers=0 services.nodeports=0",
-        ),
-        (
-            "services",
-            json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 1}, {"port": 2}]}}),
-            "count/services=1 services=1 services.loadbalancers=1 services.nodeports=2",
-        ),
-        (
-            "services",
-            json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false,
-                "ports": [{"port": 1, "nodePort": 30000}, {"port": 2}]}}),
-            "count/services=1 services=1 services.loadbalancers=1 services.nodeports=1",
-        ),
-        (
-            "persistentvolumeclaims",
-            json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1500m"}}}}),
-            "count/persistentvolumeclaims=1 gold.storageclass.storage.k8s.io/persistentvolumeclaims=1 \
-             gold.storageclass.storage.k8s.io/requests.storage=2 persistentvolumeclaims=1 requests.storage=2",
-        ),
+        ("pods",
+         pod(
+             json!({"cpu": "1", "example.com/gpu": "2", "hugepages-2Mi": "4Mi"}),
+             json!({"cpu": "2", "memory": "1Gi"}),
+         ),
+         "count/pods=1 cpu=1 hugepages-2Mi=4Mi limits.cpu=2 limits.memory=1Gi pods=1 requests.cpu=1 \
+          requests.example.com/gpu=2 requests.hugepages-2Mi=4Mi"),
+        ("pods", json!({"spec": {"containers": []}, "status": {"phase": "Succeeded"}}), "count/pods=1"),
+        ("pods",
+         json!({"metadata": {"deletionTimestamp": "2025-12-31T23:59:00Z", "deletionGracePeriodSeconds": 30},
+             "spec": {"containers": []}}),
+         "count/pods=1"),
+        ("services", json!({"spec": {"type": "ClusterIP", "ports": [{"port": 1}]}}),
+         "count/services=1 services=1 services.loadbalancers=0 services.nodeports=0"),
+        ("services", json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 1}, {"port": 2}]}}),
+         "count/services=1 services=1 services.loadbalancers=1 services.nodeports=2"),
+        ("services",
+         json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false,
+             "ports": [{"port": 1, "nodePort": 30000}, {"port": 2}]}}),
+         "count/services=1 services=1 services.loadbalancers=1 services.nodeports=1"),
+        ("persistentvolumeclaims", json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1500m"}}}}),
+         "count/persistentvolumeclaims=1 gold.storageclass.storage.k8s.io/persistentvolumeclaims=1 \
+          gold.storageclass.storage.k8s.io/requests.storage=2 persistentvolumeclaims=1 requests.storage=2"),
         ("secrets", json!({}), "count/secrets=1 secrets=1"),
         ("jobs.batch", json!({}), "count/jobs.batch=1"),
     ] {

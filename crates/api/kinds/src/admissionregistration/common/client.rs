@@ -157,56 +157,33 @@ mod tests {
     use crate::testing::first_error;
 
     #[test]
+    #[rustfmt::skip]
     fn client_config_errors_match_upstream() {
         for (config, expected) in [
-            (
-                json!({}),
-                "c: Required value: exactly one of url or service is required",
-            ),
+            (json!({}), "c: Required value: exactly one of url or service is required"),
             (json!({"url": "https://a.example/x"}), ""),
             (json!({"url": "https://[::1]:8443"}), ""),
-            (
-                json!({"url": "http://a.example"}),
-                "c.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; desired format: \
-                 https://host[/path]",
-            ),
-            (
-                json!({"url": "https:///x"}),
-                "c.url: Invalid value: \"\": host must be specified; desired format: https://host[/path]",
-            ),
-            (
-                json!({"url": "https://u:p@a.example"}),
-                "c.url: Invalid value: \"u:p\": user information is not permitted in the URL",
-            ),
-            (
-                json!({"url": "https://a.example/#x"}),
-                "c.url: Invalid value: \"x\": fragments are not permitted in the URL",
-            ),
-            (
-                json!({"url": "https://a.example?x=y"}),
-                "c.url: Invalid value: \"x=y\": query parameters are not permitted in the URL",
-            ),
-            (
-                json!({"url": ":x"}),
-                "c.url: Required value: url must be a valid URL: parse \":x\": missing protocol scheme; desired \
-                 format: https://host[/path]",
-            ),
-            (
-                json!({"service": {"name": "", "namespace": "n", "port": 443}}),
-                "c.service.name: Required value: service name is required",
-            ),
-            (
-                json!({"service": {"name": "s", "namespace": "n", "port": 0}}),
-                "c.service.port: Invalid value: 0: port is not valid: must be between 1 and 65535, inclusive",
-            ),
-            (
-                json!({"service": {"name": "s", "namespace": "n", "port": 443, "path": "x"}}),
-                "c.service.path: Invalid value: \"x\": must start with a '/'",
-            ),
-            (
-                json!({"service": {"name": "s", "namespace": "n", "port": 443, "path": "/a//b"}}),
-                "c.service.path: Invalid value: \"/a//b\": segment[1] may not be empty",
-            ),
+            (json!({"url": "http://a.example"}),
+             "c.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; desired format: \
+              https://host[/path]"),
+            (json!({"url": "https:///x"}),
+             "c.url: Invalid value: \"\": host must be specified; desired format: https://host[/path]"),
+            (json!({"url": "https://u:p@a.example"}),
+             "c.url: Invalid value: \"u:p\": user information is not permitted in the URL"),
+            (json!({"url": "https://a.example/#x"}), "c.url: Invalid value: \"x\": fragments are not permitted in the URL"),
+            (json!({"url": "https://a.example?x=y"}),
+             "c.url: Invalid value: \"x=y\": query parameters are not permitted in the URL"),
+            (json!({"url": ":x"}),
+             "c.url: Required value: url must be a valid URL: parse \":x\": missing protocol scheme; desired \
+              format: https://host[/path]"),
+            (json!({"service": {"name": "", "namespace": "n", "port": 443}}),
+             "c.service.name: Required value: service name is required"),
+            (json!({"service": {"name": "s", "namespace": "n", "port": 0}}),
+             "c.service.port: Invalid value: 0: port is not valid: must be between 1 and 65535, inclusive"),
+            (json!({"service": {"name": "s", "namespace": "n", "port": 443, "path": "x"}}),
+             "c.service.path: Invalid value: \"x\": must start with a '/'"),
+            (json!({"service": {"name": "s", "namespace": "n", "port": 443, "path": "/a//b"}}),
+             "c.service.path: Invalid value: \"/a//b\": segment[1] may not be empty"),
         ] {
             let mut errors = Errors::default();
             let decoded = serde_json::from_value(config.clone()).unwrap();

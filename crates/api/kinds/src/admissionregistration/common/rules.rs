@@ -119,72 +119,37 @@ mod tests {
     use crate::testing::first_error;
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let good = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"],
             "resources": ["pods"], "scope": "*"});
         for (field, value, expected) in [
             ("scope", json!("*"), ""),
             ("operations", json!([]), "r[0].operations: Required value"),
-            (
-                "operations",
-                json!(["CREATE", "*"]),
-                "r[0].operations: Invalid value: [\"CREATE\",\"*\"]: if '*' is present, must not specify other \
-                 operations",
-            ),
-            (
-                "operations",
-                json!(["READ"]),
-                "r[0].operations[0]: Unsupported value: \"READ\": supported values: \"*\", \"CONNECT\", \"CREATE\", \
-                 \"DELETE\", \"UPDATE\"",
-            ),
-            (
-                "apiGroups",
-                json!(["a", "*"]),
-                "r[0].apiGroups: Invalid value: [\"a\",\"*\"]: if '*' is present, must not specify other API groups",
-            ),
-            (
-                "apiVersions",
-                json!([""]),
-                "r[0].apiVersions[0]: Required value",
-            ),
-            (
-                "resources",
-                json!([""]),
-                "r[0].resources[0]: Required value",
-            ),
-            (
-                "resources",
-                json!(["pods/*", "pods/log"]),
-                "r[0].resources[1]: Invalid value: \"pods/log\": if 'pods/*' is present, must not specify pods/log",
-            ),
-            (
-                "resources",
-                json!(["*/scale", "pods/scale"]),
-                "r[0].resources[1]: Invalid value: \"pods/scale\": if '*/scale' is present, must not specify \
-                 pods/scale",
-            ),
-            (
-                "resources",
-                json!(["*/*", "pods"]),
-                "r[0].resources: Invalid value: [\"*/*\",\"pods\"]: if '*/*' is present, must not specify other \
-                 resources",
-            ),
-            (
-                "resources",
-                json!(["*", "pods"]),
-                "r[0].resources: Invalid value: [\"*\",\"pods\"]: if '*' is present, must not specify other resources \
-                 without subresources",
-            ),
-            (
-                "scope",
-                json!("Galaxy"),
-                "r[0].scope: Unsupported value: \"Galaxy\": supported values: \"*\", \"Cluster\", \"Namespaced\"",
-            ),
-            (
-                "resourceNames",
-                json!(["a", "a"]),
-                "r[0].resourceNames[1]: Duplicate value: \"a\"",
-            ),
+            ("operations", json!(["CREATE", "*"]),
+             "r[0].operations: Invalid value: [\"CREATE\",\"*\"]: if '*' is present, must not specify other \
+              operations"),
+            ("operations", json!(["READ"]),
+             "r[0].operations[0]: Unsupported value: \"READ\": supported values: \"*\", \"CONNECT\", \"CREATE\", \
+              \"DELETE\", \"UPDATE\""),
+            ("apiGroups", json!(["a", "*"]),
+             "r[0].apiGroups: Invalid value: [\"a\",\"*\"]: if '*' is present, must not specify other API groups"),
+            ("apiVersions", json!([""]), "r[0].apiVersions[0]: Required value"),
+            ("resources", json!([""]), "r[0].resources[0]: Required value"),
+            ("resources", json!(["pods/*", "pods/log"]),
+             "r[0].resources[1]: Invalid value: \"pods/log\": if 'pods/*' is present, must not specify pods/log"),
+            ("resources", json!(["*/scale", "pods/scale"]),
+             "r[0].resources[1]: Invalid value: \"pods/scale\": if '*/scale' is present, must not specify \
+              pods/scale"),
+            ("resources", json!(["*/*", "pods"]),
+             "r[0].resources: Invalid value: [\"*/*\",\"pods\"]: if '*/*' is present, must not specify other \
+              resources"),
+            ("resources", json!(["*", "pods"]),
+             "r[0].resources: Invalid value: [\"*\",\"pods\"]: if '*' is present, must not specify other resources \
+              without subresources"),
+            ("scope", json!("Galaxy"),
+             "r[0].scope: Unsupported value: \"Galaxy\": supported values: \"*\", \"Cluster\", \"Namespaced\""),
+            ("resourceNames", json!(["a", "a"]), "r[0].resourceNames[1]: Duplicate value: \"a\""),
         ] {
             let mut rule = good.clone();
             rule[field] = value;

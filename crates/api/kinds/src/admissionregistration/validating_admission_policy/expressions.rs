@@ -76,6 +76,7 @@ mod tests {
     use crate::testing::check_creates;
 
     #[test]
+    #[rustfmt::skip]
     fn every_expression_has_to_compile() {
         let policy = json!({"spec": {
             "matchConstraints": {"resourceRules": [
@@ -87,42 +88,24 @@ mod tests {
             &KIND,
             &policy,
             &[
-                (
-                    "/spec/validations/0/expression",
-                    json!("1 + 1"),
-                    "spec.validations[0].expression: Invalid value: \"1 + 1\": must evaluate to bool",
-                ),
-                (
-                    "/spec/validations/0/expression",
-                    json!("objct.x == 1"),
-                    "spec.validations[0].expression: Invalid value: \"objct.x == 1\": compilation failed: ERROR: \
-                     <input>:1:1: undeclared reference to 'objct' (in container '')\n | objct.x == 1\n | ^",
-                ),
-                (
-                    "/spec/validations/0/messageExpression",
-                    json!("authorizer.path('/x').check('get').reason()"),
-                    "spec.validations[0].messageExpression: Invalid value: \
-                     \"authorizer.path('/x').check('get').reason()\": compilation failed: ERROR: <input>:1:1: undeclared \
-                     reference to 'authorizer' (in container '')\n | authorizer.path('/x').check('get').reason()\n | ^",
-                ),
-                (
-                    "/spec/variables",
-                    json!([{"name": "a", "expression": "variables.b"}, {"name": "b", "expression": "1"}]),
-                    "spec.variables[0].expression: Invalid value: \"variables.b\": compilation failed: ERROR: \
-                     <input>:1:10: undefined field 'b'\n | variables.b\n | .........^",
-                ),
-                (
-                    "/spec/auditAnnotations",
-                    json!([{"key": "k", "valueExpression": "1"}]),
-                    "spec.auditAnnotations[0].valueExpression: Invalid value: \"1\": must evaluate to one of [string \
-                     null_type]",
-                ),
-                (
-                    "/spec/matchConditions",
-                    json!([{"name": "c", "expression": "variables.a == 1"}]),
-                    "spec.matchConditions[0].expression: Invalid value: \"variables.a == 1\": compilation failed: ERROR: \
-                     <input>:1:1: undeclared reference to 'variables' (in container '')\n | variables.a == 1\n | ^",
-                ),
+                ("/spec/validations/0/expression", json!("1 + 1"),
+                 "spec.validations[0].expression: Invalid value: \"1 + 1\": must evaluate to bool"),
+                ("/spec/validations/0/expression", json!("objct.x == 1"),
+                 "spec.validations[0].expression: Invalid value: \"objct.x == 1\": compilation failed: ERROR: \
+                  <input>:1:1: undeclared reference to 'objct' (in container '')\n | objct.x == 1\n | ^"),
+                ("/spec/validations/0/messageExpression", json!("authorizer.path('/x').check('get').reason()"),
+                 "spec.validations[0].messageExpression: Invalid value: \
+                  \"authorizer.path('/x').check('get').reason()\": compilation failed: ERROR: <input>:1:1: undeclared \
+                  reference to 'authorizer' (in container '')\n | authorizer.path('/x').check('get').reason()\n | ^"),
+                ("/spec/variables", json!([{"name": "a", "expression": "variables.b"}, {"name": "b", "expression": "1"}]),
+                 "spec.variables[0].expression: Invalid value: \"variables.b\": compilation failed: ERROR: \
+                  <input>:1:10: undefined field 'b'\n | variables.b\n | .........^"),
+                ("/spec/auditAnnotations", json!([{"key": "k", "valueExpression": "1"}]),
+                 "spec.auditAnnotations[0].valueExpression: Invalid value: \"1\": must evaluate to one of [string \
+                  null_type]"),
+                ("/spec/matchConditions", json!([{"name": "c", "expression": "variables.a == 1"}]),
+                 "spec.matchConditions[0].expression: Invalid value: \"variables.a == 1\": compilation failed: ERROR: \
+                  <input>:1:1: undeclared reference to 'variables' (in container '')\n | variables.a == 1\n | ^"),
             ],
         );
     }

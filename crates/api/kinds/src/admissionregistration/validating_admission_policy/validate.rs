@@ -288,77 +288,36 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &policy(),
             &[
-                (
-                    "/spec/failurePolicy",
-                    json!("Shrug"),
-                    "spec.failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\"",
-                ),
-                (
-                    "/spec/paramKind",
-                    json!({"kind": "Limit"}),
-                    "spec.paramKind.apiVersion: Required value",
-                ),
-                (
-                    "/spec/paramKind",
-                    json!({"apiVersion": "a/b/c", "kind": "Limit"}),
-                    "spec.paramKind.apiVersion: Invalid value: \"a/b/c\": unexpected GroupVersion string: a/b/c",
-                ),
-                (
-                    "/spec/paramKind",
-                    json!({"apiVersion": "example.com/", "kind": "Limit"}),
-                    "spec.paramKind.apiVersion: Invalid value: \"example.com/\": version must be specified",
-                ),
-                (
-                    "/spec/matchConstraints",
-                    Value::Null,
-                    "spec.matchConstraints: Required value",
-                ),
-                (
-                    "/spec/matchConstraints",
-                    json!({}),
-                    "spec.matchConstraints.resourceRules: Required value",
-                ),
-                (
-                    "/spec/matchConditions",
-                    json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]),
-                    "spec.matchConditions[1].name: Duplicate value: \"a\"",
-                ),
-                (
-                    "/spec/variables",
-                    json!([{"name": "for", "expression": "1"}]),
-                    "spec.variables[0].name: Invalid value: \"for\": name is not a valid CEL identifier",
-                ),
-                (
-                    "/spec/validations",
-                    json!([]),
-                    "spec.validations: Required value: validations or auditAnnotations must contain at least one item",
-                ),
-                (
-                    "/spec/validations/0/expression",
-                    json!(" "),
-                    "spec.validations[0].expression: Required value: expression is not specified",
-                ),
-                (
-                    "/spec/validations/0/message",
-                    json!("a\nb"),
-                    "spec.validations[0].message: Invalid value: \"a\\nb\": message must not contain line breaks",
-                ),
-                (
-                    "/spec/validations/0/reason",
-                    json!("Because"),
-                    "spec.validations[0].reason: Unsupported value: \"Because\": supported values: \"Forbidden\", \
-                     \"Invalid\", \"RequestEntityTooLarge\"",
-                ),
-                (
-                    "/spec/auditAnnotations",
-                    json!([{"key": "k", "valueExpression": ""}]),
-                    "spec.auditAnnotations[0].valueExpression: Required value: valueExpression is not specified",
-                ),
+                ("/spec/failurePolicy", json!("Shrug"),
+                 "spec.failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\""),
+                ("/spec/paramKind", json!({"kind": "Limit"}), "spec.paramKind.apiVersion: Required value"),
+                ("/spec/paramKind", json!({"apiVersion": "a/b/c", "kind": "Limit"}),
+                 "spec.paramKind.apiVersion: Invalid value: \"a/b/c\": unexpected GroupVersion string: a/b/c"),
+                ("/spec/paramKind", json!({"apiVersion": "example.com/", "kind": "Limit"}),
+                 "spec.paramKind.apiVersion: Invalid value: \"example.com/\": version must be specified"),
+                ("/spec/matchConstraints", Value::Null, "spec.matchConstraints: Required value"),
+                ("/spec/matchConstraints", json!({}), "spec.matchConstraints.resourceRules: Required value"),
+                ("/spec/matchConditions", json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]),
+                 "spec.matchConditions[1].name: Duplicate value: \"a\""),
+                ("/spec/variables", json!([{"name": "for", "expression": "1"}]),
+                 "spec.variables[0].name: Invalid value: \"for\": name is not a valid CEL identifier"),
+                ("/spec/validations", json!([]),
+                 "spec.validations: Required value: validations or auditAnnotations must contain at least one item"),
+                ("/spec/validations/0/expression", json!(" "),
+                 "spec.validations[0].expression: Required value: expression is not specified"),
+                ("/spec/validations/0/message", json!("a\nb"),
+                 "spec.validations[0].message: Invalid value: \"a\\nb\": message must not contain line breaks"),
+                ("/spec/validations/0/reason", json!("Because"),
+                 "spec.validations[0].reason: Unsupported value: \"Because\": supported values: \"Forbidden\", \
+                  \"Invalid\", \"RequestEntityTooLarge\""),
+                ("/spec/auditAnnotations", json!([{"key": "k", "valueExpression": ""}]),
+                 "spec.auditAnnotations[0].valueExpression: Required value: valueExpression is not specified"),
             ],
         );
         check_statuses(

@@ -283,59 +283,34 @@ mod tests {
     use crate::testing::{check_creates, check_statuses, created, texts, with};
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &request(),
             &[
-                (
-                    "/spec/request",
-                    json!("eA=="),
-                    "spec.request: Invalid value: \"eA==\": PEM block type must be CERTIFICATE REQUEST",
-                ),
+                ("/spec/request", json!("eA=="),
+                 "spec.request: Invalid value: \"eA==\": PEM block type must be CERTIFICATE REQUEST"),
                 ("/spec/usages", json!([]), "spec.usages: Required value"),
-                (
-                    "/spec/usages/1",
-                    json!("digital signature"),
-                    "spec.usages[1]: Duplicate value: \"digital signature\"",
-                ),
-                (
-                    "/spec/signerName",
-                    json!(""),
-                    "spec.signerName: Required value",
-                ),
-                (
-                    "/spec/signerName",
-                    json!("example.com"),
-                    "spec.signerName: Invalid value: \"example.com\": must be a fully qualified domain and path of \
-                     the form 'example.com/signer-name'",
-                ),
-                (
-                    "/spec/signerName",
-                    json!("example/x"),
-                    "spec.signerName: Invalid value: \"example\": should be a domain with at least two segments \
-                     separated by dots",
-                ),
-                (
-                    "/spec/signerName",
-                    json!("example.com/"),
-                    "spec.signerName: Invalid value: \"\": validating label \"\": a lowercase RFC 1123 subdomain must \
-                     consist of lower case alphanumeric characters, '-' or '.', and must start and end with an \
-                     alphanumeric character (e.g. 'example.com', regex used for validation is \
-                     '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
-                ),
-                (
-                    "/spec/signerName",
-                    json!(LEGACY_SIGNER),
-                    "spec.signerName: Invalid value: \"kubernetes.io/legacy-unknown\": the legacy signerName is not \
-                     allowed via this API version",
-                ),
-                (
-                    "/spec/expirationSeconds",
-                    json!(599),
-                    "spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 600 seconds (10 \
-                     minutes)",
-                ),
+                ("/spec/usages/1", json!("digital signature"), "spec.usages[1]: Duplicate value: \"digital signature\""),
+                ("/spec/signerName", json!(""), "spec.signerName: Required value"),
+                ("/spec/signerName", json!("example.com"),
+                 "spec.signerName: Invalid value: \"example.com\": must be a fully qualified domain and path of \
+                  the form 'example.com/signer-name'"),
+                ("/spec/signerName", json!("example/x"),
+                 "spec.signerName: Invalid value: \"example\": should be a domain with at least two segments \
+                  separated by dots"),
+                ("/spec/signerName", json!("example.com/"),
+                 "spec.signerName: Invalid value: \"\": validating label \"\": a lowercase RFC 1123 subdomain must \
+                  consist of lower case alphanumeric characters, '-' or '.', and must start and end with an \
+                  alphanumeric character (e.g. 'example.com', regex used for validation is \
+                  '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
+                ("/spec/signerName", json!(LEGACY_SIGNER),
+                 "spec.signerName: Invalid value: \"kubernetes.io/legacy-unknown\": the legacy signerName is not \
+                  allowed via this API version"),
+                ("/spec/expirationSeconds", json!(599),
+                 "spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 600 seconds (10 \
+                  minutes)"),
             ],
         );
         let unknown = created(&KIND, &with(&request(), "/spec/usages/0", &json!("magic")));
@@ -346,33 +321,22 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn signers_do_not_approve_and_set_certificates_once() {
         let certificate = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K";
         check_statuses(
             &KIND,
             &request(),
             &[
-                (
-                    "/status/conditions",
-                    json!([{"type": "Approved", "status": "True"}]),
-                    "status.conditions: Forbidden: updates may not add a condition of type \"Approved\"",
-                ),
-                (
-                    "/status/conditions",
-                    json!([{"type": "Failed", "status": "False"}]),
-                    "status.conditions[0].status: Unsupported value: \"False\": supported values: \"True\"",
-                ),
-                (
-                    "/status/conditions",
-                    json!([{"type": "X", "status": "True"}, {"type": "X", "status": "True"}]),
-                    "status.conditions[1].type: Duplicate value: \"X\"",
-                ),
-                (
-                    "/status/certificate",
-                    json!(certificate),
-                    "status.certificate: Invalid value: \"<certificate data>\": must contain at least one CERTIFICATE \
-                     PEM block",
-                ),
+                ("/status/conditions", json!([{"type": "Approved", "status": "True"}]),
+                 "status.conditions: Forbidden: updates may not add a condition of type \"Approved\""),
+                ("/status/conditions", json!([{"type": "Failed", "status": "False"}]),
+                 "status.conditions[0].status: Unsupported value: \"False\": supported values: \"True\""),
+                ("/status/conditions", json!([{"type": "X", "status": "True"}, {"type": "X", "status": "True"}]),
+                 "status.conditions[1].type: Duplicate value: \"X\""),
+                ("/status/certificate", json!(certificate),
+                 "status.certificate: Invalid value: \"<certificate data>\": must contain at least one CERTIFICATE \
+                  PEM block"),
             ],
         );
         let mut old = created(&KIND, &request());

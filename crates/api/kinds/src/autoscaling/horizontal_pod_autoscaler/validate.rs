@@ -348,81 +348,38 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         assert_eq!(validate(&autoscaler(), None), []);
         for (pointer, value, expected) in [
-            (
-                "/minReplicas",
-                json!(0),
-                "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1",
-            ),
-            (
-                "/minReplicas",
-                json!(6),
-                "spec.maxReplicas: Invalid value: 5: must be greater than or equal to `minReplicas`",
-            ),
-            (
-                "/maxReplicas",
-                json!(0),
-                "spec.maxReplicas: Invalid value: 0: must be greater than 0",
-            ),
-            (
-                "/scaleTargetRef/name",
-                json!("a/b"),
-                "spec.scaleTargetRef.name: Invalid value: \"a/b\": may not contain '/'",
-            ),
-            (
-                "/scaleTargetRef/apiVersion",
-                json!("v1"),
-                "spec.scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify API \
-                 group",
-            ),
-            (
-                "/scaleTargetRef/kind",
-                json!(""),
-                "spec.scaleTargetRef.kind: Required value",
-            ),
-            (
-                "/metrics/0/type",
-                json!("Pods"),
-                "spec.metrics[0].pods: Required value: must populate information for the given \
-                 metric source",
-            ),
-            (
-                "/metrics/0/type",
-                json!("Other"),
-                "spec.metrics[0].type: Unsupported value: \"Other\": supported values: \
-                 \"ContainerResource\", \"External\", \"Object\", \"Pods\", \"Resource\"",
-            ),
-            (
-                "/metrics/0/resource/target",
-                json!({"type": "Utilization"}),
-                "spec.metrics[0].resource.target.averageUtilization: Required value: must set \
-                 either a target raw value or a target utilization",
-            ),
-            (
-                "/metrics/0/resource/target",
-                json!({"type": "AverageValue", "averageValue": "-1"}),
-                "spec.metrics[0].resource.target.averageValue: Invalid value: \"-1\": must be \
-                 positive",
-            ),
-            (
-                "/behavior/scaleUp/stabilizationWindowSeconds",
-                json!(3601),
-                "spec.behavior.scaleUp.stabilizationWindowSeconds: Invalid value: 3601: must be \
-                 less than or equal to 3600",
-            ),
-            (
-                "/behavior/scaleUp/policies",
-                json!([]),
-                "spec.behavior.scaleUp.policies: Required value: must specify at least one Policy",
-            ),
-            (
-                "/behavior/scaleUp/policies/0/value",
-                json!(0),
-                "spec.behavior.scaleUp.policies[0].value: Invalid value: 0: must be greater than \
-                 zero",
-            ),
+            ("/minReplicas", json!(0), "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1"),
+            ("/minReplicas", json!(6), "spec.maxReplicas: Invalid value: 5: must be greater than or equal to `minReplicas`"),
+            ("/maxReplicas", json!(0), "spec.maxReplicas: Invalid value: 0: must be greater than 0"),
+            ("/scaleTargetRef/name", json!("a/b"), "spec.scaleTargetRef.name: Invalid value: \"a/b\": may not contain '/'"),
+            ("/scaleTargetRef/apiVersion", json!("v1"),
+             "spec.scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify API \
+              group"),
+            ("/scaleTargetRef/kind", json!(""), "spec.scaleTargetRef.kind: Required value"),
+            ("/metrics/0/type", json!("Pods"),
+             "spec.metrics[0].pods: Required value: must populate information for the given \
+              metric source"),
+            ("/metrics/0/type", json!("Other"),
+             "spec.metrics[0].type: Unsupported value: \"Other\": supported values: \
+              \"ContainerResource\", \"External\", \"Object\", \"Pods\", \"Resource\""),
+            ("/metrics/0/resource/target", json!({"type": "Utilization"}),
+             "spec.metrics[0].resource.target.averageUtilization: Required value: must set \
+              either a target raw value or a target utilization"),
+            ("/metrics/0/resource/target", json!({"type": "AverageValue", "averageValue": "-1"}),
+             "spec.metrics[0].resource.target.averageValue: Invalid value: \"-1\": must be \
+              positive"),
+            ("/behavior/scaleUp/stabilizationWindowSeconds", json!(3601),
+             "spec.behavior.scaleUp.stabilizationWindowSeconds: Invalid value: 3601: must be \
+              less than or equal to 3600"),
+            ("/behavior/scaleUp/policies", json!([]),
+             "spec.behavior.scaleUp.policies: Required value: must specify at least one Policy"),
+            ("/behavior/scaleUp/policies/0/value", json!(0),
+             "spec.behavior.scaleUp.policies[0].value: Invalid value: 0: must be greater than \
+              zero"),
         ] {
             let mut object = autoscaler();
             *object.pointer_mut(&format!("/spec{pointer}")).unwrap() = value;

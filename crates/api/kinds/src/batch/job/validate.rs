@@ -324,27 +324,19 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         for (field, value, expected) in [
-            (
-                "/template/spec/restartPolicy",
-                json!("Always"),
-                "spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \
-                 \"Never\"",
-            ),
-            (
-                "/completionMode",
-                json!("Both"),
-                "spec.completionMode: Unsupported value: \"Both\": \
-                 supported values: \"NonIndexed\", \"Indexed\"",
-            ),
-            (
-                "/template/metadata/labels/job-name",
-                json!("other"),
-                "spec.template.metadata.labels[job-name]: Invalid value: {\"batch.kubernetes.io/\
-                 controller-uid\":\"u1\",\"batch.kubernetes.io/job-name\":\"once\",\
-                 \"controller-uid\":\"u1\",\"job-name\":\"other\"}: must be 'once'",
-            ),
+            ("/template/spec/restartPolicy", json!("Always"),
+             "spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \
+              \"Never\""),
+            ("/completionMode", json!("Both"),
+             "spec.completionMode: Unsupported value: \"Both\": \
+              supported values: \"NonIndexed\", \"Indexed\""),
+            ("/template/metadata/labels/job-name", json!("other"),
+             "spec.template.metadata.labels[job-name]: Invalid value: {\"batch.kubernetes.io/\
+              controller-uid\":\"u1\",\"batch.kubernetes.io/job-name\":\"once\",\
+              \"controller-uid\":\"u1\",\"job-name\":\"other\"}: must be 'once'"),
         ] {
             let mut job = job();
             *job.pointer_mut(&format!("/spec{field}")).unwrap() = value;

@@ -213,39 +213,16 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn create_validation_is_strict() {
         assert_eq!(errors_for(&event(), None), [""; 0]);
         for (pointer, value, expected) in [
-            (
-                "/type",
-                json!("Odd"),
-                "type: Invalid value: \"\": has invalid value: Odd",
-            ),
-            (
-                "/reportingInstance",
-                json!(""),
-                "reportingInstance: Required value",
-            ),
-            (
-                "/action",
-                json!("x".repeat(129)),
-                "action: Invalid value: \"\": can have at most 128 characters",
-            ),
-            (
-                "/note",
-                json!("x".repeat(1025)),
-                "message: Invalid value: \"\": can have at most 1024 characters",
-            ),
-            (
-                "/series",
-                json!({"count": 1}),
-                "series.count: Invalid value: \"\": should be at least 2",
-            ),
-            (
-                "/deprecatedCount",
-                json!(3),
-                "count: Invalid value: \"\": needs to be unset",
-            ),
+            ("/type", json!("Odd"), "type: Invalid value: \"\": has invalid value: Odd"),
+            ("/reportingInstance", json!(""), "reportingInstance: Required value"),
+            ("/action", json!("x".repeat(129)), "action: Invalid value: \"\": can have at most 128 characters"),
+            ("/note", json!("x".repeat(1025)), "message: Invalid value: \"\": can have at most 1024 characters"),
+            ("/series", json!({"count": 1}), "series.count: Invalid value: \"\": should be at least 2"),
+            ("/deprecatedCount", json!(3), "count: Invalid value: \"\": needs to be unset"),
             ("/eventTime", json!(null), "eventTime: Required value"),
         ] {
             let mut object = event();

@@ -183,53 +183,25 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         assert_eq!(errors_for(&volume(), None), [""; 0]);
         for (field, value, expected) in [
             ("accessModes", json!([]), "spec.accessModes: Required value"),
             ("capacity", json!({}), "spec.capacity: Required value"),
-            (
-                "capacity",
-                json!({"storage": "1", "cpu": "1"}),
-                "spec.capacity: Unsupported value: {\"cpu\":\"1\",\"storage\":\"1\"}: supported \
-                 values: \"storage\"",
-            ),
-            (
-                "capacity",
-                json!({"storage": "0"}),
-                "spec.capacity[storage]: Invalid value: \"0\": must be greater than zero",
-            ),
-            (
-                "persistentVolumeReclaimPolicy",
-                json!("Burn"),
-                "spec.persistentVolumeReclaimPolicy: Unsupported value: \"Burn\": supported values: \
-                 \"Delete\", \"Recycle\", \"Retain\"",
-            ),
-            (
-                "hostPath",
-                json!(null),
-                "spec: Required value: must specify a volume type",
-            ),
-            (
-                "hostPath",
-                json!({"path": "/a/../b"}),
-                "spec.hostPath.path: Invalid value: \"/a/../b\": must not contain '..'",
-            ),
-            (
-                "nfs",
-                json!({"server": "s", "path": "/x"}),
-                "spec.nfs: Forbidden: may not specify more than 1 volume type",
-            ),
-            (
-                "nodeAffinity",
-                json!({}),
-                "spec.nodeAffinity.required: Required value: must specify required node constraints",
-            ),
-            (
-                "volumeAttributesClassName",
-                json!("gold"),
-                "spec.csi: Required value: has to be specified when using volumeAttributesClassName",
-            ),
+            ("capacity", json!({"storage": "1", "cpu": "1"}),
+             "spec.capacity: Unsupported value: {\"cpu\":\"1\",\"storage\":\"1\"}: supported \
+              values: \"storage\""),
+            ("capacity", json!({"storage": "0"}), "spec.capacity[storage]: Invalid value: \"0\": must be greater than zero"),
+            ("persistentVolumeReclaimPolicy", json!("Burn"),
+             "spec.persistentVolumeReclaimPolicy: Unsupported value: \"Burn\": supported values: \
+              \"Delete\", \"Recycle\", \"Retain\""),
+            ("hostPath", json!(null), "spec: Required value: must specify a volume type"),
+            ("hostPath", json!({"path": "/a/../b"}), "spec.hostPath.path: Invalid value: \"/a/../b\": must not contain '..'"),
+            ("nfs", json!({"server": "s", "path": "/x"}), "spec.nfs: Forbidden: may not specify more than 1 volume type"),
+            ("nodeAffinity", json!({}), "spec.nodeAffinity.required: Required value: must specify required node constraints"),
+            ("volumeAttributesClassName", json!("gold"),
+             "spec.csi: Required value: has to be specified when using volumeAttributesClassName"),
         ] {
             let mut object = volume();
             object["spec"][field] = value;
@@ -238,38 +210,17 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn sources_need_their_fields() {
         for (source, input, expected) in [
-            (
-                "local",
-                json!({"path": "/mnt"}),
-                "spec.nodeAffinity: Required value: Local volume requires node affinity",
-            ),
-            (
-                "nfs",
-                json!({"server": "s"}),
-                "spec.nfs.path: Required value",
-            ),
-            (
-                "nfs",
-                json!({"server": "s", "path": "x"}),
-                "spec.nfs.path: Invalid value: \"x\": must be an absolute path",
-            ),
-            (
-                "csi",
-                json!({"volumeHandle": "h"}),
-                "spec.csi.driver: Required value",
-            ),
-            (
-                "csi",
-                json!({"driver": "d", "volumeHandle": "h", "nodePublishSecretRef": {"name": "s"}}),
-                "spec.csi.nodePublishSecretRef.namespace: Required value",
-            ),
-            (
-                "iscsi",
-                json!({"targetPortal": "p", "iqn": "iqn.x", "lun": 256}),
-                "spec.iscsi.lun: Invalid value: 256: must be between 0 and 255, inclusive",
-            ),
+            ("local", json!({"path": "/mnt"}), "spec.nodeAffinity: Required value: Local volume requires node affinity"),
+            ("nfs", json!({"server": "s"}), "spec.nfs.path: Required value"),
+            ("nfs", json!({"server": "s", "path": "x"}), "spec.nfs.path: Invalid value: \"x\": must be an absolute path"),
+            ("csi", json!({"volumeHandle": "h"}), "spec.csi.driver: Required value"),
+            ("csi", json!({"driver": "d", "volumeHandle": "h", "nodePublishSecretRef": {"name": "s"}}),
+             "spec.csi.nodePublishSecretRef.namespace: Required value"),
+            ("iscsi", json!({"targetPortal": "p", "iqn": "iqn.x", "lun": 256}),
+             "spec.iscsi.lun: Invalid value: 256: must be between 0 and 255, inclusive"),
         ] {
             let mut object = volume();
             object["spec"]["hostPath"] = json!(null);

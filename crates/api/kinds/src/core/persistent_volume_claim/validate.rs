@@ -291,47 +291,25 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         assert_eq!(errors_for(&claim(), None), [""; 0]);
         for (pointer, value, expected) in [
-            (
-                "/accessModes",
-                json!([]),
-                "spec.accessModes: Required value: at least 1 access mode is required",
-            ),
-            (
-                "/accessModes",
-                json!(["ReadWriteOncePod", "ReadWriteOnce"]),
-                "spec.accessModes: Forbidden: may not use ReadWriteOncePod with other access modes",
-            ),
-            (
-                "/accessModes",
-                json!(["Often"]),
-                "spec.accessModes: Unsupported value: \"Often\": supported values: \"ReadOnlyMany\", \
-                 \"ReadWriteMany\", \"ReadWriteOnce\", \"ReadWriteOncePod\"",
-            ),
-            (
-                "/resources",
-                json!({}),
-                "spec.resources[storage]: Required value",
-            ),
-            (
-                "/resources/requests/storage",
-                json!("0"),
-                "spec.resources[storage]: Invalid value: \"0\": must be greater than zero",
-            ),
-            (
-                "/volumeMode",
-                json!("Tape"),
-                "spec.volumeMode: Unsupported value: \"Tape\": supported values: \"Block\", \
-                 \"Filesystem\"",
-            ),
-            (
-                "/dataSource",
-                json!({"kind": "Pod", "name": "x"}),
-                "spec.dataSource: Invalid value: \"Pod\": must be 'PersistentVolumeClaim' when \
-                 referencing the default apiGroup",
-            ),
+            ("/accessModes", json!([]), "spec.accessModes: Required value: at least 1 access mode is required"),
+            ("/accessModes", json!(["ReadWriteOncePod", "ReadWriteOnce"]),
+             "spec.accessModes: Forbidden: may not use ReadWriteOncePod with other access modes"),
+            ("/accessModes", json!(["Often"]),
+             "spec.accessModes: Unsupported value: \"Often\": supported values: \"ReadOnlyMany\", \
+              \"ReadWriteMany\", \"ReadWriteOnce\", \"ReadWriteOncePod\""),
+            ("/resources", json!({}), "spec.resources[storage]: Required value"),
+            ("/resources/requests/storage", json!("0"),
+             "spec.resources[storage]: Invalid value: \"0\": must be greater than zero"),
+            ("/volumeMode", json!("Tape"),
+             "spec.volumeMode: Unsupported value: \"Tape\": supported values: \"Block\", \
+              \"Filesystem\""),
+            ("/dataSource", json!({"kind": "Pod", "name": "x"}),
+             "spec.dataSource: Invalid value: \"Pod\": must be 'PersistentVolumeClaim' when \
+              referencing the default apiGroup"),
         ] {
             let mut object = claim();
             let (parent, field) = pointer.rsplit_once('/').unwrap();

@@ -186,22 +186,16 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn unknown_class_and_conflicting_values_are_denied() {
         for (spec, message) in [
-            (
-                json!({"priorityClassName": "x"}),
-                "no PriorityClass with name x was found",
-            ),
-            (
-                json!({"priority": 3}),
-                "the integer value of priority (3) must not be provided in pod spec; priority admission controller \
-                 computed 5 from the given PriorityClass name",
-            ),
-            (
-                json!({"preemptionPolicy": "Never"}),
-                "the string value of PreemptionPolicy (Never) must not be provided in pod spec; priority admission \
-                 controller computed PreemptLowerPriority from the given PriorityClass name",
-            ),
+            (json!({"priorityClassName": "x"}), "no PriorityClass with name x was found"),
+            (json!({"priority": 3}),
+             "the integer value of priority (3) must not be provided in pod spec; priority admission controller \
+              computed 5 from the given PriorityClass name"),
+            (json!({"preemptionPolicy": "Never"}),
+             "the string value of PreemptionPolicy (Never) must not be provided in pod spec; priority admission \
+              controller computed PreemptLowerPriority from the given PriorityClass name"),
         ] {
             let mut pod = json!({"spec": spec});
             let denied = admit_priority(&mut pod, None, &classes().admission());

@@ -98,27 +98,17 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn existing_ephemeral_containers_are_immutable() {
         let one = json!({"name": "d", "image": "y"});
         let other = json!({"name": "d", "image": "other"});
         let old = pod(json!([one]));
         for (containers, expected) in [
-            (
-                json!([]),
-                "spec.ephemeralContainers: Forbidden: existing ephemeral containers \"d\" may not be removed",
-            ),
-            (
-                json!([other]),
-                "spec.ephemeralContainers: Forbidden: existing ephemeral containers \"d\" may not be changed",
-            ),
-            (
-                json!([one, {"name": "app", "image": "y"}]),
-                "spec.ephemeralContainers[1].name: Duplicate value: \"app\"",
-            ),
-            (
-                json!([one, {"name": "e", "image": "y", "targetContainerName": "nobody"}]),
-                "spec.ephemeralContainers[1].targetContainerName: Not found: \"nobody\"",
-            ),
+            (json!([]), "spec.ephemeralContainers: Forbidden: existing ephemeral containers \"d\" may not be removed"),
+            (json!([other]), "spec.ephemeralContainers: Forbidden: existing ephemeral containers \"d\" may not be changed"),
+            (json!([one, {"name": "app", "image": "y"}]), "spec.ephemeralContainers[1].name: Duplicate value: \"app\""),
+            (json!([one, {"name": "e", "image": "y", "targetContainerName": "nobody"}]),
+             "spec.ephemeralContainers[1].targetContainerName: Not found: \"nobody\""),
         ] {
             let errors = messages(&pod(containers.clone()), &old);
             assert!(

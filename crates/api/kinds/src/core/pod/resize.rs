@@ -280,6 +280,7 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn forbidden_resizes_are_rejected() {
         let old = burstable();
         let with = |resources: Value| pod(resources);
@@ -291,28 +292,15 @@ mod tests {
         KIND.default(&mut more);
         let guaranteed = json!({"requests": {"cpu": "2", "memory": "1Gi"}, "limits": {"cpu": "2", "memory": "1Gi"}});
         for (new, expected) in [
-            (
-                with(json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2"}})),
-                "spec.containers[0].resources.requests: Forbidden: resource requests cannot be removed",
-            ),
-            (
-                with(guaranteed),
-                "spec: Invalid value: \"\": Pod QOS Class may not change as a result of resizing",
-            ),
-            (
-                with(
-                    json!({"requests": {"cpu": "1", "memory": "1Gi", "ephemeral-storage": "1Gi"}, "limits": {"cpu": "2"}}),
-                ),
-                "spec: Forbidden: only cpu and memory resources are mutable",
-            ),
-            (
-                renamed,
-                "spec.containers[0].name: Forbidden: containers may not be renamed or reordered on resize",
-            ),
-            (
-                more,
-                "spec: Forbidden: containers may not be added or removed on resize",
-            ),
+            (with(json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2"}})),
+             "spec.containers[0].resources.requests: Forbidden: resource requests cannot be removed"),
+            (with(guaranteed), "spec: Invalid value: \"\": Pod QOS Class may not change as a result of resizing"),
+            (with(
+                 json!({"requests": {"cpu": "1", "memory": "1Gi", "ephemeral-storage": "1Gi"}, "limits": {"cpu": "2"}}),
+             ),
+             "spec: Forbidden: only cpu and memory resources are mutable"),
+            (renamed, "spec.containers[0].name: Forbidden: containers may not be renamed or reordered on resize"),
+            (more, "spec: Forbidden: containers may not be added or removed on resize"),
         ] {
             assert_eq!(resize_errors(&old, new), [expected]);
         }

@@ -226,6 +226,7 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn status_column_matches_upstream() {
         let spec = json!({"containers": [{"name": "a"}, {"name": "b"}]});
         let with_init = json!({
@@ -236,59 +237,36 @@ mod tests {
         let done =
             json!({"name": "b", "state": {"terminated": {"exitCode": 0, "reason": "Completed"}}});
         for (pod, expected) in [
-            (
-                json!({"spec": spec, "status": {"phase": "Pending"}}),
-                "0/2|Pending|0",
-            ),
-            (
-                json!({"spec": spec, "status": {"phase": "Running", "containerStatuses": [up, {
-                    "name": "b", "restartCount": 3,
-                    "state": {"waiting": {"reason": "CrashLoopBackOff"}},
-                    "lastState": {"terminated": {"exitCode": 1, "finishedAt": "2026-01-01T00:08:55Z"}},
-                }]}}),
-                "1/2|CrashLoopBackOff|3 (65s ago)",
-            ),
-            (
-                json!({"spec": spec, "status": {"phase": "Running", "containerStatuses": [done, up],
-                    "conditions": [{"type": "Ready", "status": "True"}]}}),
-                "1/2|Running|0",
-            ),
-            (
-                json!({"spec": spec, "status": {"phase": "Running", "containerStatuses": [done, up]}}),
-                "1/2|NotReady|0",
-            ),
-            (
-                json!({"spec": spec, "status": {"phase": "Failed", "reason": "Evicted"}}),
-                "0/2|Evicted|0",
-            ),
-            (
-                json!({"spec": spec, "status": {"phase": "Failed", "containerStatuses": [
-                    {"name": "a", "state": {"terminated": {"exitCode": 3}}}]}}),
-                "0/2|ExitCode:3|0",
-            ),
-            (
-                json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec,
-                    "status": {"phase": "Running", "containerStatuses": [up]}}),
-                "1/2|Terminating|0",
-            ),
-            (
-                json!({"spec": with_init, "status": {"phase": "Pending", "initContainerStatuses": [
-                    {"name": "i", "state": {"terminated": {"exitCode": 0}}},
-                    {"name": "j", "state": {"running": {}}}]}}),
-                "0/2|Init:1/3|0",
-            ),
-            (
-                json!({"spec": with_init, "status": {"phase": "Pending", "initContainerStatuses": [
-                    {"name": "i", "restartCount": 2,
-                     "state": {"waiting": {"reason": "CrashLoopBackOff"}}}]}}),
-                "0/2|Init:CrashLoopBackOff|2",
-            ),
-            (
-                json!({"spec": with_init, "status": {"phase": "Running", "initContainerStatuses": [
-                    {"name": "s", "ready": true, "started": true, "state": {"running": {}}}],
-                    "containerStatuses": [up]}}),
-                "2/2|Running|0",
-            ),
+            (json!({"spec": spec, "status": {"phase": "Pending"}}), "0/2|Pending|0"),
+            (json!({"spec": spec, "status": {"phase": "Running", "containerStatuses": [up, {
+                 "name": "b", "restartCount": 3,
+                 "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+                 "lastState": {"terminated": {"exitCode": 1, "finishedAt": "2026-01-01T00:08:55Z"}},
+             }]}}),
+             "1/2|CrashLoopBackOff|3 (65s ago)"),
+            (json!({"spec": spec, "status": {"phase": "Running", "containerStatuses": [done, up],
+                 "conditions": [{"type": "Ready", "status": "True"}]}}),
+             "1/2|Running|0"),
+            (json!({"spec": spec, "status": {"phase": "Running", "containerStatuses": [done, up]}}), "1/2|NotReady|0"),
+            (json!({"spec": spec, "status": {"phase": "Failed", "reason": "Evicted"}}), "0/2|Evicted|0"),
+            (json!({"spec": spec, "status": {"phase": "Failed", "containerStatuses": [
+                 {"name": "a", "state": {"terminated": {"exitCode": 3}}}]}}),
+             "0/2|ExitCode:3|0"),
+            (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": spec,
+                 "status": {"phase": "Running", "containerStatuses": [up]}}),
+             "1/2|Terminating|0"),
+            (json!({"spec": with_init, "status": {"phase": "Pending", "initContainerStatuses": [
+                 {"name": "i", "state": {"terminated": {"exitCode": 0}}},
+                 {"name": "j", "state": {"running": {}}}]}}),
+             "0/2|Init:1/3|0"),
+            (json!({"spec": with_init, "status": {"phase": "Pending", "initContainerStatuses": [
+                 {"name": "i", "restartCount": 2,
+                  "state": {"waiting": {"reason": "CrashLoopBackOff"}}}]}}),
+             "0/2|Init:CrashLoopBackOff|2"),
+            (json!({"spec": with_init, "status": {"phase": "Running", "initContainerStatuses": [
+                 {"name": "s", "ready": true, "started": true, "state": {"running": {}}}],
+                 "containerStatuses": [up]}}),
+             "2/2|Running|0"),
         ] {
             assert_eq!(summary_cells(pod.clone()), expected, "{pod}");
         }

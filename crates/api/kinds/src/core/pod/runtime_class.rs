@@ -169,35 +169,20 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn conflicts_with_the_class_are_denied() {
         let overhead = json!({"overhead": {"podFixed": {"cpu": "100m"}}});
         let selector = json!({"scheduling": {"nodeSelector": {"a": "b"}}});
         for (class, spec, message) in [
-            (
-                json!({}),
-                json!({"runtimeClassName": "kata"}),
-                "pod rejected: RuntimeClass \"kata\" not found",
-            ),
-            (
-                json!({}),
-                json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "1"}}),
-                "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
-            ),
-            (
-                json!({}),
-                json!({"overhead": {"cpu": "1"}}),
-                "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
-            ),
-            (
-                overhead.clone(),
-                json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "1"}}),
-                "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead",
-            ),
-            (
-                selector,
-                json!({"runtimeClassName": "gvisor", "nodeSelector": {"a": "c"}}),
-                "conflict: runtimeClass.scheduling.nodeSelector[a] = b; pod.spec.nodeSelector[a] = c",
-            ),
+            (json!({}), json!({"runtimeClassName": "kata"}), "pod rejected: RuntimeClass \"kata\" not found"),
+            (json!({}), json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "1"}}),
+             "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"),
+            (json!({}), json!({"overhead": {"cpu": "1"}}),
+             "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"),
+            (overhead.clone(), json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "1"}}),
+             "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead"),
+            (selector, json!({"runtimeClassName": "gvisor", "nodeSelector": {"a": "c"}}),
+             "conflict: runtimeClass.scheduling.nodeSelector[a] = b; pod.spec.nodeSelector[a] = c"),
         ] {
             assert_eq!(admitted(class, spec), Err(message.to_owned()));
         }

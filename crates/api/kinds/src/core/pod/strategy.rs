@@ -261,25 +261,17 @@ mod tests {
     use crate::testing::{created, texts};
 
     #[test]
+    #[rustfmt::skip]
     fn quality_of_service_follows_requests_and_limits() {
         let both = json!({"cpu": "500m", "memory": "1Gi"});
         for (resources, class) in [
             (json!({}), "BestEffort"),
             (json!({"requests": {"cpu": "0"}}), "BestEffort"),
             (json!({"requests": {"cpu": "100m"}}), "Burstable"),
-            (
-                json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}),
-                "Burstable",
-            ),
+            (json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}), "Burstable"),
             (json!({"limits": both, "requests": both}), "Guaranteed"),
-            (
-                json!({"limits": both, "requests": {"cpu": "0.5", "memory": "1024Mi"}}),
-                "Guaranteed",
-            ),
-            (
-                json!({"limits": both, "requests": {"cpu": "100m", "memory": "1Gi"}}),
-                "Burstable",
-            ),
+            (json!({"limits": both, "requests": {"cpu": "0.5", "memory": "1024Mi"}}), "Guaranteed"),
+            (json!({"limits": both, "requests": {"cpu": "100m", "memory": "1Gi"}}), "Burstable"),
         ] {
             let spec = json!({"containers": [{"name": "a", "resources": resources}]});
             let decoded = serde_json::from_value(spec.clone()).unwrap();

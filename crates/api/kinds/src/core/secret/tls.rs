@@ -183,26 +183,15 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn missing_pem_blocks_produce_gos_warnings() {
         let (certificate, key) = (block("CERTIFICATE", EC), block("PRIVATE KEY", EC_KEY));
         assert_eq!(warning_for(TLS, &certificate, &key), "");
         assert_eq!(warning_for("Opaque", "a", "a"), "");
         for (certificate, key, warning) in [
-            (
-                "a",
-                "a",
-                "tls: failed to find any PEM data in certificate input",
-            ),
-            (
-                &*certificate,
-                "a",
-                "tls: failed to find any PEM data in key input",
-            ),
-            (
-                &*certificate,
-                &*certificate,
-                "tls: found a certificate rather than a key in the PEM for the private key",
-            ),
+            ("a", "a", "tls: failed to find any PEM data in certificate input"),
+            (&*certificate, "a", "tls: failed to find any PEM data in key input"),
+            (&*certificate, &*certificate, "tls: found a certificate rather than a key in the PEM for the private key"),
         ] {
             assert_eq!(warning_for(TLS, certificate, key), warning);
         }

@@ -59,6 +59,7 @@ mod tests {
     use crate::testing::texts;
 
     #[test]
+    #[rustfmt::skip]
     fn load_balancer_ingress_errors_match_upstream() {
         let errors_for = |kind: &str, ingress_point: Value| -> Vec<String> {
             let service = json!({"spec": {"type": kind}, "status": {"loadBalancer": {"ingress": [ingress_point]}}});
@@ -67,22 +68,12 @@ mod tests {
         let good = json!({"ip": "192.0.2.1", "ipMode": "VIP"});
         assert_eq!(errors_for("LoadBalancer", good.clone()), [""; 0]);
         for (kind, ingress_point, expected) in [
-            (
-                "ClusterIP",
-                good,
-                "status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is 'LoadBalancer'",
-            ),
-            (
-                "LoadBalancer",
-                json!({"ip": "192.0.2.1"}),
-                "status.loadBalancer.ingress[0].ipMode: Required value: must be specified when `ip` is set",
-            ),
-            (
-                "LoadBalancer",
-                json!({"hostname": "192.0.2.1"}),
-                "status.loadBalancer.ingress[0].hostname: Invalid value: \"192.0.2.1\": must be a DNS name, not an \
-                 IP address",
-            ),
+            ("ClusterIP", good, "status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is 'LoadBalancer'"),
+            ("LoadBalancer", json!({"ip": "192.0.2.1"}),
+             "status.loadBalancer.ingress[0].ipMode: Required value: must be specified when `ip` is set"),
+            ("LoadBalancer", json!({"hostname": "192.0.2.1"}),
+             "status.loadBalancer.ingress[0].hostname: Invalid value: \"192.0.2.1\": must be a DNS name, not an \
+              IP address"),
         ] {
             assert_eq!(errors_for(kind, ingress_point), [expected]);
         }

@@ -296,56 +296,36 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn defaults_follow_the_type() {
         for (input, expected) in [
-            (
-                json!({"ports": [{"port": 80}]}),
-                json!({
-                    "type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
-                    "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}],
-                }),
-            ),
-            (
-                json!({"type": "LoadBalancer", "sessionAffinity": "ClientIP"}),
-                json!({
-                    "type": "LoadBalancer", "sessionAffinity": "ClientIP",
-                    "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 10800}},
-                    "internalTrafficPolicy": "Cluster", "externalTrafficPolicy": "Cluster",
-                    "allocateLoadBalancerNodePorts": true,
-                }),
-            ),
-            (
-                json!({"type": "ExternalName", "externalName": "a.b"}),
-                json!({"type": "ExternalName", "externalName": "a.b", "sessionAffinity": "None"}),
-            ),
+            (json!({"ports": [{"port": 80}]}),
+             json!({
+                 "type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
+                 "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}],
+             })),
+            (json!({"type": "LoadBalancer", "sessionAffinity": "ClientIP"}),
+             json!({
+                 "type": "LoadBalancer", "sessionAffinity": "ClientIP",
+                 "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 10800}},
+                 "internalTrafficPolicy": "Cluster", "externalTrafficPolicy": "Cluster",
+                 "allocateLoadBalancerNodePorts": true,
+             })),
+            (json!({"type": "ExternalName", "externalName": "a.b"}),
+             json!({"type": "ExternalName", "externalName": "a.b", "sessionAffinity": "None"})),
         ] {
             assert_eq!(service(input)["spec"], expected);
         }
     }
 
     #[test]
+    #[rustfmt::skip]
     fn ip_families_default_from_cluster_ips_and_selector() {
         for (input, families, policy) in [
-            (
-                json!({"selector": {"a": "b"}}),
-                json!(["IPv4"]),
-                "SingleStack",
-            ),
-            (
-                json!({"clusterIP": "fd00::7"}),
-                json!(["IPv6"]),
-                "SingleStack",
-            ),
-            (
-                json!({"clusterIP": "None", "selector": {"a": "b"}}),
-                json!(["IPv4"]),
-                "SingleStack",
-            ),
-            (
-                json!({"clusterIP": "None"}),
-                json!(["IPv4", "IPv6"]),
-                "RequireDualStack",
-            ),
+            (json!({"selector": {"a": "b"}}), json!(["IPv4"]), "SingleStack"),
+            (json!({"clusterIP": "fd00::7"}), json!(["IPv6"]), "SingleStack"),
+            (json!({"clusterIP": "None", "selector": {"a": "b"}}), json!(["IPv4"]), "SingleStack"),
+            (json!({"clusterIP": "None"}), json!(["IPv4", "IPv6"]), "RequireDualStack"),
         ] {
             let mut created = service(input.clone());
             KIND.prepare_create(&mut created);

@@ -267,40 +267,24 @@ mod tests {
     use super::*;
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         for (spec, expected) in [
             (json!({}), "spec.ports: Required value"),
-            (
-                json!({"ports": [{"port": 0}]}),
-                "spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive",
-            ),
-            (
-                json!({"ports": [{"port": 80}, {"name": "b", "port": 81}]}),
-                "spec.ports[0].name: Required value",
-            ),
-            (
-                json!({"type": "Magic", "ports": [{"port": 80}]}),
-                "spec.type: Unsupported value: \"Magic\": supported values: \"ClusterIP\", \
-                 \"ExternalName\", \"LoadBalancer\", \"NodePort\"",
-            ),
-            (
-                json!({"type": "ExternalName"}),
-                "spec.externalName: Required value",
-            ),
-            (
-                json!({"type": "NodePort", "clusterIP": "None", "ports": [{"port": 80}]}),
-                "spec.clusterIPs[0]: Invalid value: \"None\": may not be set to 'None' for NodePort \
-                 services",
-            ),
-            (
-                json!({"ports": [{"port": 80, "nodePort": 30000}]}),
-                "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'",
-            ),
-            (
-                json!({"clusterIP": "x", "ports": [{"port": 80}]}),
-                "spec.clusterIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. \
-                 10.9.8.7 or 2001:db8::ffff)",
-            ),
+            (json!({"ports": [{"port": 0}]}), "spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"),
+            (json!({"ports": [{"port": 80}, {"name": "b", "port": 81}]}), "spec.ports[0].name: Required value"),
+            (json!({"type": "Magic", "ports": [{"port": 80}]}),
+             "spec.type: Unsupported value: \"Magic\": supported values: \"ClusterIP\", \
+              \"ExternalName\", \"LoadBalancer\", \"NodePort\""),
+            (json!({"type": "ExternalName"}), "spec.externalName: Required value"),
+            (json!({"type": "NodePort", "clusterIP": "None", "ports": [{"port": 80}]}),
+             "spec.clusterIPs[0]: Invalid value: \"None\": may not be set to 'None' for NodePort \
+              services"),
+            (json!({"ports": [{"port": 80, "nodePort": 30000}]}),
+             "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'"),
+            (json!({"clusterIP": "x", "ports": [{"port": 80}]}),
+             "spec.clusterIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. \
+              10.9.8.7 or 2001:db8::ffff)"),
         ] {
             let mut service = json!({"metadata": {"name": "s", "namespace": "x"}, "spec": spec});
             KIND.default(&mut service);

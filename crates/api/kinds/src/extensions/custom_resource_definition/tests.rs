@@ -59,6 +59,7 @@ fn defaults_and_status_match_upstream() {
 }
 
 #[test]
+#[rustfmt::skip]
 fn create_errors_match_upstream() {
     let spec = "/spec/versions/0/schema/openAPIV3Schema";
     let path = |rest: &str| format!("{spec}{rest}");
@@ -66,122 +67,52 @@ fn create_errors_match_upstream() {
         &KIND,
         &definition(),
         &[
-            (
-                "/metadata/name",
-                json!("x.example.com"),
-                "metadata.name: Invalid value: \"x.example.com\": must be spec.names.plural+\".\"+spec.group",
-            ),
-            (
-                "/spec/scope",
-                json!("World"),
-                "spec.scope: Unsupported value: \"World\": supported values: \"Cluster\", \"Namespaced\"",
-            ),
+            ("/metadata/name", json!("x.example.com"),
+             "metadata.name: Invalid value: \"x.example.com\": must be spec.names.plural+\".\"+spec.group"),
+            ("/spec/scope", json!("World"),
+             "spec.scope: Unsupported value: \"World\": supported values: \"Cluster\", \"Namespaced\""),
             ("/spec/scope", Value::Null, "spec.scope: Required value"),
-            (
-                "/spec/preserveUnknownFields",
-                json!(true),
-                "spec.preserveUnknownFields: Invalid value: true: cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead",
-            ),
-            (
-                "/spec/names/kind",
-                json!("9x"),
-                "spec.names.kind: Invalid value: \"9x\": may have mixed case, but should otherwise match: a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')",
-            ),
-            (
-                "/spec/names/listKind",
-                json!("CronTab"),
-                "spec.names.listKind: Invalid value: \"CronTab\": kind and listKind may not be the same",
-            ),
-            (
-                "/spec/versions/0/schema",
-                Value::Null,
-                "spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required",
-            ),
-            (
-                "/spec/versions/0/deprecationWarning",
-                json!("x"),
-                "spec.versions[0].deprecationWarning: Invalid value: \"x\": can only be set for deprecated versions",
-            ),
-            (
-                "/spec/versions/0/subresources/scale/specReplicasPath",
-                json!(".status.x"),
-                "spec.subresources.scale.specReplicasPath: Invalid value: \".status.x\": should be a json path under .spec",
-            ),
-            (
-                "/spec/versions/0/additionalPrinterColumns/0/jsonPath",
-                json!("spec"),
-                "spec.additionalPrinterColumns[0].jsonPath: Invalid value: \"spec\": must be a simple json path starting with .",
-            ),
-            (
-                "/spec/versions/0/selectableFields/0/jsonPath",
-                json!(".spec"),
-                "spec.selectableFields[0].jsonPath: Invalid value: \".spec\": must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.",
-            ),
-            (
-                "/spec/conversion",
-                json!({"strategy": "Magic"}),
-                "spec.conversion.strategy: Unsupported value: \"Magic\": supported values: \"None\", \"Webhook\"",
-            ),
-            (
-                "/spec/conversion",
-                json!({"strategy": "Webhook"}),
-                "spec.conversion.webhookClientConfig: Required value: exactly one of url or service is required",
-            ),
-            (
-                &path("/type"),
-                Value::Null,
-                "spec.validation.openAPIV3Schema.type: Required value: must not be empty at the root",
-            ),
-            (
-                &path("/properties/spec/type"),
-                Value::Null,
-                "spec.validation.openAPIV3Schema.properties[spec].type: Required value: must not be empty for specified object fields",
-            ),
-            (
-                &path("/properties/status/properties/replicas/type"),
-                json!("text"),
-                "spec.validation.openAPIV3Schema.properties[status].properties[replicas].type: Unsupported value: \"text\": supported values: \"array\", \"boolean\", \"integer\", \"number\", \"object\", \"string\"",
-            ),
-            (
-                &path("/properties/spec/properties/cron/pattern"),
-                json!("["),
-                "spec.validation.openAPIV3Schema.properties[spec].properties[cron].pattern: Invalid value: \"[\": must be a valid regular expression, but isn't: unclosed character class",
-            ),
-            (
-                &path("/properties/spec/properties/replicas/default"),
-                json!("one"),
-                "spec.validation.openAPIV3Schema.properties[spec].properties[replicas].default: Invalid value: \"string\":  in body must be of type integer: \"string\"",
-            ),
-            (
-                &path("/properties/spec/anyOf"),
-                json!([{"properties": {"new": {"minLength": 1}}}]),
-                "spec.validation.openAPIV3Schema.properties[spec].properties[new]: Required value: because it is defined in spec.validation.openAPIV3Schema.properties[spec].anyOf[0].properties[new]",
-            ),
-            (
-                &path("/properties/spec/anyOf"),
-                json!([{"type": "object"}]),
-                "spec.validation.openAPIV3Schema.properties[spec].anyOf[0].type: Forbidden: must be empty to be structural",
-            ),
-            (
-                &path("/properties/list"),
-                json!({"type": "array"}),
-                "spec.validation.openAPIV3Schema.properties[list].items: Required value: must be specified",
-            ),
-            (
-                &path("/properties/list"),
-                json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": {"type": "object", "properties": {"k": {"type": "string"}}}}),
-                "spec.validation.openAPIV3Schema.properties[list].items.properties[k].default: Required value: this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property",
-            ),
-            (
-                &path("/properties/metadata"),
-                json!({"type": "object", "properties": {"labels": {"type": "object"}}}),
-                "spec.validation.openAPIV3Schema.properties[metadata]: Forbidden: must not specify anything other than name and generateName, but metadata is implicitly specified",
-            ),
-            (
-                &path("/properties/spec/x-kubernetes-validations"),
-                json!([{"rule": "self.replicas > 0"}]),
-                "",
-            ),
+            ("/spec/preserveUnknownFields", json!(true),
+             "spec.preserveUnknownFields: Invalid value: true: cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead"),
+            ("/spec/names/kind", json!("9x"),
+             "spec.names.kind: Invalid value: \"9x\": may have mixed case, but should otherwise match: a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')"),
+            ("/spec/names/listKind", json!("CronTab"),
+             "spec.names.listKind: Invalid value: \"CronTab\": kind and listKind may not be the same"),
+            ("/spec/versions/0/schema", Value::Null,
+             "spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required"),
+            ("/spec/versions/0/deprecationWarning", json!("x"),
+             "spec.versions[0].deprecationWarning: Invalid value: \"x\": can only be set for deprecated versions"),
+            ("/spec/versions/0/subresources/scale/specReplicasPath", json!(".status.x"),
+             "spec.subresources.scale.specReplicasPath: Invalid value: \".status.x\": should be a json path under .spec"),
+            ("/spec/versions/0/additionalPrinterColumns/0/jsonPath", json!("spec"),
+             "spec.additionalPrinterColumns[0].jsonPath: Invalid value: \"spec\": must be a simple json path starting with ."),
+            ("/spec/versions/0/selectableFields/0/jsonPath", json!(".spec"),
+             "spec.selectableFields[0].jsonPath: Invalid value: \".spec\": must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed."),
+            ("/spec/conversion", json!({"strategy": "Magic"}),
+             "spec.conversion.strategy: Unsupported value: \"Magic\": supported values: \"None\", \"Webhook\""),
+            ("/spec/conversion", json!({"strategy": "Webhook"}),
+             "spec.conversion.webhookClientConfig: Required value: exactly one of url or service is required"),
+            (&path("/type"), Value::Null, "spec.validation.openAPIV3Schema.type: Required value: must not be empty at the root"),
+            (&path("/properties/spec/type"), Value::Null,
+             "spec.validation.openAPIV3Schema.properties[spec].type: Required value: must not be empty for specified object fields"),
+            (&path("/properties/status/properties/replicas/type"), json!("text"),
+             "spec.validation.openAPIV3Schema.properties[status].properties[replicas].type: Unsupported value: \"text\": supported values: \"array\", \"boolean\", \"integer\", \"number\", \"object\", \"string\""),
+            (&path("/properties/spec/properties/cron/pattern"), json!("["),
+             "spec.validation.openAPIV3Schema.properties[spec].properties[cron].pattern: Invalid value: \"[\": must be a valid regular expression, but isn't: unclosed character class"),
+            (&path("/properties/spec/properties/replicas/default"), json!("one"),
+             "spec.validation.openAPIV3Schema.properties[spec].properties[replicas].default: Invalid value: \"string\":  in body must be of type integer: \"string\""),
+            (&path("/properties/spec/anyOf"), json!([{"properties": {"new": {"minLength": 1}}}]),
+             "spec.validation.openAPIV3Schema.properties[spec].properties[new]: Required value: because it is defined in spec.validation.openAPIV3Schema.properties[spec].anyOf[0].properties[new]"),
+            (&path("/properties/spec/anyOf"), json!([{"type": "object"}]),
+             "spec.validation.openAPIV3Schema.properties[spec].anyOf[0].type: Forbidden: must be empty to be structural"),
+            (&path("/properties/list"), json!({"type": "array"}),
+             "spec.validation.openAPIV3Schema.properties[list].items: Required value: must be specified"),
+            (&path("/properties/list"),
+             json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": {"type": "object", "properties": {"k": {"type": "string"}}}}),
+             "spec.validation.openAPIV3Schema.properties[list].items.properties[k].default: Required value: this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property"),
+            (&path("/properties/metadata"), json!({"type": "object", "properties": {"labels": {"type": "object"}}}),
+             "spec.validation.openAPIV3Schema.properties[metadata]: Forbidden: must not specify anything other than name and generateName, but metadata is implicitly specified"),
+            (&path("/properties/spec/x-kubernetes-validations"), json!([{"rule": "self.replicas > 0"}]), ""),
         ],
     );
 }

@@ -173,6 +173,7 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn bootstrap_schemas_classify_requests() {
         let schemas = bootstrap();
         let node = ("system:node:n1", "system:nodes");
@@ -188,89 +189,19 @@ mod tests {
         let ann = ("ann", "dev");
         // (user and group, verb, resource/subresource or path, namespace, schema, level)
         for (user, verb, target, namespace, schema, level) in [
-            (
-                ("root", "system:masters"),
-                "list",
-                "pods",
-                "",
-                "exempt",
-                "exempt",
-            ),
-            (
-                node,
-                "update",
-                "nodes/status",
-                "",
-                "system-node-high",
-                "node-high",
-            ),
-            (
-                node,
-                "update",
-                "leases",
-                "kube-node-lease",
-                "system-node-high",
-                "node-high",
-            ),
+            (("root", "system:masters"), "list", "pods", "", "exempt", "exempt"),
+            (node, "update", "nodes/status", "", "system-node-high", "node-high"),
+            (node, "update", "leases", "kube-node-lease", "system-node-high", "node-high"),
             (node, "get", "secrets", "default", "system-nodes", "system"),
-            (
-                manager,
-                "update",
-                "leases",
-                "kube-system",
-                "system-leader-election",
-                "leader-election",
-            ),
-            (
-                manager,
-                "list",
-                "pods",
-                "",
-                "kube-controller-manager",
-                "workload-high",
-            ),
-            (
-                account,
-                "update",
-                "leases",
-                "kube-system",
-                "system-leader-election",
-                "leader-election",
-            ),
-            (
-                account,
-                "list",
-                "jobs",
-                "",
-                "kube-system-service-accounts",
-                "workload-high",
-            ),
-            (
-                pod,
-                "update",
-                "leases",
-                "default",
-                "service-accounts",
-                "workload-low",
-            ),
-            (
-                pod,
-                "list",
-                "pods",
-                "default",
-                "service-accounts",
-                "workload-low",
-            ),
+            (manager, "update", "leases", "kube-system", "system-leader-election", "leader-election"),
+            (manager, "list", "pods", "", "kube-controller-manager", "workload-high"),
+            (account, "update", "leases", "kube-system", "system-leader-election", "leader-election"),
+            (account, "list", "jobs", "", "kube-system-service-accounts", "workload-high"),
+            (pod, "update", "leases", "default", "service-accounts", "workload-low"),
+            (pod, "list", "pods", "default", "service-accounts", "workload-low"),
             (ann, "list", "pods", "", "global-default", "global-default"),
             (ann, "get", "/healthz", "", "probes", "exempt"),
-            (
-                ann,
-                "get",
-                "/metrics",
-                "",
-                "global-default",
-                "global-default",
-            ),
+            (ann, "get", "/metrics", "", "global-default", "global-default"),
         ] {
             let groups = [user.1.to_owned(), "system:authenticated".to_owned()];
             let group = match target.split('/').next() {

@@ -217,6 +217,7 @@ mod tests {
     }
 
     #[test]
+    #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const PATH: &str = "/spec/rules/0/http/paths/0";
         let path = |field: &str| format!("{PATH}/{field}");
@@ -224,84 +225,39 @@ mod tests {
             &KIND,
             &ingress(),
             &[
-                (
-                    "/spec/rules",
-                    Value::Null,
-                    "spec: Invalid value: null: either `defaultBackend` or `rules` must be specified",
-                ),
-                (
-                    "/spec/rules/0/host",
-                    json!("10.0.0.1"),
-                    "spec.rules[0].host: Invalid value: \"10.0.0.1\": must be a DNS name, not an IP address",
-                ),
+                ("/spec/rules", Value::Null, "spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"),
+                ("/spec/rules/0/host", json!("10.0.0.1"),
+                 "spec.rules[0].host: Invalid value: \"10.0.0.1\": must be a DNS name, not an IP address"),
                 ("/spec/rules/0/host", json!("*.example"), ""),
-                (
-                    "/spec/rules/0/host",
-                    json!("a.*.example"),
-                    "spec.rules[0].host: Invalid value: \"a.*.example\": a wildcard DNS-1123 subdomain must start \
-                     with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric \
-                     characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex \
-                     used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
-                ),
-                (
-                    "/spec/rules/0/http/paths",
-                    json!([]),
-                    "spec.rules[0].http.paths: Required value",
-                ),
-                (
-                    &path("pathType"),
-                    Value::Null,
-                    "spec.rules[0].http.paths[0].pathType: Required value: pathType must be specified",
-                ),
-                (
-                    &path("pathType"),
-                    json!("Regex"),
-                    "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \
-                     \"Exact\", \"ImplementationSpecific\", \"Prefix\"",
-                ),
-                (
-                    &path("path"),
-                    json!("x"),
-                    "spec.rules[0].http.paths[0].path: Invalid value: \"x\": must be an absolute path",
-                ),
-                (
-                    &path("path"),
-                    json!("/a//b"),
-                    "spec.rules[0].http.paths[0].path: Invalid value: \"/a//b\": must not contain '//'",
-                ),
-                (
-                    &path("path"),
-                    json!("/a/.."),
-                    "spec.rules[0].http.paths[0].path: Invalid value: \"/a/..\": cannot end with '/..'",
-                ),
-                (
-                    &path("backend"),
-                    json!({}),
-                    "spec.rules[0].http.paths[0].backend: Invalid value: \"\": resource or service backend is required",
-                ),
-                (
-                    &path("backend/service/port"),
-                    json!({}),
-                    "spec.rules[0].http.paths[0].backend: Required value: port name or number is required",
-                ),
-                (
-                    &path("backend/service/port/name"),
-                    json!("http"),
-                    "spec.rules[0].http.paths[0].backend: Invalid value: \"\": cannot set both port name & port number",
-                ),
-                (
-                    "/spec/defaultBackend",
-                    json!({"resource": {"kind": "a/b", "name": "n"}}),
-                    "spec.defaultBackend.resource.kind: Invalid value: \"a/b\": may not contain '/'",
-                ),
-                (
-                    "/spec/tls",
-                    json!([{"secretName": "A"}]),
-                    "spec.tls[0].secretName: Invalid value: \"A\": a lowercase RFC 1123 subdomain must consist of \
-                     lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric \
-                     character (e.g. 'example.com', regex used for validation is \
-                     '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
-                ),
+                ("/spec/rules/0/host", json!("a.*.example"),
+                 "spec.rules[0].host: Invalid value: \"a.*.example\": a wildcard DNS-1123 subdomain must start \
+                  with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric \
+                  characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex \
+                  used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
+                ("/spec/rules/0/http/paths", json!([]), "spec.rules[0].http.paths: Required value"),
+                (&path("pathType"), Value::Null,
+                 "spec.rules[0].http.paths[0].pathType: Required value: pathType must be specified"),
+                (&path("pathType"), json!("Regex"),
+                 "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \
+                  \"Exact\", \"ImplementationSpecific\", \"Prefix\""),
+                (&path("path"), json!("x"), "spec.rules[0].http.paths[0].path: Invalid value: \"x\": must be an absolute path"),
+                (&path("path"), json!("/a//b"),
+                 "spec.rules[0].http.paths[0].path: Invalid value: \"/a//b\": must not contain '//'"),
+                (&path("path"), json!("/a/.."),
+                 "spec.rules[0].http.paths[0].path: Invalid value: \"/a/..\": cannot end with '/..'"),
+                (&path("backend"), json!({}),
+                 "spec.rules[0].http.paths[0].backend: Invalid value: \"\": resource or service backend is required"),
+                (&path("backend/service/port"), json!({}),
+                 "spec.rules[0].http.paths[0].backend: Required value: port name or number is required"),
+                (&path("backend/service/port/name"), json!("http"),
+                 "spec.rules[0].http.paths[0].backend: Invalid value: \"\": cannot set both port name & port number"),
+                ("/spec/defaultBackend", json!({"resource": {"kind": "a/b", "name": "n"}}),
+                 "spec.defaultBackend.resource.kind: Invalid value: \"a/b\": may not contain '/'"),
+                ("/spec/tls", json!([{"secretName": "A"}]),
+                 "spec.tls[0].secretName: Invalid value: \"A\": a lowercase RFC 1123 subdomain must consist of \
+                  lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric \
+                  character (e.g. 'example.com', regex used for validation is \
+                  '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
             ],
         );
     }
