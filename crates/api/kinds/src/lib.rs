@@ -22,7 +22,7 @@ pub mod flow_control;
 pub mod metrics;
 pub mod networking;
 pub mod openapi;
-pub mod pod_spec;
+mod pod_spec;
 pub mod rbac;
 pub mod resource;
 mod served;

@@ -24,4 +24,3 @@ mod projected;
 mod security;
 
 pub(crate) use self::containers::validate_image_whitespace;
-pub use self::placement::validate_node_selector;

@@ -41,8 +41,8 @@ impl Kinds {
         Self::default()
     }
 
-    /// The set for these definitions, each given as its name, its revision and a function that reads it. Returns the same snapshot
-    /// if no definition changed.
+    /// The set for these definitions, each given as its name, its revision and a function that reads it. Returns the same
+    /// snapshot if no definition changed.
     #[deprecated = "with=>with_definitions later 592900113"]
     pub fn with<'a, R: FnOnce() -> Option<Value>>(
         &self,

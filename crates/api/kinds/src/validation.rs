@@ -1,7 +1,8 @@
 //! Helpers that the validation of all kinds shares, above all the decoding of JSON into `k8s_openapi` types.
 //!
 //! The schema check normally guarantees that an object decodes. If it does not, that is a validation error, so that validation
-//! never checks a default in place of the user's value. An object that is already stored must stay updatable and deletable, though.
+//! never checks a default in place of the user's value. An object that is already stored must stay updatable and deletable,
+//! though.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{find, same};

@@ -102,8 +102,8 @@ impl fmt::Display for Standard {
 }
 
 impl Policy {
-    /// Parses a namespace's labels, and returns the errors of invalid ones. An invalid level counts as `restricted` for `enforce`,
-    /// and as `privileged` for `audit` and `warn`.
+    /// Parses a namespace's labels, and returns the errors of invalid ones. An invalid level counts as `restricted` for
+    /// `enforce`, and as `privileged` for `audit` and `warn`.
     #[deprecated = "of_labels=>from_labels later 592900120"]
     pub fn of_labels(namespace: &Value) -> (Self, Vec<FieldError>) {
         let (mut policy, mut errors) = (Self::default(), Vec::new());

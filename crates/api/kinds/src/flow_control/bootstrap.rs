@@ -19,10 +19,11 @@ const NODES: &str = "system:nodes";
 const ALL_USER_GROUPS: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
 
 /// The name and spec of a FlowSchema or PriorityLevelConfiguration.
-pub type NamedSpec = (&'static str, Value);
+#[deprecated = "Named=>NamedSpec later 1"]
+pub type Named = (&'static str, Value);
 
 /// All priority levels, the mandatory ones first.
-pub fn priority_levels() -> Vec<NamedSpec> {
+pub fn priority_levels() -> Vec<Named> {
     let exempt = json!({
         "type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0},
     });
@@ -52,7 +53,7 @@ fn queuing(shares: i32, lendable_percent: i32, queues: i32, hand_size: i32) -> V
 }
 
 /// All flow schemas, the mandatory ones first.
-pub fn flow_schemas() -> Vec<NamedSpec> {
+pub fn flow_schemas() -> Vec<Named> {
     let mut schemas = vec![
         schema(
             EXEMPT,
@@ -75,7 +76,7 @@ pub fn flow_schemas() -> Vec<NamedSpec> {
     schemas
 }
 
-fn node_and_probe_schemas() -> [NamedSpec; 3] {
+fn node_and_probe_schemas() -> [Named; 3] {
     let leases = rule(&["*"], "coordination.k8s.io", &["leases"], false);
     let nodes = rule(&["*"], "", &["nodes", "nodes/status"], true);
     let probes = json!([{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}]);
@@ -104,7 +105,7 @@ fn node_and_probe_schemas() -> [NamedSpec; 3] {
     ]
 }
 
-fn leader_election_schemas() -> [NamedSpec; 3] {
+fn leader_election_schemas() -> [Named; 3] {
     const VERBS: [&str; 3] = ["get", "create", "update"];
     let leases = rule(&VERBS, "coordination.k8s.io", &["leases"], false);
     let leaders = concat(users(&[MANAGER, SCHEDULER]), accounts(&["*"]));
@@ -141,7 +142,7 @@ fn leader_election_schemas() -> [NamedSpec; 3] {
     ]
 }
 
-fn workload_schemas() -> [NamedSpec; 5] {
+fn workload_schemas() -> [Named; 5] {
     let high = |name, precedence, subjects| {
         let rules = match_all(subjects);
         schema(name, "workload-high", precedence, "ByNamespace", rules)
@@ -173,7 +174,7 @@ fn schema(
     precedence: i32,
     distinguisher: &str,
     rules: Value,
-) -> NamedSpec {
+) -> Named {
     let mut spec = json!({
         "priorityLevelConfiguration": {"name": level},
         "matchingPrecedence": precedence,
@@ -230,7 +231,7 @@ fn match_all(subjects: Value) -> Value {
     })
 }
 
-fn mandatory(name: &str, all: fn() -> Vec<NamedSpec>) -> Option<Value> {
+fn mandatory(name: &str, all: fn() -> Vec<Named>) -> Option<Value> {
     if !matches!(name, EXEMPT | CATCH_ALL) {
         return None;
     }

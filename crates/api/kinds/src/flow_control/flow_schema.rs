@@ -317,8 +317,7 @@ pub(crate) fn validate_conditions(errors: &mut Errors, object: &Value) {
 fn row(schema: &Value, now_unix_ms: u64) -> Vec<Value> {
     let missing = list(schema, "/status/conditions")
         .iter()
-        .filter(|condition| text(condition, "/type") == "Dangling")
-        .next()
+        .find(|condition| text(condition, "/type") == "Dangling")
         .map_or("?", |value| text(value, "/status"));
     vec![
         table::name(schema),

@@ -59,7 +59,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<Ingress>()
 });
 
-/// Assigns the default IngressClass to a new Ingress without a class. Of several defaults the newest wins, then the first by name.
+/// Assigns the default IngressClass to a new Ingress without a class. Of several defaults the newest wins, then the first by
+/// name.
 fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
     let has_class = Meta::of(new).annotation(CLASS_ANNOTATION).is_some()
         || new

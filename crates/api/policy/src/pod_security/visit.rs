@@ -33,7 +33,7 @@ impl<'a> From<&'a Container> for ContainerView<'a> {
     }
 }
 
-/// Init containers, containers, ephemeral containers.
+/// The init, regular and ephemeral containers, in that order.
 pub fn containers(spec: &PodSpec) -> impl Iterator<Item = ContainerView<'_>> {
     let ephemeral = spec
         .ephemeral_containers
@@ -70,7 +70,7 @@ pub fn container_names_where<'a>(
         .collect()
 }
 
-/// `"a", "b"`.
+/// Formats items as `"a", "b"`.
 pub fn quoted<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
     let items: Vec<String> = items
         .into_iter()
@@ -79,12 +79,11 @@ pub fn quoted<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
     items.join(", ")
 }
 
-/// A set in quotes, sorted.
 pub fn quoted_set(items: &BTreeSet<String>) -> String {
     quoted(items.iter().map(String::as_str))
 }
 
-/// `container "a"` or `containers "a", "b"`.
+/// Formats names as `container "a"` or `containers "a", "b"`.
 pub fn describe_containers(names: &[&str]) -> String {
     let noun = plural(names.len(), "container", "containers");
     format!("{noun} {}", quoted(names.iter().copied()))

@@ -56,7 +56,7 @@ pub fn missing(owned: &[PolicyRule], granted: &[PolicyRule]) -> Vec<PolicyRule> 
     compact(missing)
 }
 
-/// The steps that `parts` takes. An empty list yields no parts, but the lists around it are still walked.
+/// The iterations that `parts` takes. An empty list yields no parts, but the lists around it are still walked.
 fn count_parts(rule: &PolicyRule) -> usize {
     let lists = [&rule.api_groups, &rule.resources, &rule.resource_names];
     let resource_count = lists

@@ -1,4 +1,5 @@
-//! Validation of a PersistentVolumeClaim (upstream `ValidatePersistentVolumeClaimSpec` and `ValidatePersistentVolumeClaimUpdate`).
+//! Validation of a PersistentVolumeClaim (upstream `ValidatePersistentVolumeClaimSpec` and
+//! `ValidatePersistentVolumeClaimUpdate`).
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaimSpec;
 use kontiki_apimachinery::field_error::FieldError;

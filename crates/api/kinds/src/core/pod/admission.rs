@@ -1,8 +1,8 @@
 //! The admission plugins DefaultTolerationSeconds and Priority, which upstream enables by default.
 //!
 //! Default tolerations are added when a create is prepared and when an update is admitted. Priority is a separate step because it
-//! looks up the PriorityClass; it also applies to pods that controllers create. The ServiceAccount plugin may have to wait for the
-//! account, so it lives in the API server.
+//! looks up the PriorityClass; it also applies to pods that controllers create. The ServiceAccount plugin may have to wait for
+//! the account, so it lives in the API server.
 
 use kontiki_apimachinery::json::{Fields, ensure, find, int, into_object, or_pointer, text, unset};
 use kontiki_scheme::admission::{Admission, Denied};

@@ -305,7 +305,7 @@ mod tests {
         assert_eq!(retried.pointer(selector), Some(&expected));
     }
 
-    /// Otherwise, writing an unchanged object back would change the pod, which is mostly immutable.
+    /// If a stored pod were not canonical, writing it back unchanged would count as a change of its immutable spec.
     #[test]
     fn stored_pod_is_already_in_canonical_form() {
         let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"],

@@ -50,7 +50,7 @@ pub fn validate_qualified_name(errors: &mut Errors, path: Path<'_>, name: &str) 
     }
 }
 
-/// Like [`qualified`], but the domain is required.
+/// Like [`validate_qualified_name`], but the domain is required.
 pub fn validate_fully_qualified_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     validate_qualified_name(errors, path, name);
     if !name.contains('/') {
