@@ -1,4 +1,4 @@
-//! MutatingWebhookConfiguration. Its rules are in `admissionspec`, shared with the validating one.
+//! MutatingWebhookConfiguration. Defaults and validation are in `common`, shared with ValidatingWebhookConfiguration.
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kontiki_apimachinery::json::or_pointer;
@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use crate::admissionregistration::common::{defaults, webhooks};
 
-/// MutatingWebhookConfiguration.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "mutatingwebhookconfiguration",
     categories: &["api-extensions"],
@@ -18,8 +17,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     unconditional_update: false,
     hooks: Hooks {
         default: |configuration| {
-            for webhook in defaults::webhooks(configuration) {
-                defaults::webhook(webhook);
+            for webhook in defaults::webhooks_mut(configuration) {
+                defaults::default_webhook(webhook);
                 or_pointer(webhook, "reinvocationPolicy", "Never");
             }
         },
@@ -30,7 +29,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<MutatingWebhookConfiguration>()
 });
 
-/// Columns of both configurations.
+/// Shared with ValidatingWebhookConfiguration, as is `row`.
 pub(crate) const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::typed(
@@ -41,7 +40,6 @@ pub(crate) const COLUMNS: &[Column] = &[
     Column::AGE,
 ];
 
-/// Cells of both configurations.
 pub(crate) fn row(configuration: &Value, now_unix_ms: u64) -> Vec<Value> {
     vec![
         table::name(configuration),
@@ -66,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_upstreams() {
+    fn defaults_match_upstream() {
         let configuration = created(&KIND, &configuration());
         let webhook = &configuration["webhooks"][0];
         for (field, value) in [
@@ -85,83 +83,47 @@ mod tests {
     }
 
     #[test]
-    fn broken_rules_are_told_in_upstreams_words() {
+    #[rustfmt::skip]
+    fn validation_errors_match_upstream() {
         check_creates(
             &KIND,
             &configuration(),
             &[
-                (
-                    "/webhooks/0/name",
-                    json!(""),
-                    "webhooks[0].name: Required value",
-                ),
-                (
-                    "/webhooks/0/name",
-                    json!("example.com"),
-                    "webhooks[0].name: Invalid value: \"example.com\": should be a domain with at least three segments \
-                     separated by dots",
-                ),
-                (
-                    "/webhooks/0/rules/0/operations",
-                    json!([]),
-                    "webhooks[0].rules[0].operations: Required value",
-                ),
-                (
-                    "/webhooks/0/failurePolicy",
-                    json!("Shrug"),
-                    "webhooks[0].failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\"",
-                ),
-                (
-                    "/webhooks/0/sideEffects",
-                    Value::Null,
-                    "webhooks[0].sideEffects: Required value: must specify one of None, NoneOnDryRun",
-                ),
-                (
-                    "/webhooks/0/sideEffects",
-                    json!("Some"),
-                    "webhooks[0].sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\"",
-                ),
-                (
-                    "/webhooks/0/timeoutSeconds",
-                    json!(31),
-                    "webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds",
-                ),
-                (
-                    "/webhooks/0/reinvocationPolicy",
-                    json!("Twice"),
-                    "webhooks[0].reinvocationPolicy: Unsupported value: \"Twice\": supported values: \"IfNeeded\", \
-                     \"Never\"",
-                ),
-                (
-                    "/webhooks/0/matchConditions",
-                    json!([{"name": "a", "expression": " "}]),
-                    "webhooks[0].matchConditions[0].expression: Required value",
-                ),
-                (
-                    "/webhooks/0/admissionReviewVersions",
-                    json!([]),
-                    "webhooks[0].admissionReviewVersions: Required value: must specify one of v1, v1beta1",
-                ),
-                (
-                    "/webhooks/0/admissionReviewVersions",
-                    json!(["v2"]),
-                    "webhooks[0].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, \
-                     v1beta1",
-                ),
-                (
-                    "/webhooks",
-                    json!([
-                        configuration()["webhooks"][0],
-                        configuration()["webhooks"][0]
-                    ]),
-                    "webhooks[1].name: Duplicate value: \"pods.hooks.example.com\"",
-                ),
+                ("/webhooks/0/name", json!(""), "webhooks[0].name: Required value"),
+                ("/webhooks/0/name", json!("example.com"),
+                 "webhooks[0].name: Invalid value: \"example.com\": should be a domain with at least three segments \
+                  separated by dots"),
+                ("/webhooks/0/rules/0/operations", json!([]), "webhooks[0].rules[0].operations: Required value"),
+                ("/webhooks/0/failurePolicy", json!("Shrug"),
+                 "webhooks[0].failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\""),
+                ("/webhooks/0/sideEffects", Value::Null,
+                 "webhooks[0].sideEffects: Required value: must specify one of None, NoneOnDryRun"),
+                ("/webhooks/0/sideEffects", json!("Some"),
+                 "webhooks[0].sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\""),
+                ("/webhooks/0/timeoutSeconds", json!(31),
+                 "webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds"),
+                ("/webhooks/0/reinvocationPolicy", json!("Twice"),
+                 "webhooks[0].reinvocationPolicy: Unsupported value: \"Twice\": supported values: \"IfNeeded\", \
+                  \"Never\""),
+                ("/webhooks/0/matchConditions", json!([{"name": "a", "expression": " "}]),
+                 "webhooks[0].matchConditions[0].expression: Required value"),
+                ("/webhooks/0/admissionReviewVersions", json!([]),
+                 "webhooks[0].admissionReviewVersions: Required value: must specify one of v1, v1beta1"),
+                ("/webhooks/0/admissionReviewVersions", json!(["v2"]),
+                 "webhooks[0].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, \
+                  v1beta1"),
+                ("/webhooks",
+                 json!([
+                     configuration()["webhooks"][0],
+                     configuration()["webhooks"][0]
+                 ]),
+                 "webhooks[1].name: Duplicate value: \"pods.hooks.example.com\""),
             ],
         );
     }
 
     #[test]
-    fn what_was_wrong_before_may_stay() {
+    fn update_may_keep_deprecated_side_effects() {
         let mut old = configuration();
         old["webhooks"][0]["sideEffects"] = json!("Unknown");
         check_updates(

@@ -10,7 +10,6 @@ use serde_json::Value;
 
 use super::role;
 
-/// ClusterRole.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "clusterrole",
     namespaced: false,
@@ -59,30 +58,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_aggregation_selects_something_valid() {
-        for (rule, texts) in [
-            (
-                json!({}),
-                vec![
-                    "aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required \
-                     if aggregationRule is non-nil",
-                ],
-            ),
-            (
-                json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]}),
-                vec![],
-            ),
-            (
-                json!({"clusterRoleSelectors": [{"matchExpressions": [{"key": "a", "operator": "In"}]}]}),
-                vec![
-                    "aggregationRule.clusterRoleSelectors[0].matchExpressions[0].values: Required value: must be \
-                     specified when `operator` is 'In' or 'NotIn'",
-                ],
-            ),
+    #[rustfmt::skip]
+    fn aggregation_rule_needs_valid_selectors() {
+        for (rule, expected) in [
+            (json!({}),
+             vec![
+                 "aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required \
+                  if aggregationRule is non-nil",
+             ]),
+            (json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]}), vec![]),
+            (json!({"clusterRoleSelectors": [{"matchExpressions": [{"key": "a", "operator": "In"}]}]}),
+             vec![
+                 "aggregationRule.clusterRoleSelectors[0].matchExpressions[0].values: Required value: must be \
+                  specified when `operator` is 'In' or 'NotIn'",
+             ]),
         ] {
-            let errors = validate(&json!({"aggregationRule": rule}), None);
-            let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            assert_eq!(errors, texts);
+            let errors: Vec<String> = validate(&json!({"aggregationRule": rule}), None)
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            assert_eq!(errors, expected);
         }
     }
 }
