@@ -1,4 +1,4 @@
-//! The audit log's view of a gRPC call: what is known before its handler provides the details.
+//! Begins the audit record of a gRPC call with what is known before its handler runs.
 
 use std::net::SocketAddr;
 
@@ -10,19 +10,15 @@ use kontiki_base::status::Status;
 use tonic::Request;
 use tonic::metadata::MetadataMap;
 
-/// Longest id of a request that is taken from its sender.
+/// The maximum length of an audit ID that a client provides.
 const MAX_ID_LENGTH: usize = 64;
 
-/// A call as it came.
 pub fn received<T>(method: &str, request: &Request<T>, user: Option<User>) -> Received {
-    let text = |name: &str| {
-        let value = request.metadata().get(name);
-        value.and_then(|value| value.to_str().ok())
-    };
-    let sent = text("audit-id").filter(|id| !id.is_empty() && id.len() <= MAX_ID_LENGTH);
+    let text = |name: &str| request.metadata().get(name)?.to_str().ok();
+    let client_id = text("audit-id").filter(|id| !id.is_empty() && id.len() <= MAX_ID_LENGTH);
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
     Received {
-        audit_id: sent.map_or_else(|| SystemRandom.uuid(), str::to_owned),
+        audit_id: client_id.map_or_else(|| SystemRandom.uuid(), str::to_owned),
         uri: method.to_owned(),
         user,
         source_ips: source_ips(
@@ -34,17 +30,22 @@ pub fn received<T>(method: &str, request: &Request<T>, user: Option<User>) -> Re
     }
 }
 
-/// Tells the id under which a call is recorded, as REST's header of that name does.
-pub fn tell_id(trail: &Trail, metadata: &mut MetadataMap) {
+/// Returns the audit ID to the client, like the `Audit-Id` header of REST.
+pub fn add_id_to_response(trail: &Trail, metadata: &mut MetadataMap) {
     if let Some(id) = trail.id().and_then(|id| id.parse().ok()) {
         metadata.insert("audit-id", id);
     }
 }
 
-/// Records a call of nobody that we know.
-pub fn refused<T>(auditor: &Auditor, method: &str, request: &Request<T>, status: &Status) {
+/// Records a call that failed authentication.
+pub fn authentication_failed<T>(
+    auditor: &Auditor,
+    method: &str,
+    request: &Request<T>,
+    status: &Status,
+) {
     let has_token = request.metadata().contains_key("authorization");
-    let why = if has_token {
+    let message = if has_token {
         "Authentication failed, attempted: bearer"
     } else {
         "Authentication failed, no credentials provided"
@@ -54,5 +55,5 @@ pub fn refused<T>(auditor: &Auditor, method: &str, request: &Request<T>, status:
         target: None,
     };
     let trail = auditor.begin_unknown(received(method, request, None));
-    trail.refused(about, status, why);
+    trail.refused(about, status, message);
 }

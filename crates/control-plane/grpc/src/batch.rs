@@ -10,40 +10,40 @@ use kontiki_kinds::Kinds;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::batch_operation::Operation;
 
-use crate::convert::{answer, creatable, named, write_options};
-use crate::face::Face;
+use crate::convert::{create_target, object_target, to_proto_result, write_options};
+use crate::interceptor::CallInterceptor;
 use crate::object;
 
-/// Writes of one batch.
 const MAX_OPERATIONS: usize = 1000;
-/// Writes of one batch that run at once.
+/// How many operations of a non-atomic batch run at once.
 const CONCURRENCY: usize = 64;
-/// Bytes of objects and messages in the results of one batch. Defaults can make each result far larger than its operation.
+/// The budget for objects and messages in the results of one batch. Defaults can make each result far larger than its operation.
 const RESULTS_BYTES: usize = 64 << 20;
-/// Bytes of a message in the results beyond `RESULTS_BYTES`.
-const SHORT_MESSAGE_BYTES: usize = 1024;
+/// Messages are truncated to this length after `RESULTS_BYTES` is used up.
+const TRUNCATED_MESSAGE_BYTES: usize = 1024;
 
 /// The result of operations in an atomic batch that were not executed because another one has failed: the canonical code
 /// ABORTED, whose HTTP status is 409.
 const ABORTED: (&str, i32) = ("Aborted", 409);
 
-/// Runs a batch.
 pub async fn run(
-    face: &Face,
+    interceptor: &CallInterceptor,
     context: &Context,
     request: proto::BatchRequest,
 ) -> Result<proto::BatchResponse, Status> {
     let n_operations = request.operations.len();
     if n_operations > MAX_OPERATIONS {
-        let message = format!("operations: {n_operations} are more than {MAX_OPERATIONS}");
+        let message = format!(
+            "operations: Too many: {n_operations}: must have at most {MAX_OPERATIONS} items"
+        );
         return Err(Status::new(Reason::RequestEntityTooLarge, message));
     }
     if request.atomic {
-        let results = transact(face, context, request.operations).await?;
+        let results = transact(interceptor, context, request.operations).await?;
         return Ok(proto::BatchResponse { results });
     }
     let results = stream::iter(request.operations)
-        .map(|operation| run_one(face, context, operation.operation))
+        .map(|operation| run_one(interceptor, context, operation.operation))
         .buffered(CONCURRENCY)
         .map(size_limiter())
         .collect()
@@ -52,35 +52,35 @@ pub async fn run(
 }
 
 async fn run_one(
-    face: &Face,
+    interceptor: &CallInterceptor,
     context: &Context,
     operation: Option<Operation>,
 ) -> proto::BatchResult {
     let context = &context.part();
     let outcome = match operation {
-        Some(Operation::Create(create)) => object::create(face, context, create)
+        Some(Operation::Create(create)) => object::create(interceptor, context, create)
             .await
-            .map(|done| done.object),
-        Some(Operation::Update(update)) => object::update(face, context, update)
+            .map(|response| response.object),
+        Some(Operation::Update(update)) => object::update(interceptor, context, update)
             .await
-            .map(|done| done.object),
-        Some(Operation::Delete(delete)) => object::delete(face, context, delete)
+            .map(|response| response.object),
+        Some(Operation::Delete(delete)) => object::delete(interceptor, context, delete)
             .await
-            .map(|done| done.object),
+            .map(|response| response.object),
         None => Err(Status::bad_request("operation: Required value")),
     };
     context.audit.complete_with(outcome.as_ref().map(|_| 200));
     outcome.map_or_else(|status| failure(&status), success)
 }
 
-/// All operations or none.
+/// Commits all operations or none.
 async fn transact(
-    face: &Face,
+    interceptor: &CallInterceptor,
     context: &Context,
     operations: Vec<proto::BatchOperation>,
 ) -> Result<Vec<proto::BatchResult>, Status> {
     let n_operations = operations.len();
-    let kinds = face.api.kinds();
+    let kinds = interceptor.api.kinds();
     let mut writes = Vec::with_capacity(n_operations);
     let mut targets = Vec::with_capacity(n_operations);
     for (idx, operation) in operations.into_iter().enumerate() {
@@ -96,13 +96,13 @@ async fn transact(
             }
         }
     }
-    let outcomes = face.api.transact(context, writes).await?;
+    let outcomes = interceptor.api.transact(context, writes).await?;
     let is_failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
-    let culprit = outcomes.iter().position(is_failed).unwrap_or(0);
+    let failed_idx = outcomes.iter().position(is_failed).unwrap_or(0);
     let result = |(outcome, target): (Outcome, Target)| match outcome {
-        Outcome::Done(written) => success(answer(&target, &written.object)),
+        Outcome::Done(written) => success(to_proto_result(&target, &written.object)),
         Outcome::Failed(status) => failure(&status),
-        Outcome::Aborted => aborted(culprit),
+        Outcome::Aborted => aborted(failed_idx),
     };
     Ok(outcomes
         .into_iter()
@@ -116,7 +116,7 @@ fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write),
     match operation {
         Some(Operation::Create(create)) => {
             let (target, options) = (
-                creatable(kinds, create.r#ref)?,
+                create_target(kinds, create.r#ref)?,
                 write_options(create.options)?,
             );
             let body = Body::from_json(&create.json)?;
@@ -128,7 +128,10 @@ fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write),
             Ok((target, write))
         }
         Some(Operation::Update(update)) => {
-            let (target, options) = (named(kinds, update.r#ref)?, write_options(update.options)?);
+            let (target, options) = (
+                object_target(kinds, update.r#ref)?,
+                write_options(update.options)?,
+            );
             let body = Body::from_json(&update.json)?;
             let write = Write::Update {
                 target: target.clone(),
@@ -138,7 +141,7 @@ fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write),
             Ok((target, write))
         }
         Some(Operation::Delete(delete)) => {
-            let (target, options) = object::deletion(kinds, delete)?;
+            let (target, options) = object::parse_delete(kinds, delete)?;
             let write = Write::Delete {
                 target: target.clone(),
                 options,
@@ -149,13 +152,14 @@ fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write),
     }
 }
 
-/// Passes results on. Beyond `RESULTS_BYTES`, objects come without their JSON, and messages are cut.
+/// Returns a filter for results. After `RESULTS_BYTES`, it removes the JSON of objects and truncates messages.
 fn size_limiter() -> impl FnMut(proto::BatchResult) -> proto::BatchResult {
     let mut n_bytes = 0;
     move |mut result| {
-        n_bytes += result.message.len() + result.object.as_ref().map_or(0, |it| it.json.len());
+        n_bytes +=
+            result.message.len() + result.object.as_ref().map_or(0, |object| object.json.len());
         if n_bytes > RESULTS_BYTES {
-            let end = result.message.floor_char_boundary(SHORT_MESSAGE_BYTES);
+            let end = result.message.floor_char_boundary(TRUNCATED_MESSAGE_BYTES);
             result.message = result.message[..end].to_owned();
             if let Some(object) = &mut result.object {
                 drop(std::mem::take(&mut object.json));
@@ -181,12 +185,12 @@ fn failure(status: &Status) -> proto::BatchResult {
     }
 }
 
-fn aborted(culprit: usize) -> proto::BatchResult {
+fn aborted(failed_idx: usize) -> proto::BatchResult {
     let (reason, code) = ABORTED;
     proto::BatchResult {
         object: None,
         reason: reason.to_owned(),
         code,
-        message: format!("operations[{culprit}] failed, hence nothing of the batch was written"),
+        message: format!("operations[{failed_idx}] failed, so nothing in the batch was written"),
     }
 }

@@ -4,6 +4,7 @@ pub mod backups;
 mod certificates;
 mod encryption;
 pub mod free_space;
+mod peer_call;
 pub mod revocations;
 
 use std::collections::HashMap;
@@ -15,7 +16,9 @@ use std::time::Duration;
 use axum::body::Bytes;
 use futures::future::{BoxFuture, join, join_all};
 use futures::{Stream, StreamExt as _};
+use kontiki_apimachinery::pod::PodPhase;
 use kontiki_apiserver::{Context, User};
+use kontiki_base::resources::{NODES, PODS};
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::transport::Peer;
 use kontiki_consensus::{Consensus, MembershipError, check_endpoint};
@@ -26,85 +29,94 @@ use kontiki_state::Object;
 use tonic::{Request, Response};
 
 use crate::error::to_tonic;
-use crate::face::{Asked, Face};
+use crate::interceptor::{CallInterceptor, RequestAttributes};
 use crate::join::{JoinAuthority, Role, TokenInfo};
 
-/// The group that may.
 const MASTERS: &str = "system:masters";
 
-/// The name of the call that asks the leader for the last index of each log. Every replica answers it, so those that don't are
-/// unreachable.
+/// The peer call that returns the matched index of each replica, which only the leader knows. It also serves as a reachability
+/// check, because every replica responds to it.
 const MATCHED: &str = "matched";
-/// The timeout of this call. A replica that does not answer in time is shown as unreachable.
-const ANSWER_WAIT: Duration = Duration::from_secs(2);
+/// A replica that does not respond in time is reported as unreachable.
+const MATCHED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answers that call. Consensus drops this handler when it stops.
-struct Matched(Consensus);
+/// Serves `MATCHED`. Consensus drops this handler when it stops.
+struct MatchedHandler(Consensus);
 
-impl CallHandler for Matched {
+impl CallHandler for MatchedHandler {
     fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let members = self.0.members();
-        let known = |member: Member| Some((member.id, member.matched_index?));
-        let matched: HashMap<u64, u64> = members.into_iter().filter_map(known).collect();
+        let matched: HashMap<u64, u64> = self
+            .0
+            .members()
+            .into_iter()
+            .filter_map(|member| Some((member.id, member.matched_index?)))
+            .collect();
         let body = Bytes::from(serde_json::to_vec(&matched).unwrap_or_default());
         Box::pin(async move { Ok(futures::stream::iter([Ok(body)]).boxed()) })
     }
 }
 
-/// The service.
 pub struct Service {
-    face: Face,
+    interceptor: CallInterceptor,
     consensus: Consensus,
     authority: Arc<dyn JoinAuthority>,
 }
 
 impl Service {
-    /// Over a replica and an authority on joining.
-    pub fn new(face: Face, consensus: Consensus, authority: Arc<dyn JoinAuthority>) -> Self {
-        consensus.handle_calls(MATCHED, Arc::new(Matched(consensus.clone())));
-        encryption::serve(&consensus);
-        certificates::serve(&consensus, authority.clone());
+    /// Creates the service, and registers the handlers for calls from other replicas.
+    pub fn new(
+        interceptor: CallInterceptor,
+        consensus: Consensus,
+        authority: Arc<dyn JoinAuthority>,
+    ) -> Self {
+        consensus.handle_calls(MATCHED, Arc::new(MatchedHandler(consensus.clone())));
+        encryption::register_handler(&consensus);
+        certificates::register_handler(&consensus, authority.clone());
         Self {
-            face,
+            interceptor,
             consensus,
             authority,
         }
     }
 
-    /// All replicas, with their reachability, and the last index of their logs, which only the leader knows.
+    /// All replicas, with their reachability and their matched index as reported by the leader.
     async fn members(&self) -> Vec<proto::Member> {
         let status = self.consensus.status();
-        let asked = status.members.iter().map(|member| self.matched(member.id));
-        let answers = join_all(asked).await;
-        let mut both = status.members.iter().zip(&answers);
-        let leader = both.find(|(member, _)| Some(member.id) == status.leadership.leader);
-        let matched = leader.and_then(|(_, answer)| answer.as_ref());
-        let told = |(found, answer): (&Member, &Option<_>)| proto::Member {
-            matched_index: matched.and_then(|known| known.get(&found.id).copied()),
-            away: answer.is_none(),
-            ..member(found.clone())
-        };
-        status.members.iter().zip(&answers).map(told).collect()
+        let responses = join_all(status.members.iter().map(|member| self.matched(member.id))).await;
+        let matched = status
+            .members
+            .iter()
+            .zip(&responses)
+            .find(|(member, _)| Some(member.id) == status.leadership.leader)
+            .and_then(|(_, response)| response.as_ref());
+        status
+            .members
+            .iter()
+            .zip(&responses)
+            .map(|(replica, response)| proto::Member {
+                matched_index: matched.and_then(|indexes| indexes.get(&replica.id).copied()),
+                away: response.is_none(),
+                ..member(replica.clone())
+            })
+            .collect()
     }
 
-    /// What a replica knows about the logs of the others; `None` if it does not respond.
+    /// Asks a replica for the matched indexes that it knows. `None` if it does not respond.
     async fn matched(&self, replica: ReplicaId) -> Option<HashMap<u64, u64>> {
-        let asked = async {
-            let answer = self.consensus.call(replica, MATCHED, Bytes::new()).await;
-            let body = answer.ok()?.next().await?.ok()?;
-            serde_json::from_slice(&body).ok()
-        };
-        tokio::time::timeout(ANSWER_WAIT, asked).await.ok()?
+        let body = peer_call::call(&self.consensus, replica, MATCHED, MATCHED_TIMEOUT)
+            .await
+            .ok()?;
+        serde_json::from_slice(&body).ok()
     }
 
-    /// Adds a learner and, unless it is to stay one, promotes it.
+    /// Adds a learner, and optionally promotes it to a voter.
     async fn add(&self, member: Member, promote: bool) -> Result<(), Status> {
         for (field, endpoint) in [
             ("peer_endpoint", &member.peer_endpoint),
             ("api_endpoint", &member.api_endpoint),
         ] {
-            check_endpoint(endpoint).map_err(|why| {
-                Status::bad_request(format!("invalid {field} {endpoint:?}: {why}"))
+            check_endpoint(endpoint).map_err(|error| {
+                Status::bad_request(format!("invalid {field} {endpoint:?}: {error}"))
             })?;
         }
         let id = member.id;
@@ -115,11 +127,15 @@ impl Service {
                 endpoint: member.peer_endpoint.clone(),
             };
             let voters = running_voters(&self.members().await);
-            let connected = self.consensus.check_connections(&candidate, &voters).await;
-            connected.map_err(membership_error)?;
+            self.consensus
+                .check_connections(&candidate, &voters)
+                .await
+                .map_err(membership_error)?;
         }
-        let added = self.consensus.add_learner(member).await;
-        added.map_err(membership_error)?;
+        self.consensus
+            .add_learner(member)
+            .await
+            .map_err(membership_error)?;
         if promote {
             self.consensus.promote(id).await.map_err(membership_error)?;
         }
@@ -131,10 +147,10 @@ impl Service {
         let status = self.consensus.status();
         let snapshot = self.consensus.store().snapshot();
         let count = |resource: &str| snapshot.count(resource) as u64;
-        let tally = |resource: &str, passes: fn(&Object) -> bool| {
+        let count_matching = |resource: &str, predicate: fn(&Object) -> bool| {
             snapshot
                 .list(resource, None, None)
-                .filter(|object| passes(object))
+                .filter(|object| predicate(object))
                 .count() as u64
         };
         proto::GetStatusResponse {
@@ -147,15 +163,15 @@ impl Service {
             applied_index: status.applied_index,
             revision: status.revision,
             members,
-            n_nodes: count("nodes"),
-            n_nodes_ready: tally("nodes", is_ready),
-            n_pods: count("pods"),
-            n_pods_running: tally("pods", is_running),
+            n_nodes: count(NODES),
+            n_nodes_ready: count_matching(NODES, is_ready),
+            n_pods: count(PODS),
+            n_pods_running: count_matching(PODS, is_running),
         }
     }
 }
 
-/// Whether a node is ready: decoded once for each revision of it.
+/// A cached projection, so that each revision of a node is only decoded once.
 struct IsReady(bool);
 
 fn is_ready(node: &Object) -> bool {
@@ -177,12 +193,24 @@ fn is_running(pod: &Object) -> bool {
     pod.header
         .fields
         .iter()
-        .any(|(field, value)| &**field == "status.phase" && &**value == "Running")
+        .any(|(field, value)| &**field == "status.phase" && &**value == PodPhase::Running.as_str())
 }
 
-impl Face {
-    /// The context of a call that only administrators may make.
-    async fn operator<T>(
+impl CallInterceptor {
+    /// Runs a unary call that requires `system:masters`. `call` is not polled unless the caller is authorized.
+    async fn as_admin<T, U>(
+        &self,
+        method: &'static str,
+        request: &Request<T>,
+        call: impl Future<Output = Result<U, Status>>,
+    ) -> RpcResult<U> {
+        let context = self.admin_context(method, request).await?;
+        let attributes = RequestAttributes::call(method);
+        self.unary(&context, &attributes, call).await
+    }
+
+    /// Authenticates a call and requires `system:masters`.
+    async fn admin_context<T>(
         &self,
         method: &str,
         request: &Request<T>,
@@ -201,13 +229,12 @@ fn authorize(user: &User) -> Result<(), Status> {
         return Ok(());
     }
     let message = format!(
-        "User {:?} cannot operate the cluster: only {MASTERS} may",
+        "User {:?} cannot operate the cluster: only {MASTERS} may do that",
         user.name
     );
     Err(Status::new(Reason::Forbidden, message))
 }
 
-/// A member as a message.
 pub fn member(member: Member) -> proto::Member {
     proto::Member {
         id: member.id,
@@ -221,7 +248,7 @@ pub fn member(member: Member) -> proto::Member {
     }
 }
 
-/// The peer endpoints of the voters that are not away.
+/// The peer endpoints of the reachable voters.
 pub fn running_voters(members: &[proto::Member]) -> Vec<Peer> {
     members
         .iter()
@@ -255,7 +282,7 @@ fn token(info: TokenInfo) -> proto::Token {
     }
 }
 
-type Answer<T> = Result<Response<T>, tonic::Status>;
+type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
 #[tonic::async_trait]
 impl ClusterService for Service {
@@ -265,14 +292,10 @@ impl ClusterService for Service {
     async fn get_status(
         &self,
         request: Request<proto::GetStatusRequest>,
-    ) -> Answer<proto::GetStatusResponse> {
+    ) -> RpcResult<proto::GetStatusResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/GetStatus";
-        let context = self.face.operator(method, &request).await?;
-        let both = async { Ok(join(self.status(), free_space::gather(&self.consensus)).await) };
-        let response = self
-            .face
-            .unary(&context, &Asked::call(method), both)
-            .await?;
+        let gather = async { Ok(join(self.status(), free_space::gather(&self.consensus)).await) };
+        let response = self.interceptor.as_admin(method, &request, gather).await?;
         let (mut metadata, (status, free), extensions) = response.into_parts();
         free_space::write(&free, &mut metadata);
         Ok(Response::from_parts(metadata, status, extensions))
@@ -281,16 +304,15 @@ impl ClusterService for Service {
     async fn add_member(
         &self,
         request: Request<proto::AddMemberRequest>,
-    ) -> Answer<proto::AddMemberResponse> {
+    ) -> RpcResult<proto::AddMemberResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/AddMember";
-        let context = self.face.operator(method, &request).await?;
-        let asked = request.into_inner();
-        let (id, promote) = (asked.id, !asked.learner_only);
+        let new = request.get_ref().clone();
+        let (id, promote) = (new.id, !new.learner_only);
         let member = Member {
             id,
-            name: asked.name,
-            peer_endpoint: asked.peer_endpoint,
-            api_endpoint: asked.api_endpoint,
+            name: new.name,
+            peer_endpoint: new.peer_endpoint,
+            api_endpoint: new.api_endpoint,
             voter: false,
             leader: false,
             matched_index: None,
@@ -299,60 +321,45 @@ impl ClusterService for Service {
             self.add(member, promote).await?;
             Ok(proto::AddMemberResponse {})
         };
-        self.face.unary(&context, &Asked::call(method), add).await
+        self.interceptor.as_admin(method, &request, add).await
     }
 
     async fn promote_member(
         &self,
         request: Request<proto::PromoteMemberRequest>,
-    ) -> Answer<proto::PromoteMemberResponse> {
+    ) -> RpcResult<proto::PromoteMemberResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/PromoteMember";
-        let context = self.face.operator(method, &request).await?;
         let promote = async {
-            self.consensus
-                .promote(request.get_ref().id)
-                .await
-                .map_err(membership_error)?;
+            let id = request.get_ref().id;
+            self.consensus.promote(id).await.map_err(membership_error)?;
             Ok(proto::PromoteMemberResponse {})
         };
-        self.face
-            .unary(&context, &Asked::call(method), promote)
-            .await
+        self.interceptor.as_admin(method, &request, promote).await
     }
 
     async fn remove_member(
         &self,
         request: Request<proto::RemoveMemberRequest>,
-    ) -> Answer<proto::RemoveMemberResponse> {
+    ) -> RpcResult<proto::RemoveMemberResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/RemoveMember";
-        let context = self.face.operator(method, &request).await?;
         let remove = async {
             let id = request.get_ref().id;
-            if self
-                .consensus
-                .members()
-                .iter()
-                .all(|member| member.id != id)
-            {
-                return Err(Status::new(
-                    Reason::NotFound,
-                    format!("there is no replica {id}; see `kontiki member list`"),
-                ));
+            let members = self.consensus.members();
+            if members.iter().all(|member| member.id != id) {
+                let message = format!("there is no replica {id}; see `kontiki member list`");
+                return Err(Status::new(Reason::NotFound, message));
             }
             self.consensus.remove(id).await.map_err(membership_error)?;
             Ok(proto::RemoveMemberResponse {})
         };
-        self.face
-            .unary(&context, &Asked::call(method), remove)
-            .await
+        self.interceptor.as_admin(method, &request, remove).await
     }
 
     async fn transfer_leadership(
         &self,
         request: Request<proto::TransferLeadershipRequest>,
-    ) -> Answer<proto::TransferLeadershipResponse> {
+    ) -> RpcResult<proto::TransferLeadershipResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/TransferLeadership";
-        let context = self.face.operator(method, &request).await?;
         let to = Some(request.get_ref().id).filter(|id| *id != 0);
         let transfer = async {
             let leader_id = self
@@ -362,31 +369,29 @@ impl ClusterService for Service {
                 .map_err(membership_error)?;
             Ok(proto::TransferLeadershipResponse { leader_id })
         };
-        self.face
-            .unary(&context, &Asked::call(method), transfer)
-            .await
+        self.interceptor.as_admin(method, &request, transfer).await
     }
 
     async fn save_snapshot(
         &self,
         request: Request<proto::SaveSnapshotRequest>,
-    ) -> Answer<Self::SaveSnapshotStream> {
+    ) -> RpcResult<Self::SaveSnapshotStream> {
         let method = "/kontiki.cluster.v1.ClusterService/SaveSnapshot";
-        let context = self.face.operator(method, &request).await?;
-        let refused = |error: CallError| to_tonic(&call_error(&error));
-        let now_unix_ms = self.face.api.options().clock.unix_ms();
+        let context = self.interceptor.admin_context(method, &request).await?;
+        let to_status = |error: CallError| to_tonic(&call_error(&error));
+        let now_unix_ms = self.interceptor.api.options().clock.unix_ms();
         let chunks = self
             .consensus
             .save_snapshot(now_unix_ms, self.authority.keys())
             .await
-            .map_err(refused)?;
+            .map_err(to_status)?;
         context.audit.started(200);
         let responses = chunks.map(move |chunk| {
             // The audit record is completed when the stream is dropped.
             let _held = &context;
             chunk
                 .map(|data| proto::SaveSnapshotResponse { data })
-                .map_err(refused)
+                .map_err(to_status)
         });
         Ok(Response::new(responses.boxed()))
     }
@@ -394,14 +399,13 @@ impl ClusterService for Service {
     async fn create_token(
         &self,
         request: Request<proto::CreateTokenRequest>,
-    ) -> Answer<proto::CreateTokenResponse> {
+    ) -> RpcResult<proto::CreateTokenResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/CreateToken";
-        let context = self.face.operator(method, &request).await?;
-        let proto::CreateTokenRequest { role, ttl_s } = request.into_inner();
+        let proto::CreateTokenRequest { role, ttl_s } = request.get_ref().clone();
         let create = async {
             let role = Role::parse(&role).ok_or_else(|| {
                 Status::bad_request(format!(
-                    "role: {role:?} is none of \"node\", \"server\" and \"gateway\""
+                    "invalid role {role:?}: expected node, server or gateway"
                 ))
             })?;
             let ttl = (ttl_s > 0).then(|| Duration::from_secs(ttl_s.into()));
@@ -411,87 +415,69 @@ impl ClusterService for Service {
                 info: Some(token(info)),
             })
         };
-        self.face
-            .unary(&context, &Asked::call(method), create)
-            .await
+        self.interceptor.as_admin(method, &request, create).await
     }
 
     async fn list_tokens(
         &self,
         request: Request<proto::ListTokensRequest>,
-    ) -> Answer<proto::ListTokensResponse> {
+    ) -> RpcResult<proto::ListTokensResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/ListTokens";
-        let context = self.face.operator(method, &request).await?;
         let list = async {
             let tokens = self.authority.list_tokens().await?;
             Ok(proto::ListTokensResponse {
                 tokens: tokens.into_iter().map(token).collect(),
             })
         };
-        self.face.unary(&context, &Asked::call(method), list).await
+        self.interceptor.as_admin(method, &request, list).await
     }
 
     async fn get_encryption(
         &self,
         request: Request<proto::GetEncryptionRequest>,
-    ) -> Answer<proto::GetEncryptionResponse> {
+    ) -> RpcResult<proto::GetEncryptionResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/GetEncryption";
-        let context = self.face.operator(method, &request).await?;
         let status = async { Ok(encryption::status(&self.consensus).await) };
-        self.face
-            .unary(&context, &Asked::call(method), status)
-            .await
+        self.interceptor.as_admin(method, &request, status).await
     }
 
     async fn rotate_encryption_keys(
         &self,
         request: Request<proto::RotateEncryptionKeysRequest>,
-    ) -> Answer<proto::RotateEncryptionKeysResponse> {
+    ) -> RpcResult<proto::RotateEncryptionKeysResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/RotateEncryptionKeys";
-        let context = self.face.operator(method, &request).await?;
         let rotate = encryption::rotate(&self.consensus);
-        self.face
-            .unary(&context, &Asked::call(method), rotate)
-            .await
+        self.interceptor.as_admin(method, &request, rotate).await
     }
 
     async fn get_certificates(
         &self,
         request: Request<proto::GetCertificatesRequest>,
-    ) -> Answer<proto::GetCertificatesResponse> {
+    ) -> RpcResult<proto::GetCertificatesResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/GetCertificates";
-        let context = self.face.operator(method, &request).await?;
         let status = async { Ok(certificates::status(&self.consensus, &*self.authority).await) };
-        self.face
-            .unary(&context, &Asked::call(method), status)
-            .await
+        self.interceptor.as_admin(method, &request, status).await
     }
 
     async fn rotate_authorities(
         &self,
         request: Request<proto::RotateAuthoritiesRequest>,
-    ) -> Answer<proto::RotateAuthoritiesResponse> {
+    ) -> RpcResult<proto::RotateAuthoritiesResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/RotateAuthorities";
-        let context = self.face.operator(method, &request).await?;
         let rotate = certificates::rotate(&self.consensus, &*self.authority, request.get_ref());
-        self.face
-            .unary(&context, &Asked::call(method), rotate)
-            .await
+        self.interceptor.as_admin(method, &request, rotate).await
     }
 
     async fn delete_token(
         &self,
         request: Request<proto::DeleteTokenRequest>,
-    ) -> Answer<proto::DeleteTokenResponse> {
+    ) -> RpcResult<proto::DeleteTokenResponse> {
         let method = "/kontiki.cluster.v1.ClusterService/DeleteToken";
-        let context = self.face.operator(method, &request).await?;
         let delete = async {
             self.authority.delete_token(&request.get_ref().id).await?;
             Ok(proto::DeleteTokenResponse {})
         };
-        self.face
-            .unary(&context, &Asked::call(method), delete)
-            .await
+        self.interceptor.as_admin(method, &request, delete).await
     }
 }
 
@@ -507,7 +493,7 @@ mod tests {
             ..User::default()
         };
         assert!(authorize(&user(&["system:authenticated", MASTERS])).is_ok());
-        let refused = authorize(&user(&["system:nodes", "system:authenticated"])).unwrap_err();
-        assert_eq!(refused.reason, Reason::Forbidden);
+        let to_status = authorize(&user(&["system:nodes", "system:authenticated"])).unwrap_err();
+        assert_eq!(to_status.reason, Reason::Forbidden);
     }
 }

@@ -9,8 +9,8 @@ use tonic::Code;
 
 const STATUS: &str = "grpc-status";
 const MESSAGE: &str = "grpc-message";
-/// What the library says, as headers spell it, its own code, and the one that fits.
-const REFINED: [(&str, Code, Code); 2] = [
+/// A fragment of tonic's percent-encoded message, the code that tonic uses, and the correct code.
+const CORRECTIONS: [(&str, Code, Code); 2] = [
     (
         "decoded%20message%20length%20too%20large",
         Code::OutOfRange,
@@ -23,21 +23,22 @@ const REFINED: [(&str, Code, Code); 2] = [
     ),
 ];
 
-/// Refines the codes of all services of a router.
+/// Adds the correction to all services of a router.
+#[deprecated = "refined=>correct_status_codes later 7101"]
 pub fn refined(services: Router) -> Router {
-    services.layer(map_response(refine))
+    services.layer(map_response(correct))
 }
 
-async fn refine(mut response: Response) -> Response {
+async fn correct(mut response: Response) -> Response {
     let headers = response.headers();
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let (Some(status), Some(message)) = (text(STATUS), text(MESSAGE)) else {
         return response;
     };
-    let fitting = REFINED
-        .iter()
-        .find(|(words, code, _)| message.contains(words) && status == (*code as i32).to_string());
-    if let Some((.., code)) = fitting {
+    let correction = CORRECTIONS.iter().find(|(fragment, code, _)| {
+        message.contains(fragment) && status == (*code as i32).to_string()
+    });
+    if let Some((.., code)) = correction {
         let code = HeaderValue::from(*code as i32);
         response.headers_mut().insert(STATUS, code);
     }

@@ -7,28 +7,28 @@ use kontiki_proto::api as proto;
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Object;
 
-/// What a reference names.
+/// Resolves an object reference.
 pub fn target(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Target, Status> {
     let reference = reference.ok_or_else(|| Status::bad_request("ref: Required value"))?;
-    let no_such = || {
+    let not_found = || {
         let message = format!(
             "no resource {:?} in group {:?}, version {:?}",
             reference.resource, reference.group, reference.version
         );
         Status::new(Reason::NotFound, message)
     };
-    let kind = kind_of(kinds, &reference).ok_or_else(no_such)?;
+    let kind = kind_of(kinds, &reference).ok_or_else(not_found)?;
     if !kind.namespaced() && !reference.namespace.is_empty() {
         let message = format!("ref.namespace: {} are not namespaced", kind.plural());
         return Err(Status::bad_request(message));
     }
     let subresource = match reference.subresource.as_str() {
         "" => None,
-        // Logs and connections are streams of bytes, which REST serves.
-        name => match Subresource::by_name(name).filter(|known| kind.has(*known)) {
-            Some(Subresource::Log) | None => return Err(no_such()),
-            Some(connection) if connection.connects() => return Err(no_such()),
-            some => some,
+        // Logs and connections are byte streams, which only REST serves.
+        name => match Subresource::by_name(name).filter(|subresource| kind.has(*subresource)) {
+            Some(Subresource::Log) | None => return Err(not_found()),
+            Some(connection) if connection.connects() => return Err(not_found()),
+            subresource => subresource,
         },
     };
     Ok(Target {
@@ -39,7 +39,7 @@ pub fn target(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Targ
     })
 }
 
-/// The kind that a reference names.
+/// Finds the kind of a reference. An empty version matches any.
 pub fn kind_of<'a>(kinds: &'a Kinds, reference: &proto::ObjectRef) -> Option<&'a Kind> {
     let proto::ObjectRef {
         group,
@@ -55,8 +55,8 @@ pub fn kind_of<'a>(kinds: &'a Kinds, reference: &proto::ObjectRef) -> Option<&'a
     kinds.by_path(group, version, resource)
 }
 
-/// A target that must name one object.
-pub fn named(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Target, Status> {
+/// Resolves a reference that must name a single object.
+pub fn object_target(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Target, Status> {
     let target = target(kinds, reference)?;
     if target.name.is_empty() {
         return Err(Status::bad_request("ref.name: Required value"));
@@ -67,33 +67,31 @@ pub fn named(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Targe
     Ok(target)
 }
 
-/// A collection that something is created in, or an object's subresource.
-pub fn creatable(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Target, Status> {
+/// Resolves the target of a create: a collection, or a subresource of an object.
+pub fn create_target(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Target, Status> {
     let mut target = target(kinds, reference)?;
     if target.kind.namespaced() && target.namespace.is_empty() {
         return Err(Status::bad_request("ref.namespace: Required value"));
     }
-    // The body names a new object, as in REST.
+    // As in REST, the name of a new object comes from the body.
     if target.subresource.is_none() {
         target.name.clear();
     }
     Ok(target)
 }
 
-/// Options of a write.
 pub fn write_options(options: Option<proto::WriteOptions>) -> Result<WriteOptions, Status> {
     let options = options.unwrap_or_default();
     let dry_run: &[&str] = if options.validate_only { &["All"] } else { &[] };
-    let manager = some(options.field_manager);
+    let manager = non_empty(options.field_manager);
     WriteOptions::checked("WriteOptions", dry_run, manager, &options.field_validation)
 }
 
-/// An optional text: proto3's empty is ours none.
-pub fn some(text: String) -> Option<String> {
+/// Maps proto3's empty string to `None`.
+pub fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// A stored object as a message.
 pub fn object(kind: &Kind, object: &Object) -> proto::Object {
     proto::Object {
         r#ref: Some(reference(kind, &object.key.namespace, &object.key.name)),
@@ -103,21 +101,21 @@ pub fn object(kind: &Kind, object: &Object) -> proto::Object {
     }
 }
 
-/// An answer as a message; none for a bare `Status` of success.
-pub fn answer(target: &Target, answer: &Answer) -> Option<proto::Object> {
-    let tree = match answer {
+/// Converts the result of a verb. Returns `None` if it is only a `Status` of success.
+pub fn to_proto_result(target: &Target, result: &Answer) -> Option<proto::Object> {
+    let json = match result {
         Answer::Object(stored) => return Some(object(&target.kind, stored)),
-        Answer::Rendered(tree) if tree["kind"] == "Status" => return None,
-        Answer::Rendered(tree) => tree,
+        Answer::Rendered(json) if json["kind"] == "Status" => return None,
+        Answer::Rendered(json) => json,
     };
-    let metadata = |name: &str| tree["metadata"][name].as_str().unwrap_or("");
+    let metadata = |name: &str| json["metadata"][name].as_str().unwrap_or("");
     let mut reference = reference(&target.kind, metadata("namespace"), metadata("name"));
     reference.subresource = target.subresource.map_or("", Subresource::name).to_owned();
     Some(proto::Object {
         r#ref: Some(reference),
         uid: metadata("uid").to_owned(),
         revision: metadata("resourceVersion").parse().unwrap_or(0),
-        json: tree.to_string().into(),
+        json: json.to_string().into(),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Encodes feeds as messages, and decodes them.
+//! Converts feeds, the event streams from replicas to gateways, to and from protobuf messages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,8 +10,7 @@ use kontiki_proto::api::feed_event::Type;
 use kontiki_proto::api::feed_request::Start as ProtoStart;
 use kontiki_state::{Event, EventKind, Header, Key, Object};
 
-/// Where a request wants a feed to begin.
-pub fn start(request: &proto::FeedRequest) -> Result<Start, Status> {
+pub fn decode_start(request: &proto::FeedRequest) -> Result<Start, Status> {
     match request.start() {
         ProtoStart::Oldest => Ok(Start::Oldest),
         ProtoStart::After => Ok(Start::After(request.revision)),
@@ -20,8 +19,8 @@ pub fn start(request: &proto::FeedRequest) -> Result<Start, Status> {
     }
 }
 
-/// The same as a message's fields.
-pub fn start_fields(start: Start) -> (ProtoStart, u64) {
+/// The inverse of `decode_start`: the `start` and `revision` fields of a request.
+pub fn encode_start(start: Start) -> (ProtoStart, u64) {
     match start {
         Start::Oldest => (ProtoStart::Oldest, 0),
         Start::After(revision) => (ProtoStart::After, revision),
@@ -29,17 +28,20 @@ pub fn start_fields(start: Start) -> (ProtoStart, u64) {
     }
 }
 
-/// A piece of a feed as a message.
-pub fn response(fed: Fed) -> proto::FeedResponse {
+pub fn encode_chunk(chunk: Fed) -> proto::FeedResponse {
     proto::FeedResponse {
         floor: 0,
-        objects: fed.objects.iter().map(|it| object_message(it)).collect(),
-        events: fed.events.iter().map(event_message).collect(),
-        revision: fed.revision,
+        objects: chunk
+            .objects
+            .iter()
+            .map(|object| encode_object(object))
+            .collect(),
+        events: chunk.events.iter().map(encode_event).collect(),
+        revision: chunk.revision,
     }
 }
 
-fn event_message(event: &Event) -> proto::FeedEvent {
+fn encode_event(event: &Event) -> proto::FeedEvent {
     let kind = match event.kind {
         EventKind::Added => Type::Added,
         EventKind::Modified => Type::Modified,
@@ -47,15 +49,15 @@ fn event_message(event: &Event) -> proto::FeedEvent {
     };
     proto::FeedEvent {
         r#type: kind.into(),
-        object: Some(object_message(&event.object)),
-        previous: event.previous.as_deref().map(object_message),
+        object: Some(encode_object(&event.object)),
+        previous: event.previous.as_deref().map(encode_object),
     }
 }
 
-fn object_message(object: &Object) -> proto::FeedObject {
+fn encode_object(object: &Object) -> proto::FeedObject {
     let map = |pairs: &[(Arc<str>, Arc<str>)]| {
-        let pairs = pairs.iter();
         pairs
+            .iter()
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect()
     };
@@ -71,8 +73,7 @@ fn object_message(object: &Object) -> proto::FeedObject {
     }
 }
 
-/// A message as a piece of the feed of a resource.
-pub fn fed(resource: &Arc<str>, response: proto::FeedResponse) -> Result<Fed, Status> {
+pub fn decode_chunk(resource: &Arc<str>, response: proto::FeedResponse) -> Result<Fed, Status> {
     let objects = response.objects.into_iter();
     let events = response.events.into_iter();
     Ok(Fed {
@@ -95,8 +96,9 @@ fn event(resource: &Arc<str>, message: proto::FeedEvent) -> Result<Event, Status
     };
     let missing = || malformed("an event without an object");
     let object = object(resource, message.object.ok_or_else(missing)?)?;
-    let previous = message.previous;
-    let previous = previous.map(|message| self::object(resource, message));
+    let previous = message
+        .previous
+        .map(|message| self::object(resource, message));
     Ok(Event {
         revision: object.revision,
         kind,
@@ -107,7 +109,7 @@ fn event(resource: &Arc<str>, message: proto::FeedEvent) -> Result<Event, Status
 
 fn object(resource: &Arc<str>, message: proto::FeedObject) -> Result<Arc<Object>, Status> {
     if message.created_revision > message.revision {
-        return Err(malformed("an object that is older than its creation"));
+        return Err(malformed("an object whose revision precedes its creation"));
     }
     let key = Key::new(Arc::clone(resource), message.namespace, message.name);
     let header = Header {
@@ -126,10 +128,10 @@ fn object(resource: &Arc<str>, message: proto::FeedObject) -> Result<Arc<Object>
     )))
 }
 
-/// Sorted, as headers are.
+/// Converts a map into the sorted pairs that a `Header` requires.
 fn pairs(map: HashMap<String, String>) -> Vec<(Arc<str>, Arc<str>)> {
-    let pairs = map.into_iter();
-    let mut pairs: Vec<(Arc<str>, Arc<str>)> = pairs
+    let mut pairs: Vec<(Arc<str>, Arc<str>)> = map
+        .into_iter()
         .map(|(name, value)| (name.into(), value.into()))
         .collect();
     pairs.sort();
@@ -137,7 +139,7 @@ fn pairs(map: HashMap<String, String>) -> Vec<(Arc<str>, Arc<str>)> {
 }
 
 fn malformed(what: &str) -> Status {
-    Status::internal(format!("a replica's feed has {what}"))
+    Status::internal(format!("the feed from a replica contains {what}"))
 }
 
 #[cfg(test)]
@@ -165,49 +167,49 @@ mod tests {
     }
 
     #[test]
-    fn feeds_read_back_and_malformed_ones_are_refused() {
+    fn feeds_round_trip_and_malformed_ones_are_rejected() {
         let sent = Event {
             revision: 9,
             kind: EventKind::Deleted,
             object: stored(9),
             previous: Some(stored(8)),
         };
-        let piece = Fed {
+        let chunk = Fed {
             objects: vec![stored(7)],
             events: vec![sent],
             revision: 11,
         };
         let resource = Arc::from("pods");
-        let message = response(piece);
-        let read = fed(&resource, message.clone()).unwrap();
-        assert_eq!((read.revision, read.objects), (11, vec![stored(7)]));
-        let event = &read.events[0];
+        let message = encode_chunk(chunk);
+        let decoded = decode_chunk(&resource, message.clone()).unwrap();
+        assert_eq!((decoded.revision, decoded.objects), (11, vec![stored(7)]));
+        let event = &decoded.events[0];
         assert_eq!((event.revision, event.kind), (9, EventKind::Deleted));
         assert_eq!(event.object, stored(9));
         assert_eq!(event.previous, Some(stored(8)));
 
-        let mut odd = message.clone();
-        odd.events[0].object = None;
-        assert!(fed(&resource, odd).is_err());
-        let mut odd = message.clone();
-        odd.events[0].r#type = 99;
-        assert!(fed(&resource, odd).is_err());
-        let mut odd = message;
-        odd.objects[0].created_revision = 99;
-        assert!(fed(&resource, odd).is_err());
+        let mut invalid = message.clone();
+        invalid.events[0].object = None;
+        assert!(decode_chunk(&resource, invalid).is_err());
+        let mut invalid = message.clone();
+        invalid.events[0].r#type = 99;
+        assert!(decode_chunk(&resource, invalid).is_err());
+        let mut invalid = message;
+        invalid.objects[0].created_revision = 99;
+        assert!(decode_chunk(&resource, invalid).is_err());
     }
 
     #[test]
-    fn starts_read_back() {
-        for wanted in [Start::Oldest, Start::After(5), Start::Present] {
-            let (kind, revision) = start_fields(wanted);
+    fn start_positions_round_trip() {
+        for position in [Start::Oldest, Start::After(5), Start::Present] {
+            let (kind, revision) = encode_start(position);
             let request = proto::FeedRequest {
                 start: kind.into(),
                 revision,
                 ..proto::FeedRequest::default()
             };
-            assert_eq!(start(&request), Ok(wanted));
+            assert_eq!(decode_start(&request), Ok(position));
         }
-        assert!(start(&proto::FeedRequest::default()).is_err());
+        assert!(decode_start(&proto::FeedRequest::default()).is_err());
     }
 }

@@ -1,9 +1,8 @@
-//! `kontiki.api.v1.GatewayService`: what replicas provide to separate gateway processes.
+//! `kontiki.api.v1.GatewayService`: the replica's side of the protocol with `kontiki gateway`.
 //!
-//! Only a certificate of the gateways' group opens it: no token, no impersonation, no right that a role could give. What it
-//! passes on is served by this replica's own REST face under the client's identity, so authorization, admission, audit and
-//! flow control are where they always are. A client's certificate is verified again: a gateway can repeat what it was
-//! shown, and make up nobody.
+//! Calls require a client certificate in the gateways' group: tokens, impersonation and RBAC cannot grant access. Forwarded
+//! requests are served by this replica's REST router under the client's identity, so authorization, admission, audit and flow
+//! control apply as usual. The client's certificate is verified again: a gateway can replay an identity, but not invent one.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -37,7 +36,7 @@ use crate::error::to_tonic;
 use crate::join::{self, JoinAuthority, Renew};
 use crate::{feed, pipe};
 
-/// The service, over the REST face of this replica.
+/// Creates the service. `rest` serves the forwarded requests.
 pub fn service(
     api: ApiServer,
     rest: Router,
@@ -48,7 +47,6 @@ pub fn service(
         .max_encoding_message_size(RPC_MESSAGE_BYTES)
 }
 
-/// The service.
 pub struct Service {
     api: ApiServer,
     rest: Router,
@@ -56,7 +54,6 @@ pub struct Service {
 }
 
 impl Service {
-    /// Over the REST face of a replica and an authority on joining.
     pub fn new(api: ApiServer, rest: Router, authority: Arc<dyn JoinAuthority>) -> Self {
         Self {
             api,
@@ -65,52 +62,55 @@ impl Service {
         }
     }
 
-    /// The certificate of the gateway that calls.
-    fn gateway<T>(&self, request: &Request<T>) -> Result<PeerCert, tonic::Status> {
+    /// Requires that the caller is a gateway, and returns its certificate.
+    fn authorize<T>(&self, request: &Request<T>) -> Result<PeerCert, tonic::Status> {
         let cert = request.extensions().get::<PeerCert>();
         let now_unix_ms = self.api.options().clock.unix_ms();
         let user = cert.and_then(|cert| user_of_cert(&cert.0, now_unix_ms));
         match (cert, user) {
             (Some(cert), Some(user)) if user.is_in(GATEWAYS) => Ok(cert.clone()),
             (Some(_), Some(user)) => {
-                tracing::warn!(user = user.name, "is no gateway and was refused as one");
-                let why = format!("only a certificate of the group {GATEWAYS} may");
-                Err(to_tonic(&Status::new(Reason::Forbidden, why)))
+                tracing::warn!(
+                    user = user.name,
+                    "rejected gateway call: the certificate is not in {GATEWAYS}"
+                );
+                let message = format!("this call requires a certificate in the group {GATEWAYS}");
+                Err(to_tonic(&Status::new(Reason::Forbidden, message)))
             }
             (Some(_), None) => {
-                let why = "the certificate is out of date or names nobody";
-                Err(to_tonic(&Status::new(Reason::Forbidden, why)))
+                let message = "the certificate is out of date or has no user name";
+                Err(to_tonic(&Status::new(Reason::Forbidden, message)))
             }
             (None, _) => Err(to_tonic(&Status::new(Reason::Unauthorized, "Unauthorized"))),
         }
     }
 
-    fn client(&self, named: proto::ForwardedClient) -> Result<Client, Status> {
-        let bad = |what: &str| Status::bad_request(format!("client.{what}"));
-        let peer = match named.peer_address.as_str() {
+    fn verify_client(&self, forwarded: proto::ForwardedClient) -> Result<Client, Status> {
+        let invalid = |what: &str| Status::bad_request(format!("client.{what}"));
+        let peer = match forwarded.peer_address.as_str() {
             "" => None,
-            text => {
-                let address = text.parse::<SocketAddr>();
-                Some(address.map_err(|_| bad("peer_address: not an address with a port"))?)
-            }
+            text => Some(
+                text.parse::<SocketAddr>()
+                    .map_err(|_| invalid("peer_address: expected an IP address and a port"))?,
+            ),
         };
-        let cert = (!named.certificate.is_empty()).then_some(named.certificate);
+        let cert = (!forwarded.certificate.is_empty()).then_some(forwarded.certificate);
         if let Some(der) = &cert
             && !self.authority.is_client(der)
         {
             let now_unix_ms = self.api.options().clock.unix_ms();
             let PeerCert(cert) = PeerCert::new(der.clone());
-            let why = if cert.is_current(now_unix_ms) {
-                "the client's certificate is not one of this cluster".to_owned()
+            let message = if cert.is_current(now_unix_ms) {
+                "the client certificate was not issued by this cluster".to_owned()
             } else {
                 cert.explain_dates(now_unix_ms)
             };
-            return Err(Status::new(Reason::Unauthorized, why));
+            return Err(Status::new(Reason::Unauthorized, message));
         }
         Ok(Client {
             cert: cert.map(PeerCert::new),
             peer,
-            takes_over: named.takes_over,
+            takes_over: forwarded.takes_over,
         })
     }
 }
@@ -123,13 +123,13 @@ struct Client {
 }
 
 impl Client {
-    /// Whether the gateway asks for itself. Requests of its clients always have an address.
+    /// Whether the request comes from the gateway itself. Requests of its clients always have an address.
     fn is_gateway(&self) -> bool {
         self.cert.is_none() && self.peer.is_none()
     }
 
-    /// Puts on a request what the listener puts on those of its own connections.
-    fn mark(&self, request: &mut HttpRequest<Body>) {
+    /// Adds the extensions that the listener adds to requests on direct connections.
+    fn add_extensions(&self, request: &mut HttpRequest<Body>) {
         let extensions = request.extensions_mut();
         if let Some(cert) = &self.cert {
             extensions.insert(cert.clone());
@@ -143,11 +143,11 @@ impl Client {
     }
 }
 
-/// Serves the one request of a stream, and what it is upgraded to.
+/// Serves the single HTTP/1 request of a `Forward` stream, including an upgrade.
 async fn serve(io: TrackedIo<DuplexStream>, api: ApiServer, rest: Router, client: Client) {
     let service = hyper::service::service_fn(move |request: HttpRequest<Incoming>| {
         let mut request = request.map(Body::new);
-        client.mark(&mut request);
+        client.add_extensions(&mut request);
         if client.is_gateway() && request.uri().path() == CHANGES_PATH {
             let (api, uri) = (api.clone(), request.uri().clone());
             let poll = async move { Ok(revocations::poll(&api, uri.query()).await) };
@@ -162,11 +162,11 @@ async fn serve(io: TrackedIo<DuplexStream>, api: ApiServer, rest: Router, client
         .serve_connection(TokioIo::new(io), service)
         .with_upgrades();
     if let Err(error) = connection.await {
-        tracing::debug!(%error, "a passed on request broke off");
+        tracing::debug!(%error, "failed to serve a forwarded request");
     }
 }
 
-/// The bytes of the messages after the first.
+/// Extracts the bytes of a message. Every message after the first must contain data.
 fn data(message: Result<proto::ForwardRequest, tonic::Status>) -> Result<Bytes, tonic::Status> {
     match message?.content {
         Some(Content::Data(bytes)) => Ok(bytes),
@@ -185,24 +185,26 @@ impl GatewayService for Service {
         &self,
         request: Request<Streaming<proto::ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, tonic::Status> {
-        self.gateway(&request)?;
+        self.authorize(&request)?;
         let mut incoming = request.into_inner();
         let first = incoming.message().await?.and_then(|first| first.content);
-        let Some(Content::Client(named)) = first else {
+        let Some(Content::Client(forwarded)) = first else {
             return Err(to_tonic(&Status::bad_request("client: Required value")));
         };
-        let client = self.client(named).map_err(|status| to_tonic(&status))?;
-        let (near, far) = tokio::io::duplex(GATEWAY_STREAM_BYTES);
-        let (sender, receiver) = mpsc::channel(pipe::MESSAGES);
-        let mut near = TrackedIo::new(near);
+        let client = self
+            .verify_client(forwarded)
+            .map_err(|status| to_tonic(&status))?;
+        let (local_io, remote_io) = tokio::io::duplex(GATEWAY_STREAM_BYTES);
+        let (sender, receiver) = mpsc::channel(pipe::QUEUE_LEN);
+        let mut local_io = TrackedIo::new(local_io);
         if let Some(cert) = &client.cert {
-            near.track(&self.authority.connections(), cert.clone());
+            local_io.track(&self.authority.connections(), cert.clone());
         }
-        let serving = serve(near, self.api.clone(), self.rest.clone(), client);
+        let serving = serve(local_io, self.api.clone(), self.rest.clone(), client);
         spawn(TaskKind::Request, serving);
         spawn(
             TaskKind::Request,
-            pipe::carry(far, incoming.map(data), sender),
+            pipe::copy_bidirectional(remote_io, incoming.map(data), sender),
         );
         let responses =
             ReceiverStream::new(receiver).map(|data| Ok(proto::ForwardResponse { data }));
@@ -213,41 +215,44 @@ impl GatewayService for Service {
         &self,
         request: Request<proto::FeedRequest>,
     ) -> Result<Response<Self::FeedStream>, tonic::Status> {
-        self.gateway(&request)?;
+        self.authorize(&request)?;
         let request = request.into_inner();
-        let refused = |status: Status| to_tonic(&status);
-        let start = feed::start(&request).map_err(refused)?;
+        let to_status = |status: Status| to_tonic(&status);
+        let start = feed::decode_start(&request).map_err(to_status)?;
         let kinds = self.api.kinds();
         let kind = kinds.by_path(&request.group, &request.version, &request.resource);
         let unknown = || Status::new(Reason::NotFound, "no such resource");
-        let kind = kind.ok_or_else(unknown).map_err(refused)?;
-        let begun = self.api.feed(kind, start).await.map_err(refused)?;
+        let kind = kind.ok_or_else(unknown).map_err(to_status)?;
+        let opened = self.api.feed(kind, start).await.map_err(to_status)?;
         let head = proto::FeedResponse {
-            floor: begun.floor,
+            floor: opened.floor,
             ..proto::FeedResponse::default()
         };
-        let pieces = begun
+        let chunks = opened
             .pieces
-            .map(move |piece| piece.map(feed::response).map_err(refused));
+            .map(move |chunk| chunk.map(feed::encode_chunk).map_err(to_status));
         let head = futures::stream::once(future::ready(Ok(head)));
-        Ok(Response::new(Box::pin(head.chain(pieces))))
+        Ok(Response::new(Box::pin(head.chain(chunks))))
     }
 
     async fn renew_certificate(
         &self,
         request: Request<proto::RenewCertificateRequest>,
     ) -> Result<Response<proto::RenewCertificateResponse>, tonic::Status> {
-        let PeerCert(cert) = self.gateway(&request)?;
+        let PeerCert(cert) = self.authorize(&request)?;
         let peer = join::peer(&request);
         let proto::RenewCertificateRequest { csr_pem, ca_digest } = request.into_inner();
-        let renewed = self.authority.renew(Renew {
+        let renewal = Renew {
             cert_der: cert.der.to_vec(),
             csr_pem,
             ca_digest,
             peer,
-        });
-        let renewed = renewed.await;
-        let identity = renewed.map_err(|status| to_tonic(&status))?;
+        };
+        let identity = self
+            .authority
+            .renew(renewal)
+            .await
+            .map_err(|status| to_tonic(&status))?;
         Ok(Response::new(proto::RenewCertificateResponse {
             certificate_pem: identity.certificate_pem,
             ca_pem: identity.ca_pem,

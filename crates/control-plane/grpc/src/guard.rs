@@ -1,4 +1,4 @@
-//! Refuses unauthenticated callers before their messages are read. The gRPC library itself reads the whole message first, and
+//! Rejects unauthenticated callers before their messages are read. tonic reads the whole message before it calls a handler, and
 //! keeps an incomplete one in memory for as long as the caller takes.
 
 use std::time::Duration;
@@ -16,41 +16,47 @@ use tonic::metadata::MetadataMap;
 
 use crate::audit;
 use crate::error::to_tonic;
-use crate::face::Face;
+use crate::interceptor::CallInterceptor;
 
-/// Services that are open to everybody: joins, health and reflection.
-const OPEN: [&str; 2] = ["/kontiki.cluster.v1.JoinService/", "/grpc."];
+/// Services that need no authentication: joining, health and reflection.
+const OPEN_SERVICES: [&str; 2] = ["/kontiki.cluster.v1.JoinService/", "/grpc."];
 const GATEWAY_SERVICE: &str = "/kontiki.api.v1.GatewayService/";
-/// Largest message of the open services, in bytes: names, a token, a certificate request.
-pub const OPEN_MESSAGE_BYTES: usize = 64 * 1024;
-/// Longest wait until they begin to answer, the message included.
+/// The maximum message size of the open services. Their messages only hold names, a token and a CSR.
+pub const MAX_OPEN_MESSAGE_BYTES: usize = 64 * 1024;
+/// The time limit for an open service to receive the request and begin its response.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Puts the guard around all services.
+/// Adds the guard to all services of a router.
+#[deprecated = "guarded=>require_authentication later 7102"]
 pub fn guarded(services: Router, api: ApiServer) -> Router {
-    services.layer(from_fn_with_state(Face::new(api), guard))
+    services.layer(from_fn_with_state(CallInterceptor::new(api), guard))
 }
 
-async fn guard(State(face): State<Face>, request: Request, next: Next) -> Response {
+async fn guard(
+    State(interceptor): State<CallInterceptor>,
+    request: Request,
+    next: Next,
+) -> Response {
     let path = request.uri().path();
     let cert = request.extensions().get::<PeerCert>();
-    if let Some(Err(refusal)) = cert.map(|cert| face.api.check_certificate(&cert.0)) {
-        return refuse_certificate(&face, request, refusal);
+    if let Some(Err(error)) = cert.map(|cert| interceptor.api.check_certificate(&cert.0)) {
+        return reject_certificate(&interceptor, request, error);
     }
-    if OPEN.iter().any(|open| path.starts_with(open)) {
-        let answer = tokio::time::timeout(OPEN_TIMEOUT, next.run(request)).await;
-        let late = |_| Status::deadline_exceeded("the message did not come in time").into_http();
-        return answer.unwrap_or_else(late);
+    if OPEN_SERVICES.iter().any(|open| path.starts_with(open)) {
+        let timed_out =
+            |_| Status::deadline_exceeded("timed out waiting for the request message").into_http();
+        return tokio::time::timeout(OPEN_TIMEOUT, next.run(request))
+            .await
+            .unwrap_or_else(timed_out);
     }
-    // A certificate was verified with its connection; what it is good for, services say themselves.
+    // The certificate was verified in the TLS handshake. Each service authorizes it itself.
     if cert.is_some() {
         return next.run(request).await;
     }
     let (mut parts, body) = request.into_parts();
     let metadata = MetadataMap::from_headers(parts.headers.clone());
     let call = tonic::Request::from_parts(metadata, parts.extensions.clone(), ());
-    let caller = face.caller(parts.uri.path(), &call).await;
-    match caller {
+    match interceptor.authenticate(parts.uri.path(), &call).await {
         Ok(user) => {
             parts.extensions.insert(user);
             next.run(Request::from_parts(parts, body)).await
@@ -62,21 +68,20 @@ async fn guard(State(face): State<Face>, request: Request, next: Next) -> Respon
     }
 }
 
-/// Answers a call whose certificate is revoked or out of date.
-fn refuse_certificate(face: &Face, request: Request, mut refusal: status::Status) -> Response {
+/// Rejects a call whose certificate is revoked or out of date.
+fn reject_certificate(
+    interceptor: &CallInterceptor,
+    request: Request,
+    mut error: status::Status,
+) -> Response {
     METRICS.api_requests_total.inc();
     let path = request.uri().path().to_owned();
     // A gateway would pass a 401 on to its client, as if the client's credentials were at fault.
     if path.starts_with(GATEWAY_SERVICE) {
-        refusal.reason = Reason::Forbidden;
+        error.reason = Reason::Forbidden;
     }
-    if let Some(auditor) = &face.api.options().auditor {
-        audit::refused(
-            auditor,
-            &path,
-            &tonic::Request::from_http(request),
-            &refusal,
-        );
+    if let Some(auditor) = &interceptor.api.options().auditor {
+        audit::authentication_failed(auditor, &path, &tonic::Request::from_http(request), &error);
     }
-    to_tonic(&refusal).into_http()
+    to_tonic(&error).into_http()
 }

@@ -14,13 +14,13 @@ const SERVICES: [&str; 3] = [
     "kontiki.cluster.v1.ClusterService",
 ];
 
-/// The service; its answers follow the contact with the leader.
+/// Creates the service. Its status follows the contact with the leader.
 pub fn service(mut contact: watch::Receiver<Contact>) -> HealthServer<impl Health> {
     let (reporter, service) = health_reporter();
     spawn(TaskKind::Housekeeping, async move {
         loop {
-            let is_led = *contact.borrow_and_update() == Contact::Confirmed;
-            report(&reporter, is_led).await;
+            let has_leader = *contact.borrow_and_update() == Contact::Confirmed;
+            report(&reporter, has_leader).await;
             if contact.changed().await.is_err() {
                 return report(&reporter, false).await;
             }
@@ -29,8 +29,8 @@ pub fn service(mut contact: watch::Receiver<Contact>) -> HealthServer<impl Healt
     service
 }
 
-async fn report(reporter: &HealthReporter, serves: bool) {
-    let status = if serves {
+async fn report(reporter: &HealthReporter, is_serving: bool) {
+    let status = if is_serving {
         ServingStatus::Serving
     } else {
         ServingStatus::NotServing

@@ -1,5 +1,5 @@
-//! `kontiki.cluster.v1.JoinService`: anyone can call it, but it requires a join token. The binary implements tokens and
-//! certificates, behind [`JoinAuthority`].
+//! `kontiki.cluster.v1.JoinService`: anyone can call it, but joining requires a token. Tokens and certificates are implemented
+//! behind [`JoinAuthority`].
 
 mod failures;
 
@@ -22,24 +22,21 @@ use kontiki_replication::Member;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response};
 
-use self::failures::Failures;
+use self::failures::FailureLimiter;
 use crate::audit;
 use crate::cluster::member;
 use crate::error::to_tonic;
 
-/// What a token admits.
+/// The kind of process that a join token admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// An agent.
     Node,
     /// A replica of the control plane.
     Server,
-    /// A REST gateway of its own process.
     Gateway,
 }
 
 impl Role {
-    /// The word in messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -48,7 +45,6 @@ impl Role {
         }
     }
 
-    /// Reads the word.
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Node, Self::Server, Self::Gateway]
             .into_iter()
@@ -59,110 +55,98 @@ impl Role {
 /// The public information about a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenInfo {
-    /// Public part.
+    /// The public part of the token.
     pub id: String,
-    /// What it admits.
     pub role: Role,
-    /// When it ends, in seconds since the epoch; none for never.
+    /// In seconds since the Unix epoch. `None` if the token never expires.
     pub expires_unix_s: Option<i64>,
 }
 
-/// An agent that wants in.
+/// An agent's request to join.
 #[derive(Debug, Clone)]
 pub struct JoinNode {
-    /// Its token.
     pub token: String,
-    /// The name that it wants.
     pub node_name: String,
-    /// A certificate request, in PEM; only its public key counts.
+    /// Only the public key of the CSR is used.
     pub csr_pem: String,
-    /// Whence it asks: for rate limits and the audit log.
+    /// The caller's address, for rate limits and the audit log.
     pub peer: Option<SocketAddr>,
 }
 
-/// A gateway that wants in.
+/// A gateway's request to join.
 #[derive(Debug, Clone)]
 pub struct JoinGateway {
-    /// Its token.
     pub token: String,
-    /// Its name.
     pub name: String,
-    /// Names and addresses that its certificate is to be for.
+    /// The DNS names and IP addresses for its serving certificate.
     pub hosts: Vec<String>,
-    /// A certificate request, in PEM; only its public key counts.
+    /// Only the public key of the CSR is used.
     pub csr_pem: String,
-    /// Whence it asks.
     pub peer: Option<SocketAddr>,
 }
 
-/// What an admitted agent or gateway gets.
+/// The credentials that an agent or a gateway receives.
 #[derive(Debug, Clone)]
 pub struct ClientIdentity {
-    /// Its certificate.
     pub certificate_pem: String,
-    /// The cluster's CA.
+    /// The cluster's CA bundle.
     pub ca_pem: String,
     /// All servers, as `host:port`.
     pub server_endpoints: Vec<String>,
 }
 
-/// A client that wants to renew its certificate.
+/// A client's request to renew its certificate.
 #[derive(Debug, Clone)]
+#[deprecated = "Renew=>CertificateRenewal later 7103"]
 pub struct Renew {
-    /// Its present certificate, in DER, as its connection showed it.
+    /// The certificate that the client presented in the TLS handshake.
     pub cert_der: Vec<u8>,
-    /// A certificate request, in PEM; empty when the certificate stays.
+    /// Empty if the client only wants the current CAs.
     pub csr_pem: String,
-    /// SHA-256 of the authorities that it trusts, in hex.
+    /// The hex-encoded SHA-256 of the CAs that the client trusts.
     pub ca_digest: String,
-    /// The address that the request comes from.
     pub peer: Option<SocketAddr>,
 }
 
-/// A replica that wants in.
+/// A replica's request to join.
 #[derive(Debug, Clone)]
 pub struct JoinServer {
-    /// Its token.
     pub token: String,
-    /// Its name.
     pub name: String,
     /// `host:port` for peers.
     pub peer_endpoint: String,
     /// `host:port` for clients.
     pub api_endpoint: String,
-    /// Whence it asks.
     pub peer: Option<SocketAddr>,
 }
 
-/// What an admitted replica gets.
+/// The identity and configuration that a new replica receives.
 #[derive(Debug, Clone)]
 pub struct ServerIdentity {
-    /// Its id.
     pub id: u64,
-    /// The cluster.
     pub cluster_id: String,
-    /// Contents of its key folder, by file name.
+    /// The contents of its PKI directory, by file name.
     pub pki_files: HashMap<String, String>,
-    /// The present replicas.
+    /// The current replicas.
     pub members: Vec<Member>,
-    /// What all replicas have to agree on, by its names in their config files.
+    /// The settings that all replicas have to agree on, by config key.
     pub settings: HashMap<String, String>,
 }
 
-/// A step in a rotation of the cluster's authorities.
+/// A step in a rotation of the cluster's CAs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotationStep {
     /// "trust", "sign" or "retire".
     pub name: String,
-    /// SHA-256 of the authorities that everybody is to follow after it, in hex.
+    /// The hex-encoded SHA-256 of the CAs that all components should trust after this step.
     pub ca_digest: String,
 }
 
-/// Who decides on joining. Wrong tokens are `Unauthorized`, without a hint at what was wrong.
+/// Manages join tokens and issues certificates. Invalid tokens fail with `Unauthorized`, without any further detail.
 pub trait JoinAuthority: Send + Sync + 'static {
-    /// The keys that all replicas share, by file name: part of each snapshot.
+    /// The keys that all replicas share, by file name. They are included in every snapshot.
     fn keys(&self) -> BTreeMap<String, String>;
-    /// Makes a token; answers it whole, once.
+    /// Creates a token. This is the only time that its secret is returned.
     fn create_token(
         &self,
         role: Role,
@@ -170,48 +154,42 @@ pub trait JoinAuthority: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<(String, TokenInfo), Status>>;
     /// All tokens, without their secrets.
     fn list_tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, Status>>;
-    /// Ends a token.
     fn delete_token(&self, id: &str) -> BoxFuture<'_, Result<(), Status>>;
-    /// Admits an agent.
     fn join_node(&self, request: JoinNode) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
-    /// Admits a gateway.
     fn join_gateway(&self, request: JoinGateway) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
     /// Renews the certificate of a client that has authenticated with the current one, with the same name and hosts. Without a
     /// certificate request, only the authorities are returned.
     fn renew(&self, request: Renew) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
-    /// This replica's certificates, and the gateways that it knows to lag.
+    /// This replica's certificates, and the gateways that are known to use outdated CAs.
     fn certificates(&self) -> proto::ReplicaCertificates;
-    /// The last step of a rotation of authorities; none when there never was one.
+    /// The latest step of a CA rotation, or `None` if the CAs have never been rotated.
     fn rotation_step(&self) -> Option<RotationStep>;
-    /// Takes the next step of a rotation; answers which.
+    /// Takes the next step of a CA rotation, and returns its name.
     fn rotate(&self) -> BoxFuture<'_, Result<String, Status>>;
-    /// Whether a client's certificate, in DER, is one that the port of the API takes.
+    /// Whether the API port would accept this client certificate.
+    #[deprecated = "is_client=>is_trusted_client later 7104"]
     fn is_client(&self, cert_der: &[u8]) -> bool;
     /// The open connections that are closed when their client certificate becomes invalid.
     fn connections(&self) -> OpenConnections;
-    /// Admits a replica.
     fn join_server(&self, request: JoinServer) -> BoxFuture<'_, Result<ServerIdentity, Status>>;
 }
 
-/// Joins at once: strangers may ask, and each costs a signature.
-const JOINS_IN_FLIGHT: usize = 16;
-/// Longest wait for a join.
+/// The limit on concurrent joins. Anyone can call the service, and each join costs a signature.
+const MAX_CONCURRENT_JOINS: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Hosts of one gateway.
-const HOSTS: usize = 64;
+/// The maximum number of hosts in a gateway's certificate.
+const MAX_HOSTS: usize = 64;
 /// The maximum length of names, tokens and certificate requests.
-const TEXT_BYTES: usize = 16 * 1024;
+const MAX_FIELD_BYTES: usize = 16 * 1024;
 
-/// The service.
 pub struct Service {
     authority: Arc<dyn JoinAuthority>,
     in_flight: Semaphore,
-    failures: Failures,
+    failures: FailureLimiter,
     auditor: Option<Auditor>,
 }
 
 impl Service {
-    /// Over an authority; joins are recorded by an auditor, if there is one.
     pub fn new(
         authority: Arc<dyn JoinAuthority>,
         auditor: Option<Auditor>,
@@ -219,14 +197,14 @@ impl Service {
     ) -> Self {
         Self {
             authority,
-            in_flight: Semaphore::new(JOINS_IN_FLIGHT),
-            failures: Failures::new(clock),
+            in_flight: Semaphore::new(MAX_CONCURRENT_JOINS),
+            failures: FailureLimiter::new(clock),
             auditor,
         }
     }
 
-    /// The record of a join: who it is nobody knows, and its token is no part of it.
-    fn record<T>(&self, method: &str, request: &Request<T>) -> Trail {
+    /// Begins the audit record of a join. The user is anonymous, and the token is not recorded.
+    fn begin_audit<T>(&self, method: &str, request: &Request<T>) -> Trail {
         let anonymous = || User {
             name: "system:anonymous".into(),
             groups: vec!["system:unauthenticated".into()],
@@ -239,45 +217,54 @@ impl Service {
             })
     }
 
-    async fn limited<T>(
+    /// Runs a join under the per-address limit on failures, and completes its audit record.
+    async fn run_throttled<T>(
         &self,
-        (trail, peer): (&Trail, Option<SocketAddr>),
-        texts: &[&str],
+        trail: &Trail,
+        peer: Option<SocketAddr>,
+        fields: &[String],
         join: BoxFuture<'_, Result<T, Status>>,
     ) -> Result<T, tonic::Status> {
-        let joined = match self.failures.wait(peer) {
-            Some(wait) => Err(must_wait(wait)),
-            None => self.joined(texts, join).await,
+        let result = match self.failures.retry_after(peer) {
+            Some(wait) => Err(throttled(wait)),
+            None => self.run_limited(fields, join).await,
         };
-        if joined
+        if result
             .as_ref()
             .is_err_and(|status| status.reason == Reason::Unauthorized)
         {
-            self.failures.count(peer);
+            self.failures.record(peer);
         }
-        trail.complete_with(joined.as_ref().map(|_| 200));
-        joined.map_err(|status| to_tonic(&status))
+        trail.complete_with(result.as_ref().map(|_| 200));
+        result.map_err(|status| to_tonic(&status))
     }
 
-    async fn joined<T>(
+    /// Runs a join under the limits on field size, concurrency and time.
+    async fn run_limited<T>(
         &self,
-        texts: &[&str],
+        fields: &[String],
         join: BoxFuture<'_, Result<T, Status>>,
     ) -> Result<T, Status> {
-        if texts.iter().any(|text| text.len() > TEXT_BYTES) {
+        if fields.iter().any(|text| text.len() > MAX_FIELD_BYTES) {
             return Err(Status::bad_request("a field of the request is too long"));
         }
-        let Ok(_slot) = self.in_flight.try_acquire() else {
-            let status = Status::new(Reason::TooManyRequests, "too many joins at once");
+        let Ok(_permit) = self.in_flight.try_acquire() else {
+            let status = Status::new(Reason::TooManyRequests, "too many concurrent joins");
             return Err(status.with_retry_after(1));
         };
-        let timed_out = || Status::new(Reason::Timeout, "joining took too long; try again");
-        let joined = tokio::time::timeout(TIMEOUT, join).await;
-        joined.unwrap_or_else(|_| Err(timed_out()))
+        let timed_out = |_| {
+            Err(Status::new(
+                Reason::Timeout,
+                "timed out joining the cluster; try again",
+            ))
+        };
+        tokio::time::timeout(TIMEOUT, join)
+            .await
+            .unwrap_or_else(timed_out)
     }
 }
 
-fn must_wait(wait: Duration) -> Status {
+fn throttled(wait: Duration) -> Status {
     let message = "too many wrong join tokens came from this address; try again later";
     let seconds = u32::try_from(wait.as_secs()).unwrap_or(u32::MAX).max(1);
     Status::new(Reason::TooManyRequests, message).with_retry_after(seconds)
@@ -296,23 +283,21 @@ impl JoinService for Service {
         &self,
         request: Request<proto::JoinNodeRequest>,
     ) -> Result<Response<proto::JoinNodeResponse>, tonic::Status> {
-        let trail = self.record("/kontiki.cluster.v1.JoinService/JoinNode", &request);
+        let trail = self.begin_audit("/kontiki.cluster.v1.JoinService/JoinNode", &request);
         let peer = peer(&request);
         let proto::JoinNodeRequest {
             token,
             node_name,
             csr_pem,
         } = request.into_inner();
-        let texts = [token.clone(), node_name.clone(), csr_pem.clone()];
+        let fields = [token.clone(), node_name.clone(), csr_pem.clone()];
         let join = self.authority.join_node(JoinNode {
             token,
             node_name,
             csr_pem,
             peer,
         });
-        let identity = self
-            .limited((&trail, peer), &texts.each_ref().map(String::as_str), join)
-            .await?;
+        let identity = self.run_throttled(&trail, peer, &fields, join).await?;
         Ok(Response::new(proto::JoinNodeResponse {
             certificate_pem: identity.certificate_pem,
             ca_pem: identity.ca_pem,
@@ -324,20 +309,20 @@ impl JoinService for Service {
         &self,
         request: Request<proto::JoinGatewayRequest>,
     ) -> Result<Response<proto::JoinGatewayResponse>, tonic::Status> {
-        let trail = self.record("/kontiki.cluster.v1.JoinService/JoinGateway", &request);
+        let trail = self.begin_audit("/kontiki.cluster.v1.JoinService/JoinGateway", &request);
         let peer = peer(&request);
         let request = request.into_inner();
-        let mut texts = vec![
+        let mut fields = vec![
             request.token.clone(),
             request.name.clone(),
             request.csr_pem.clone(),
         ];
-        if request.hosts.len() > HOSTS {
-            let status = Status::bad_request(format!("hosts: more than {HOSTS}"));
+        if request.hosts.len() > MAX_HOSTS {
+            let status = Status::bad_request(format!("hosts: must have at most {MAX_HOSTS} items"));
             trail.complete_with(Err(&status));
             return Err(to_tonic(&status));
         }
-        texts.extend(request.hosts.iter().cloned());
+        fields.extend(request.hosts.iter().cloned());
         let join = self.authority.join_gateway(JoinGateway {
             token: request.token,
             name: request.name,
@@ -345,8 +330,7 @@ impl JoinService for Service {
             csr_pem: request.csr_pem,
             peer,
         });
-        let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
-        let identity = self.limited((&trail, peer), &texts, join).await?;
+        let identity = self.run_throttled(&trail, peer, &fields, join).await?;
         Ok(Response::new(proto::JoinGatewayResponse {
             certificate_pem: identity.certificate_pem,
             ca_pem: identity.ca_pem,
@@ -358,30 +342,23 @@ impl JoinService for Service {
         &self,
         request: Request<proto::JoinServerRequest>,
     ) -> Result<Response<proto::JoinServerResponse>, tonic::Status> {
-        let trail = self.record("/kontiki.cluster.v1.JoinService/JoinServer", &request);
+        let trail = self.begin_audit("/kontiki.cluster.v1.JoinService/JoinServer", &request);
         let peer = peer(&request);
-        let proto::JoinServerRequest {
-            token,
-            name,
-            peer_endpoint,
-            api_endpoint,
-        } = request.into_inner();
-        let texts = [
-            token.clone(),
-            name.clone(),
-            peer_endpoint.clone(),
-            api_endpoint.clone(),
-        ];
+        let request = request.into_inner();
         let join = self.authority.join_server(JoinServer {
-            token,
-            name,
-            peer_endpoint,
-            api_endpoint,
+            token: request.token.clone(),
+            name: request.name.clone(),
+            peer_endpoint: request.peer_endpoint.clone(),
+            api_endpoint: request.api_endpoint.clone(),
             peer,
         });
-        let identity = self
-            .limited((&trail, peer), &texts.each_ref().map(String::as_str), join)
-            .await?;
+        let fields = [
+            request.token,
+            request.name,
+            request.peer_endpoint,
+            request.api_endpoint,
+        ];
+        let identity = self.run_throttled(&trail, peer, &fields, join).await?;
         Ok(Response::new(proto::JoinServerResponse {
             id: identity.id,
             cluster_id: identity.cluster_id,
@@ -395,11 +372,11 @@ impl JoinService for Service {
         &self,
         request: Request<proto::RenewCertificateRequest>,
     ) -> Result<Response<proto::RenewCertificateResponse>, tonic::Status> {
-        let trail = self.record("/kontiki.cluster.v1.JoinService/RenewCertificate", &request);
+        let trail = self.begin_audit("/kontiki.cluster.v1.JoinService/RenewCertificate", &request);
         let peer = peer(&request);
         let cert = request.extensions().get::<PeerCert>().cloned();
         let proto::RenewCertificateRequest { csr_pem, ca_digest } = request.into_inner();
-        let texts = [csr_pem.clone(), ca_digest.clone()];
+        let fields = [csr_pem.clone(), ca_digest.clone()];
         let renew: BoxFuture<'_, _> = match cert {
             Some(PeerCert(cert)) => self.authority.renew(Renew {
                 cert_der: cert.der.to_vec(),
@@ -408,12 +385,11 @@ impl JoinService for Service {
                 peer,
             }),
             None => {
-                let why = "only the holder of a certificate gets a new one";
-                Box::pin(async move { Err(Status::new(Reason::Unauthorized, why)) })
+                let message = "renewal requires a client certificate";
+                Box::pin(async move { Err(Status::new(Reason::Unauthorized, message)) })
             }
         };
-        let texts = texts.each_ref().map(String::as_str);
-        let identity = self.limited((&trail, peer), &texts, renew).await?;
+        let identity = self.run_throttled(&trail, peer, &fields, renew).await?;
         Ok(Response::new(proto::RenewCertificateResponse {
             certificate_pem: identity.certificate_pem,
             ca_pem: identity.ca_pem,

@@ -2,8 +2,8 @@
 //! the options of `kontiki-apiserver`'s verbs, which authorize and execute the calls. It also has both ends of the protocol
 //! between separate gateway processes and replicas: `gateway` is the replica's, `remote` the gateway's.
 //!
-//! Deliberately absent: the listener and TLS (`kontiki-gateway`), agents (`kontiki-dispatcher`), peers
-//! (`kontiki-consensus`), certificates and tokens (the binary, behind [`JoinAuthority`]).
+//! Deliberately absent: the listener and TLS (`kontiki-rest`), agents (`kontiki-dispatcher`), peers (`kontiki-consensus`), and
+//! certificates and tokens (behind [`JoinAuthority`]).
 
 mod audit;
 mod batch;
@@ -11,11 +11,11 @@ mod cluster;
 mod codes;
 mod convert;
 mod error;
-mod face;
 mod feed;
 mod gateway;
 mod guard;
 mod health;
+mod interceptor;
 mod join;
 mod object;
 mod pipe;
@@ -49,49 +49,57 @@ pub use replicas::{only_with_leader, service as replica_service};
 use tokio::sync::watch::Receiver;
 use tonic::service::Routes;
 
-use crate::face::Face;
-use crate::guard::OPEN_MESSAGE_BYTES;
+use crate::guard::MAX_OPEN_MESSAGE_BYTES;
+use crate::interceptor::CallInterceptor;
 
-/// Largest message of a public service, in bytes: gRPC's own default, above the largest request of REST.
-const MESSAGE_BYTES: usize = 4 * 1024 * 1024;
-const _: () = assert!(MESSAGE_BYTES > kontiki_base::limits::REQUEST_BYTES);
-const _: () = assert!(MESSAGE_BYTES < RPC_MESSAGE_BYTES);
+/// The maximum message size of the public services: gRPC's default, which is above the limit of REST requests.
+const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
+const _: () = assert!(MAX_MESSAGE_BYTES > kontiki_base::limits::REQUEST_BYTES);
+const _: () = assert!(MAX_MESSAGE_BYTES < RPC_MESSAGE_BYTES);
 
-/// All services of this crate.
+/// The object, cluster, join, revocation, health and reflection services.
 pub fn routes(
     api: ApiServer,
     consensus: Consensus,
     contact: Receiver<Contact>,
     authority: Arc<dyn JoinAuthority>,
 ) -> Routes {
-    let cluster =
-        cluster::Service::new(Face::new(api.clone()), consensus.clone(), authority.clone());
+    let cluster = cluster::Service::new(
+        CallInterceptor::new(api.clone()),
+        consensus.clone(),
+        authority.clone(),
+    );
     let cluster = ClusterServiceServer::new(cluster)
-        .max_decoding_message_size(MESSAGE_BYTES)
-        .max_encoding_message_size(MESSAGE_BYTES);
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let (auditor, clock) = (api.options().auditor.clone(), api.options().clock.clone());
     let join = JoinServiceServer::new(join::Service::new(authority, auditor, clock))
-        .max_decoding_message_size(OPEN_MESSAGE_BYTES)
-        .max_encoding_message_size(MESSAGE_BYTES);
-    let revocations = cluster::revocations::Service::new(Face::new(api.clone()), consensus.clone());
+        .max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let revocations =
-        RevocationServiceServer::new(revocations).max_decoding_message_size(OPEN_MESSAGE_BYTES);
-    let routes = object_routes(api).add_service(cluster).add_service(join);
-    let routes = routes.add_service(revocations);
-    let health = health::service(contact).max_decoding_message_size(OPEN_MESSAGE_BYTES);
-    reflected(routes.add_service(health))
+        cluster::revocations::Service::new(CallInterceptor::new(api.clone()), consensus.clone());
+    let revocations =
+        RevocationServiceServer::new(revocations).max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES);
+    let health = health::service(contact).max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES);
+    add_reflection(
+        object_routes(api)
+            .add_service(cluster)
+            .add_service(join)
+            .add_service(revocations)
+            .add_service(health),
+    )
 }
 
-/// The object service alone: what needs no replica behind it.
+/// Only the object service, which works without consensus.
 fn object_routes(api: ApiServer) -> Routes {
-    let object = ObjectServiceServer::new(object::Service::new(Face::new(api)))
-        .max_decoding_message_size(MESSAGE_BYTES)
-        .max_encoding_message_size(MESSAGE_BYTES);
+    let object = ObjectServiceServer::new(object::Service::new(CallInterceptor::new(api)))
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     Routes::new(object)
 }
 
-/// Services that reflection names: those of the public port.
-const PUBLIC: &[&str] = &[
+/// The services of the public port, which reflection lists.
+const PUBLIC_SERVICES: &[&str] = &[
     "kontiki.api.v1.ObjectService",
     "kontiki.api.v1.GatewayService",
     "kontiki.cluster.v1.BackupService",
@@ -103,23 +111,23 @@ const PUBLIC: &[&str] = &[
     "grpc.health.v1.Health",
 ];
 
-fn reflected(routes: Routes) -> Routes {
+fn add_reflection(routes: Routes) -> Routes {
     let builder = || {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(kontiki_proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-        PUBLIC.iter().copied().fold(
+        PUBLIC_SERVICES.iter().copied().fold(
             builder,
             tonic_reflection::server::Builder::with_service_name,
         )
     };
-    // Both versions: grpcurl and many libraries still ask for the alpha only.
+    // Serve both versions: grpcurl and many libraries only use v1alpha.
     match (builder().build_v1(), builder().build_v1alpha()) {
         (Ok(v1), Ok(alpha)) => routes
-            .add_service(v1.max_decoding_message_size(OPEN_MESSAGE_BYTES))
-            .add_service(alpha.max_decoding_message_size(OPEN_MESSAGE_BYTES)),
+            .add_service(v1.max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES))
+            .add_service(alpha.max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES)),
         (Err(error), _) | (_, Err(error)) => {
-            tracing::error!(%error, "reflection is disabled: the descriptors cannot be loaded");
+            tracing::error!(%error, "failed to load the proto descriptors; reflection is disabled");
             routes
         }
     }

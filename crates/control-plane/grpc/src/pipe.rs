@@ -6,21 +6,21 @@ use futures::{Stream, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::mpsc;
 
-/// Bytes of one message.
+/// The size of the data in one message.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Messages that wait for the network.
-pub const MESSAGES: usize = 4;
-const _: () = assert!(CHUNK_BYTES * MESSAGES <= kontiki_base::limits::GATEWAY_STREAM_BYTES);
+/// The capacity of the outgoing queue, in messages.
+pub const QUEUE_LEN: usize = 4;
+const _: () = assert!(CHUNK_BYTES * QUEUE_LEN <= kontiki_base::limits::GATEWAY_STREAM_BYTES);
 
 /// Copies bytes until both directions have ended. Errors are treated as the end of the stream, because HTTP detects truncated
 /// bodies.
-pub async fn carry<E>(
+pub async fn copy_bidirectional<E>(
     io: DuplexStream,
     incoming: impl Stream<Item = Result<Bytes, E>>,
     outgoing: mpsc::Sender<Bytes>,
 ) {
     let (mut reader, mut writer) = tokio::io::split(io);
-    let inward = async {
+    let inbound = async {
         let mut incoming = std::pin::pin!(incoming);
         while let Some(Ok(bytes)) = incoming.next().await {
             if writer.write_all(&bytes).await.is_err() {
@@ -29,7 +29,7 @@ pub async fn carry<E>(
         }
         let _ = writer.shutdown().await;
     };
-    let outward = async move {
+    let outbound = async move {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES);
@@ -42,5 +42,5 @@ pub async fn carry<E>(
             }
         }
     };
-    tokio::join!(inward, outward);
+    tokio::join!(inbound, outbound);
 }

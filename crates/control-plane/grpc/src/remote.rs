@@ -1,7 +1,7 @@
-//! The connection of a separate gateway process to the replicas: over gRPC, with the gateway's certificate.
+//! The gateway's side of the protocol with the replicas: a gRPC client that authenticates with the gateway's certificate.
 //!
-//! One replica is asked as long as it serves; when it does not, the next takes its place for everything that comes after.
-//! Only the opening of a stream is tried again: what was sent may have been done.
+//! It sticks to one replica, and fails over to the next when that one stops serving. Only the opening of a stream is retried,
+//! because a request that has been sent may have been executed.
 
 mod pool;
 
@@ -28,7 +28,7 @@ use kontiki_proto::api::gateway_service_client::GatewayServiceClient;
 use kontiki_scheme::kind::Kind;
 use parking_lot::Mutex;
 pub use pool::Identity;
-use pool::{Lease, Leased, Replica};
+use pool::{ConnectionPool, Failure, Lease, Leased};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -38,24 +38,24 @@ use tonic::transport::Channel;
 use crate::error::from_tonic;
 use crate::{feed, pipe};
 
-/// Longest wait for a replica that is asked to serve a stream, its connection included; above its own wait for a revision.
+/// The time limit for opening a stream, including the connection. It exceeds the time that a replica waits for a revision.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long no replica may serve before the gateway sends its own clients elsewhere.
+/// After this long without a serving replica, the gateway drains its clients so that they connect elsewhere.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(3);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// How often a replica that sends no list of replicas is asked again: it may have been upgraded.
+/// How often a replica that does not support `ReplicaService` is asked again: it may have been upgraded.
 const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
-/// The replicas of a cluster.
+/// A gateway's client for the replicas of a cluster.
+#[deprecated = "Remote=>RemoteReplicas later 7105"]
 pub struct Remote {
     picker: Arc<ReplicaPicker>,
     /// The connections for requests, by `host:port`.
-    pools: Mutex<HashMap<String, Arc<Replica>>>,
+    pools: Mutex<HashMap<String, Arc<ConnectionPool>>>,
     identity: Arc<ArcSwap<Identity>>,
 }
 
 impl Remote {
-    /// Over the replicas that a picker knows.
     pub fn new(picker: Arc<ReplicaPicker>, identity: Identity) -> Self {
         Self {
             picker,
@@ -64,12 +64,14 @@ impl Remote {
         }
     }
 
-    /// Takes the members from the answer to a renewal, which is all that an older replica tells of them.
+    /// Adds the endpoints from a certificate renewal. They are the only source if the replicas do not support `ReplicaService`.
+    #[deprecated = "learn=>learn_endpoints later 7106"]
     pub fn learn(&self, endpoints: &[String]) {
         self.picker.learn(endpoints);
     }
 
-    /// Replaces the client certificate and the trusted authorities for new connections.
+    /// Replaces the client certificate and the trusted CAs for new connections.
+    #[deprecated = "show=>set_identity later 7107"]
     pub fn show(&self, identity: Identity) {
         if **self.identity.load() == identity {
             return;
@@ -78,8 +80,8 @@ impl Remote {
         self.pools.lock().clear();
     }
 
-    /// Follows a serving replica, which thereby becomes the first choice for requests, and sets `unavailable` while there is none.
-    /// Runs until aborted.
+    /// Follows a serving replica, which thereby becomes the first choice for requests, and sets `unavailable` while there is
+    /// none. Runs until aborted.
     pub async fn follow(self: Arc<Self>, unavailable: watch::Sender<bool>) {
         loop {
             let mut connecting = std::pin::pin!(self.connect());
@@ -91,7 +93,7 @@ impl Remote {
                 }
             };
             unavailable.send_replace(false);
-            // A pooled channel reconnects by itself, without a check of who has its address by then.
+            // A pooled channel would reconnect by itself, without verifying that the address still belongs to this cluster.
             let endpoint = connection.endpoint.clone();
             self.pools.lock().retain(|pooled, _| *pooled == endpoint);
             if connection.replicas().is_none() {
@@ -99,7 +101,10 @@ impl Remote {
                 continue;
             }
             let failure = self.picker.follow(&mut connection).await;
-            tracing::warn!(replica = endpoint, "leaving the replica: {failure}");
+            tracing::warn!(
+                replica = endpoint,
+                "failing over to another replica: {failure}"
+            );
             self.pools.lock().remove(&endpoint);
         }
     }
@@ -116,26 +121,25 @@ impl Remote {
         }
     }
 
-    fn pool(&self, endpoint: &str) -> Arc<Replica> {
+    fn pool(&self, endpoint: &str) -> Arc<ConnectionPool> {
         let mut pools = self.pools.lock();
-        let new = || {
-            Replica::new(
+        let pool = pools.entry(endpoint.to_owned()).or_insert_with(|| {
+            Arc::new(ConnectionPool::new(
                 endpoint.to_owned(),
                 self.identity.clone(),
                 self.picker.clone(),
-            )
-        };
-        let pool = pools.entry(endpoint.to_owned());
-        Arc::clone(pool.or_insert_with(|| Arc::new(new())))
+            ))
+        });
+        Arc::clone(pool)
     }
 
-    /// Asks for a new certificate, or for the authorities alone.
+    /// Requests a new certificate, or only the current CAs if the CSR is empty.
     pub async fn renew_certificate(
         &self,
         request: proto::RenewCertificateRequest,
     ) -> Result<proto::RenewCertificateResponse, Status> {
         let renewed = self
-            .each(|mut client| {
+            .call_with_failover(|mut client| {
                 let request = request.clone();
                 Box::pin(async move { client.renew_certificate(request).await })
             })
@@ -143,81 +147,69 @@ impl Remote {
         Ok(renewed.inner.into_inner())
     }
 
-    /// Calls the next replica, and then the others if that cannot be reached.
-    async fn each<T>(
+    /// Calls the preferred replica, and the others in turn if it is unreachable.
+    async fn call_with_failover<T>(
         &self,
         call: impl Fn(
             GatewayServiceClient<Channel>,
         ) -> BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<Leased<tonic::Response<T>>, Status> {
-        let mut last = no_replica();
-        for (nth, endpoint) in self.picker.candidates().iter().enumerate() {
+        let mut last_error = no_replica();
+        for (attempt, endpoint) in self.picker.candidates().iter().enumerate() {
             let replica = self.pool(endpoint);
-            let outcome = timeout(OPEN_TIMEOUT, at(&replica, &call)).await;
-            match outcome.unwrap_or_else(|_| Err(Failure::silent())) {
-                Ok(answer) => {
-                    if nth > 0 {
+            let outcome = timeout(OPEN_TIMEOUT, call_replica(&replica, &call)).await;
+            match outcome.unwrap_or_else(|_| {
+                Err(Failure::Unreachable(format!(
+                    "timed out after {OPEN_TIMEOUT:?}"
+                )))
+            }) {
+                Ok(response) => {
+                    if attempt > 0 {
                         self.picker.prefer(endpoint);
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Err(Failure::Refused(status)) if status.reason == Reason::Forbidden => {
-                    tracing::error!(replica = replica.endpoint, %status, "the replica refuses this gateway");
-                    return Err(not_a_gateway());
+                Err(Failure::Rejected(status)) if status.reason == Reason::Forbidden => {
+                    tracing::error!(replica = replica.endpoint, %status, "the replica rejected this gateway's certificate");
+                    return Err(gateway_rejected());
                 }
-                Err(Failure::Refused(status)) => return Err(status),
-                Err(Failure::Unreachable(why)) => {
+                Err(Failure::Rejected(status)) => return Err(status),
+                Err(Failure::Unreachable(error)) => {
                     METRICS.gateway_unreachable_total.inc();
-                    tracing::warn!(replica = replica.endpoint, why, "cannot be reached");
+                    tracing::warn!(
+                        replica = replica.endpoint,
+                        error,
+                        "failed to reach a replica"
+                    );
                     self.picker.report_failure(endpoint);
                     self.pools.lock().remove(endpoint);
-                    last = no_replica();
+                    last_error = no_replica();
                 }
-                Err(Failure::Full) => last = full(),
+                Err(Failure::Full) => last_error = overloaded(),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 }
 
-/// Why a replica did not take a call.
-enum Failure {
-    /// Somebody else may.
-    Unreachable(String),
-    /// All connections to it carry as much as they may.
-    Full,
-    /// Nobody else will.
-    Refused(Status),
-}
-
-impl Failure {
-    fn silent() -> Self {
-        Self::Unreachable(format!("no answer within {OPEN_TIMEOUT:?}"))
-    }
-}
-
-async fn at<T>(
-    replica: &Replica,
+async fn call_replica<T>(
+    replica: &ConnectionPool,
     call: impl Fn(
         GatewayServiceClient<Channel>,
     ) -> BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<Leased<tonic::Response<T>>, Failure> {
-    let lease = match replica.lease().await {
-        Ok(Some(lease)) => lease,
-        Ok(None) => return Err(Failure::Full),
-        Err(why) => return Err(Failure::Unreachable(why)),
-    };
+    let lease = replica.lease().await?;
     let client = GatewayServiceClient::new(lease.channel.clone())
         .max_decoding_message_size(RPC_MESSAGE_BYTES)
         .max_encoding_message_size(RPC_MESSAGE_BYTES);
     match call(client).await {
         Ok(inner) => Ok(Leased { inner, lease }),
         Err(status) if is_unreachable(&status) => Err(Failure::Unreachable(status.to_string())),
-        Err(status) => Err(Failure::Refused(from_tonic(&status))),
+        Err(status) => Err(Failure::Rejected(from_tonic(&status))),
     }
 }
 
-/// Whether a failure says that the replica is not there, or can do nothing now; its own refusals carry details.
+/// Whether an error means that the replica is down or cannot serve now. Errors from its handlers carry details.
 fn is_unreachable(status: &tonic::Status) -> bool {
     match status.code() {
         Code::Unavailable => true,
@@ -231,54 +223,62 @@ fn no_replica() -> Status {
     Status::new(Reason::ServiceUnavailable, message).with_retry_after(1)
 }
 
-/// Not the client's fault, so not a 403.
-fn not_a_gateway() -> Status {
+/// This is not the client's fault, so it is a 503 and not a 403.
+fn gateway_rejected() -> Status {
     let message = "the replicas refuse this gateway's certificate; join it to the cluster again";
     Status::new(Reason::ServiceUnavailable, message)
 }
 
-fn full() -> Status {
-    let message = "too many requests are passed on by this gateway, please try again later";
+fn overloaded() -> Status {
+    let message = "this gateway is forwarding too many requests, please try again later";
     Status::new(Reason::TooManyRequests, message).with_retry_after(1)
 }
 
 impl Replicas for Remote {
     fn open(&self, client: Client) -> BoxFuture<'_, Result<Box<dyn Io>, Status>> {
         Box::pin(async move {
-            let named = proto::ForwardedClient {
-                certificate: client.cert.map_or_else(Bytes::new, |it| it.0.der.clone()),
-                peer_address: client.peer.map_or_else(String::new, |it| it.to_string()),
+            let forwarded = proto::ForwardedClient {
+                certificate: client
+                    .cert
+                    .map_or_else(Bytes::new, |cert| cert.0.der.clone()),
+                peer_address: client
+                    .peer
+                    .map_or_else(String::new, |peer| peer.to_string()),
                 takes_over: client.takes_over,
             };
-            // The channel outlives a failed attempt only with its sender: each attempt makes its own.
+            // A failed attempt consumes its request stream, so each attempt creates a channel, and the successful one returns it.
             let (senders, mut opened) = mpsc::unbounded_channel();
-            let answer = self
-                .each(move |mut client| {
-                    let (named, senders) = (named.clone(), senders.clone());
+            let response = self
+                .call_with_failover(move |mut client| {
+                    let (forwarded, senders) = (forwarded.clone(), senders.clone());
                     Box::pin(async move {
-                        let (sender, receiver) = mpsc::channel(pipe::MESSAGES);
-                        let first = futures::stream::iter([Content::Client(named)]);
+                        let (sender, receiver) = mpsc::channel(pipe::QUEUE_LEN);
+                        let first = futures::stream::iter([Content::Client(forwarded)]);
                         let rest = ReceiverStream::new(receiver).map(Content::Data);
                         let requests = first.chain(rest).map(|content| proto::ForwardRequest {
                             content: Some(content),
                         });
-                        let answer = client.forward(requests).await?;
+                        let response = client.forward(requests).await?;
                         let _ = senders.send(sender);
-                        Ok(answer)
+                        Ok(response)
                     })
                 })
                 .await?;
-            let sender = opened.try_recv();
-            let sender = sender.map_err(|_| Status::internal("a stream without its sender"))?;
-            let (near, far) = tokio::io::duplex(GATEWAY_STREAM_BYTES);
-            spawn(TaskKind::Request, carry(far, answer, sender));
-            Ok(Box::new(near) as Box<dyn Io>)
+            let sender = opened
+                .try_recv()
+                .map_err(|_| Status::internal("the forwarding stream has no sender"))?;
+            let (local_io, remote_io) = tokio::io::duplex(GATEWAY_STREAM_BYTES);
+            spawn(
+                TaskKind::Request,
+                copy_bidirectional(remote_io, response, sender),
+            );
+            Ok(Box::new(local_io) as Box<dyn Io>)
         })
     }
 
     fn feed(&self, kind: Kind, start: Start) -> BoxFuture<'_, Result<Feed, Status>> {
         Box::pin(async move {
-            let (start, revision) = feed::start_fields(start);
+            let (start, revision) = feed::encode_start(start);
             let request = proto::FeedRequest {
                 group: kind.group().to_owned(),
                 version: kind.version().to_owned(),
@@ -287,37 +287,40 @@ impl Replicas for Remote {
                 revision,
             };
             let Leased { inner, lease } = self
-                .each(move |mut client| {
+                .call_with_failover(move |mut client| {
                     let request = request.clone();
                     Box::pin(async move { client.feed(request).await })
                 })
                 .await?;
             let mut messages = inner.into_inner();
-            let head = messages.message().await.map_err(|it| from_tonic(&it))?;
-            let head = head.ok_or_else(|| Status::internal("a feed without a beginning"))?;
+            let head = messages
+                .message()
+                .await
+                .map_err(|status| from_tonic(&status))?
+                .ok_or_else(|| Status::internal("the feed ended before its first message"))?;
             let resource = Arc::clone(kind.resource());
-            let pieces = messages
+            let chunks = messages
                 .map_err(|status| from_tonic(&status))
                 .and_then(move |message| {
                     let _held = &lease;
-                    std::future::ready(feed::fed(&resource, message))
+                    std::future::ready(feed::decode_chunk(&resource, message))
                 });
             Ok(Feed {
                 floor: head.floor,
-                pieces: Box::pin(pieces),
+                pieces: Box::pin(chunks),
             })
         })
     }
 }
 
-/// Carries a stream's bytes; its place on the connection is free once it ends.
-async fn carry(
-    far: tokio::io::DuplexStream,
-    answer: Leased<tonic::Response<tonic::Streaming<proto::ForwardResponse>>>,
+/// Copies the bytes of a stream, and releases its lease when it ends.
+async fn copy_bidirectional(
+    remote_io: tokio::io::DuplexStream,
+    response: Leased<tonic::Response<tonic::Streaming<proto::ForwardResponse>>>,
     sender: mpsc::Sender<Bytes>,
 ) {
-    let Leased { inner, lease } = answer;
+    let Leased { inner, lease } = response;
     let incoming = inner.into_inner().map_ok(|message| message.data);
-    pipe::carry(far, incoming, sender).await;
+    pipe::copy_bidirectional(remote_io, incoming, sender).await;
     drop::<Lease>(lease);
 }

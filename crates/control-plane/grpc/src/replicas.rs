@@ -1,4 +1,4 @@
-//! `kontiki.cluster.v1.ReplicaService`: tells clients which replicas there are, and shows them that this one is alive.
+//! `kontiki.cluster.v1.ReplicaService`: streams the list of replicas to clients, which also use it as a heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use crate::guard::OPEN_MESSAGE_BYTES;
+use crate::guard::MAX_OPEN_MESSAGE_BYTES;
 
 /// The time between two messages of a stream while nothing changes.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -28,7 +28,6 @@ const NEED_A_LEADER: [&str; 3] = [
     "/kontiki.node.v1.NodeService/Session",
 ];
 
-/// The service.
 pub struct Service {
     list: watch::Receiver<WatchReplicasResponse>,
     /// Each stream holds a clone, so the reference count is their number.
@@ -39,7 +38,7 @@ pub struct Service {
 pub fn service(list: watch::Receiver<WatchReplicasResponse>) -> ReplicaServiceServer<Service> {
     let streams = Arc::default();
     ReplicaServiceServer::new(Service { list, streams })
-        .max_decoding_message_size(OPEN_MESSAGE_BYTES)
+        .max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES)
 }
 
 fn interval(n_streams: usize) -> Duration {
@@ -71,7 +70,8 @@ impl ReplicaService for Service {
     }
 }
 
-/// Sends agents, gateways and commands on to another replica while this one has no leader.
+/// Rejects calls from agents, gateways and commands with UNAVAILABLE while this replica has no leader, so that they fail over.
+#[deprecated = "only_with_leader=>require_leader later 7108"]
 pub fn only_with_leader(services: Router, contact: watch::Receiver<Contact>) -> Router {
     services.layer(from_fn_with_state(contact, check_contact))
 }
@@ -84,9 +84,9 @@ async fn check_contact(
     let path = request.uri().path();
     if NEED_A_LEADER.iter().any(|prefix| path.starts_with(prefix)) {
         let mut contact = contact;
-        // A replica that has just started knows within seconds.
-        let known = contact.wait_for(|now| *now != Contact::Pending).await;
-        if !known.is_ok_and(|now| *now == Contact::Confirmed) {
+        // A replica that has just started finds out within seconds whether there is a leader.
+        let settled = contact.wait_for(|now| *now != Contact::Pending).await;
+        if !settled.is_ok_and(|now| *now == Contact::Confirmed) {
             return Status::unavailable("this replica has no leader").into_http();
         }
     }

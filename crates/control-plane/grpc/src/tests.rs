@@ -1,8 +1,8 @@
-//! The object service as a gRPC client meets it, over a server in memory.
+//! Tests of the object service through a gRPC client, on top of an in-memory store.
 
-mod custom;
+mod custom_resources;
 mod gateways;
-mod joining;
+mod join;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -37,7 +37,7 @@ fn create(name: &str) -> proto::CreateRequest {
     }
 }
 
-fn by<T>(token: &str, message: T) -> Request<T> {
+fn request_as<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let bearer = format!("Bearer {token}").parse().unwrap();
     request.metadata_mut().insert("authorization", bearer);
@@ -45,7 +45,7 @@ fn by<T>(token: &str, message: T) -> Request<T> {
 }
 
 fn admin<T>(message: T) -> Request<T> {
-    by(ADMIN_TOKEN, message)
+    request_as(ADMIN_TOKEN, message)
 }
 
 /// The object service behind the guard.
@@ -53,10 +53,10 @@ fn guarded_routes(api: ApiServer) -> Router {
     guarded(object_routes(api.clone()).into_axum_router(), api)
 }
 
-/// Lines of the audit log: user, verb, resource, stage, code.
+/// Summarizes each audit event: user, verb, resource, stage, code.
 fn recorded(entries: &mut kontiki_apiserver::audit::Entries) -> Vec<String> {
     let lines = String::from_utf8(entries.ready_lines()).unwrap();
-    let told = lines.lines().map(|line| {
+    let summaries = lines.lines().map(|line| {
         let event: serde_json::Value = serde_json::from_str(line).unwrap();
         format!(
             "{} {} {} {} {}",
@@ -67,7 +67,7 @@ fn recorded(entries: &mut kontiki_apiserver::audit::Entries) -> Vec<String> {
             event["responseStatus"]["code"],
         )
     });
-    told.collect()
+    summaries.collect()
 }
 
 #[tokio::test]
@@ -79,26 +79,27 @@ async fn calls_are_recorded_for_the_audit_log() {
     first
         .metadata_mut()
         .insert("audit-id", "mine".parse().unwrap());
-    let answer = client.create(first).await.unwrap();
-    assert_eq!(answer.metadata().get("audit-id").unwrap(), "mine");
-    client.create(by("wrong", create("b"))).await.unwrap_err();
+    let response = client.create(first).await.unwrap();
+    assert_eq!(response.metadata().get("audit-id").unwrap(), "mine");
     client
-        .create(by(PLAIN_TOKEN, create("b")))
+        .create(request_as("wrong", create("b")))
         .await
         .unwrap_err();
-    let writes = ["c", "a"].map(|name| proto::BatchOperation {
-        operation: Some(proto::batch_operation::Operation::Create(create(name))),
-    });
+    client
+        .create(request_as(PLAIN_TOKEN, create("b")))
+        .await
+        .unwrap_err();
+    let writes = ["c", "a"].map(|name| creation(create(name)));
     for atomic in [false, true] {
         let operations = writes.to_vec();
         let batch = proto::BatchRequest { operations, atomic };
         client.batch(admin(batch)).await.unwrap();
     }
-    let mut told = recorded(&mut entries);
-    // Writes of one batch run at once.
-    told[3..5].sort();
+    let mut summaries = recorded(&mut entries);
+    // The operations of a batch run concurrently.
+    summaries[3..5].sort();
     assert_eq!(
-        told,
+        summaries,
         [
             "kubernetes-admin create pods ResponseComplete 200",
             "nobody post - ResponseStarted 401",
@@ -217,23 +218,23 @@ async fn pages_of_large_objects_fit_into_messages() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_refused_before_his_message_has_come() {
+async fn unauthenticated_calls_are_rejected_before_the_message_is_read() {
     let services = guarded_routes(testing::server().await);
     let code = async |path: &str| {
         let never = futures::stream::pending::<Result<Bytes, std::io::Error>>();
         let request = http::Request::post(path).body(Body::from_stream(never));
-        let answer = services.clone().oneshot(request.unwrap()).await.unwrap();
-        Code::from_bytes(answer.headers()["grpc-status"].as_bytes())
+        let response = services.clone().oneshot(request.unwrap()).await.unwrap();
+        Code::from_bytes(response.headers()["grpc-status"].as_bytes())
     };
     let create = code("/kontiki.api.v1.ObjectService/Create").await;
     assert_eq!(create, Code::Unauthenticated);
-    // Open to everybody, and not among these services.
+    // JoinService passes the guard, but is not part of this router.
     let join = code("/kontiki.cluster.v1.JoinService/JoinNode").await;
     assert_eq!(join, Code::Unimplemented);
 }
 
 #[tokio::test]
-async fn refusals_carry_codes_and_details() {
+async fn errors_carry_codes_and_details() {
     let mut client = ObjectServiceClient::new(guarded_routes(testing::server().await));
     let get = |name| proto::GetRequest {
         r#ref: pods(name),
@@ -246,7 +247,7 @@ async fn refusals_carry_codes_and_details() {
         Code::Unauthenticated
     );
     assert_eq!(
-        code(client.get(by(PLAIN_TOKEN, get("a"))).await).code(),
+        code(client.get(request_as(PLAIN_TOKEN, get("a"))).await).code(),
         Code::PermissionDenied
     );
     assert_eq!(
@@ -259,37 +260,36 @@ async fn refusals_carry_codes_and_details() {
         absent.get_error_details().error_info().unwrap().metadata["name"],
         "a"
     );
-    let mut late = admin(get("a"));
-    late.set_timeout(std::time::Duration::ZERO);
-    assert!(client.get(late).await.is_err());
+    let mut expired = admin(get("a"));
+    expired.set_timeout(std::time::Duration::ZERO);
+    assert!(client.get(expired).await.is_err());
 }
 
 #[tokio::test]
-async fn a_batch_answers_for_each_operation() {
+async fn batch_returns_a_result_for_each_operation() {
     let server = object_routes(testing::server().await).into_axum_router();
     let mut client = ObjectServiceClient::new(server);
-    let operation = |request| proto::BatchOperation {
-        operation: Some(proto::batch_operation::Operation::Create(request)),
-    };
     let mut bad = create("b");
     bad.json = "[".repeat(100_000).into();
     let operations = vec![
-        operation(create("a")),
-        operation(bad),
+        creation(create("a")),
+        creation(bad),
         proto::BatchOperation::default(),
     ];
     let batch = proto::BatchRequest {
-        operations: operations.clone(),
+        operations,
         atomic: false,
     };
-    let results = client
-        .batch(admin(batch))
-        .await
-        .unwrap()
-        .into_inner()
-        .results;
+    let results = batch_results(&mut client, admin(batch)).await;
     assert!(results[0].object.is_some() && results[0].reason.is_empty());
     assert_eq!((results[1].code, results[2].code), (400, 400));
+}
+
+async fn batch_results(
+    client: &mut ObjectServiceClient<Router>,
+    request: Request<proto::BatchRequest>,
+) -> Vec<proto::BatchResult> {
+    client.batch(request).await.unwrap().into_inner().results
 }
 
 fn creation(request: proto::CreateRequest) -> proto::BatchOperation {
@@ -306,29 +306,19 @@ fn atomic(operations: Vec<proto::BatchOperation>) -> Request<proto::BatchRequest
 }
 
 #[tokio::test]
-async fn an_atomic_batch_is_done_as_a_whole_or_not_at_all() {
+async fn atomic_batch_is_all_or_nothing() {
     let server = object_routes(testing::server().await).into_axum_router();
     let mut client = ObjectServiceClient::new(server);
     let pair = vec![creation(create("a")), creation(create("b"))];
-    let results = client
-        .batch(atomic(pair))
-        .await
-        .unwrap()
-        .into_inner()
-        .results;
+    let results = batch_results(&mut client, atomic(pair)).await;
     let revisions: Vec<u64> = results
         .iter()
         .map(|result| result.object.as_ref().unwrap().revision)
         .collect();
     assert_eq!(revisions[1], revisions[0] + 1);
 
-    let taken = vec![creation(create("c")), creation(create("a"))];
-    let results = client
-        .batch(atomic(taken))
-        .await
-        .unwrap()
-        .into_inner()
-        .results;
+    let conflicting = vec![creation(create("c")), creation(create("a"))];
+    let results = batch_results(&mut client, atomic(conflicting)).await;
     assert_eq!(
         (results[1].reason.as_str(), results[1].code),
         ("AlreadyExists", 409)
@@ -348,49 +338,46 @@ async fn an_atomic_batch_is_done_as_a_whole_or_not_at_all() {
     let mut bad = create("d");
     bad.json = "{".into();
     let broken = vec![creation(create("c")), creation(bad)];
-    let results = client
-        .batch(atomic(broken))
-        .await
-        .unwrap()
-        .into_inner()
-        .results;
+    let results = batch_results(&mut client, atomic(broken)).await;
     assert_eq!((results[0].code, results[1].code), (409, 400));
 }
 
 #[tokio::test]
-async fn an_atomic_batch_keeps_its_limits() {
+async fn atomic_batch_rejects_duplicates_and_too_many_operations() {
     let server = object_routes(testing::server().await).into_axum_router();
     let mut client = ObjectServiceClient::new(server);
     let twice = vec![creation(create("a")), creation(create("a"))];
-    let refused = client.batch(atomic(twice)).await.unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
+    let rejected = client.batch(atomic(twice)).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument);
     assert!(
-        refused.message().starts_with("operations[1]: "),
-        "{refused}"
+        rejected.message().starts_with("operations[1]: "),
+        "{rejected}"
     );
     let many = (0..1001)
         .map(|n| creation(create(&format!("p{n}"))))
         .collect();
-    let refused = client.batch(atomic(many)).await.unwrap_err();
-    assert_eq!(refused.code(), Code::ResourceExhausted);
+    let rejected = client.batch(atomic(many)).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::ResourceExhausted);
 }
 
 #[tokio::test]
-async fn a_call_may_act_as_someone_else() {
+async fn impersonation_is_applied_and_authorized() {
     let server = object_routes(testing::server().await).into_axum_router();
     let mut client = ObjectServiceClient::new(server);
-    let mut acting = admin(create("a"));
+    let mut impersonating = admin(create("a"));
     let jane = "jane".parse().unwrap();
-    acting.metadata_mut().insert("impersonate-user", jane);
-    let refused = client.create(acting).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied);
-    assert!(refused.message().contains("User \"jane\" cannot create"));
-    let mut climbing = by(PLAIN_TOKEN, create("a"));
+    impersonating
+        .metadata_mut()
+        .insert("impersonate-user", jane);
+    let rejected = client.create(impersonating).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::PermissionDenied);
+    assert!(rejected.message().contains("User \"jane\" cannot create"));
+    let mut escalating = request_as(PLAIN_TOKEN, create("a"));
     let admin = "kubernetes-admin".parse().unwrap();
-    climbing.metadata_mut().insert("impersonate-user", admin);
-    let refused = client.create(climbing).await.unwrap_err();
+    escalating.metadata_mut().insert("impersonate-user", admin);
+    let rejected = client.create(escalating).await.unwrap_err();
     assert!(
-        refused
+        rejected
             .message()
             .contains("User \"jane\" cannot impersonate")
     );

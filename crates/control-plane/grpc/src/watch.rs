@@ -12,77 +12,74 @@ use kontiki_scheme::kind::Kind;
 use kontiki_state::Object;
 use tonic::Response;
 
-use crate::convert::{object, some, target};
+use crate::convert::{non_empty, object, target};
 use crate::error::to_tonic;
-use crate::face::{Asked, Face};
+use crate::interceptor::{CallInterceptor, RequestAttributes};
 
-/// The stream of a watch.
 pub type Responses =
     Pin<Box<dyn Stream<Item = Result<proto::WatchResponse, tonic::Status>> + Send>>;
 
-/// Starts a watch.
 pub async fn start(
-    face: &Face,
+    interceptor: &CallInterceptor,
     context: &Context,
-    asked: &Asked,
+    attributes: &RequestAttributes,
     request: proto::WatchRequest,
 ) -> Result<Response<Responses>, tonic::Status> {
-    let refused = |status: Status| to_tonic(&status);
-    let kinds = face
+    let to_status = |status: Status| to_tonic(&status);
+    let kinds = interceptor
         .kinds_for(context, request.r#ref.as_ref())
         .await
-        .map_err(refused)?;
-    let target = target(&kinds, request.r#ref).map_err(refused)?;
+        .map_err(to_status)?;
+    let target = target(&kinds, request.r#ref).map_err(to_status)?;
     let resumes = !request.resume_token.is_empty();
     if resumes && request.resume_token.parse::<u64>().is_err() {
-        return Err(refused(Status::bad_request(
-            "resume_token: not one of this server's",
+        return Err(to_status(Status::bad_request(
+            "resume_token: must be a token from an earlier watch",
         )));
     }
     let options = WatchOptions {
-        label_selector: some(request.label_selector),
-        field_selector: some(request.field_selector),
-        resource_version: some(request.resume_token),
+        label_selector: non_empty(request.label_selector),
+        field_selector: non_empty(request.field_selector),
+        resource_version: non_empty(request.resume_token),
         bookmarks: request.bookmarks || !resumes,
         send_initial_events: (!resumes).then_some(true),
         timeout: context.timeout,
     };
-    // Held until the watch has begun.
-    let seat = face.seat(context, asked).await;
-    let events = match seat {
-        Ok(_seat) => face.api.watch(context, &target, &options).await,
+    // The seat is held until the watch is established.
+    let events = match interceptor.take_seat(context, attributes).await {
+        Ok(_seat) => interceptor.api.watch(context, &target, &options).await,
         Err(status) => Err(status),
     };
     let events = events.map_err(|status| {
         context.audit.complete_with(Err(&status));
-        refused(status)
+        to_status(status)
     })?;
     let audit = context.audit.clone();
     audit.started(200);
-    let mut writer = Writer {
+    let mut encoder = EventEncoder {
         kind: target.kind.clone(),
-        is_complete: resumes,
+        is_synced: resumes,
         bookmarks: request.bookmarks,
     };
     let responses = events.filter_map(move |event| {
         // The audit record is completed when the stream is dropped.
         let _held = &audit;
         future::ready(match event {
-            Ok(event) => writer.response(&event).map(Ok),
+            Ok(event) => encoder.response(&event).map(Ok),
             Err(status) => Some(Err(to_tonic(&status))),
         })
     });
     Ok(Response::new(responses.boxed()))
 }
 
-struct Writer {
+struct EventEncoder {
     kind: Kind,
-    /// The present objects have all been sent.
-    is_complete: bool,
+    /// Whether all initial objects have been sent.
+    is_synced: bool,
     bookmarks: bool,
 }
 
-impl Writer {
+impl EventEncoder {
     fn response(&mut self, event: &WatchEvent) -> Option<proto::WatchResponse> {
         let (kind, revision, object) = match event {
             WatchEvent::Added(object) => (Type::Added, object.revision, Some(object)),
@@ -92,7 +89,7 @@ impl Writer {
                 revision,
                 initial_end: true,
             } => {
-                self.is_complete = true;
+                self.is_synced = true;
                 (Type::InitialEnd, *revision, None)
             }
             WatchEvent::Bookmark { .. } if !self.bookmarks => return None,
@@ -101,7 +98,7 @@ impl Writer {
         Some(proto::WatchResponse {
             r#type: kind.into(),
             object: object.map(|stored: &std::sync::Arc<Object>| self::object(&self.kind, stored)),
-            resume_token: if self.is_complete {
+            resume_token: if self.is_synced {
                 revision.to_string()
             } else {
                 String::new()

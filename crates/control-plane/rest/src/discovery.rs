@@ -1,4 +1,12 @@
-//! Discovery over HTTP: content negotiation, entity tags and 304. `kontiki_kinds::discovery` creates the documents.
+//! The endpoints that describe the API: discovery, OpenAPI, OpenID and `/version`.
+//!
+//! This file serves discovery, with content negotiation and ETags. `kontiki_kinds::discovery` builds the documents.
+
+pub mod aggregated;
+pub mod openapi;
+pub mod openapi_v2;
+pub mod openid;
+pub mod version;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -10,14 +18,14 @@ use kontiki_kinds::{Kinds, discovery};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::accept::{self, Format};
-use crate::respond::{self, Response, Style};
-use crate::{aggregate, path};
+use crate::encoding::accept::{self, Format};
+use crate::encoding::respond::{self, Encoding, Response};
+use crate::routing::path;
 
-/// Echoed in full: clients read a bare `application/json` as the older form.
+/// The `Content-Type` of aggregated discovery. Clients take a bare `application/json` for the legacy format.
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// Paths that are always there.
+/// The paths that `/` lists regardless of the API groups.
 const PATHS: &[&str] = &[
     "/.well-known/openid-configuration",
     "/api",
@@ -33,16 +41,15 @@ const PATHS: &[&str] = &[
     "/version",
 ];
 
-/// A document with its entity tag.
-struct Tagged {
+struct CachedDocument {
     bytes: bytes::Bytes,
     etag: String,
 }
 
-impl Tagged {
+impl CachedDocument {
     fn new(document: &Value) -> Self {
         let bytes = document.to_string().into_bytes();
-        let etag = format!("\"{}\"", hex(&Sha256::digest(&bytes)).to_uppercase());
+        let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(&bytes)));
         Self {
             bytes: bytes.into(),
             etag,
@@ -50,25 +57,19 @@ impl Tagged {
     }
 }
 
-/// Lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// The aggregated documents, which clients ask for first and keep by their tag.
+/// Caches the aggregated discovery documents, which clients request first and revalidate by ETag.
 pub struct Discovery {
     advertise: String,
-    core: Tagged,
-    /// Of the kinds that were served when it was last asked for.
-    groups: RwLock<Option<(Kinds, Arc<Tagged>)>>,
+    core: CachedDocument,
+    /// The document for `/apis`, and the kinds that it was built from.
+    groups: RwLock<Option<(Kinds, Arc<CachedDocument>)>>,
 }
 
 impl Discovery {
-    /// Made once, at the start.
     pub fn new(advertise: &str) -> Self {
         Self {
             advertise: advertise.to_owned(),
-            core: Tagged::new(&discovery::aggregated(&Kinds::built_in(), true)),
+            core: CachedDocument::new(&discovery::aggregated(&Kinds::built_in(), true)),
             groups: RwLock::default(),
         }
     }
@@ -76,9 +77,9 @@ impl Discovery {
     /// `/api`.
     pub fn core_versions(&self, headers: &HeaderMap) -> Result<Response, Status> {
         if wants_aggregated(headers) {
-            return Ok(tagged(&self.core, headers));
+            return Ok(serve_with_etag(&self.core, headers));
         }
-        answer(&discovery::api_versions(&self.advertise), headers)
+        serve_document(&discovery::api_versions(&self.advertise), headers)
     }
 
     /// `/apis`.
@@ -89,50 +90,50 @@ impl Discovery {
         headers: &HeaderMap,
     ) -> Result<Response, Status> {
         if wants_aggregated(headers) {
-            let own = || discovery::aggregated(kinds, false);
-            return Ok(match aggregate::with_groups(api, own) {
-                Some(document) => tagged(&Tagged::new(&document), headers),
-                None => tagged(&self.aggregated(kinds), headers),
+            let local = || discovery::aggregated(kinds, false);
+            return Ok(match aggregated::extend_discovery_list(api, local) {
+                Some(document) => serve_with_etag(&CachedDocument::new(&document), headers),
+                None => serve_with_etag(&self.aggregated(kinds), headers),
             });
         }
-        let groups = aggregate::group_list(api, discovery::api_group_list(kinds));
-        answer(&groups, headers)
+        let groups = aggregated::extend_group_list(api, discovery::api_group_list(kinds));
+        serve_document(&groups, headers)
     }
 
-    fn aggregated(&self, kinds: &Kinds) -> Arc<Tagged> {
-        let made = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some((of, document)) = &*made
-            && of.is_same(kinds)
+    fn aggregated(&self, kinds: &Kinds) -> Arc<CachedDocument> {
+        let cached = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some((cached_kinds, document)) = &*cached
+            && cached_kinds.is_same(kinds)
         {
             return Arc::clone(document);
         }
-        drop(made);
-        let document = Arc::new(Tagged::new(&discovery::aggregated(kinds, false)));
-        let mut made = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        *made = Some((kinds.clone(), Arc::clone(&document)));
+        drop(cached);
+        let document = Arc::new(CachedDocument::new(&discovery::aggregated(kinds, false)));
+        let mut cached = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        *cached = Some((kinds.clone(), Arc::clone(&document)));
         document
     }
 }
 
-/// `/`: what there is to ask, for people who look around with `curl`.
+/// `/`: lists the available paths.
 pub fn paths(api: &ApiServer, kinds: &Kinds, headers: &HeaderMap) -> Result<Response, Status> {
-    let groups = aggregate::group_list(api, discovery::api_group_list(kinds));
+    let groups = aggregated::extend_group_list(api, discovery::api_group_list(kinds));
     let mut paths: Vec<String> = PATHS.iter().map(|path| (*path).to_owned()).collect();
     for group in groups["groups"].as_array().into_iter().flatten() {
         let versions = group["versions"].as_array().into_iter().flatten();
-        let names = versions.map(|version| &version["groupVersion"]);
-        let names = std::iter::once(&group["name"]).chain(names);
-        let names = names.filter_map(Value::as_str);
+        let names = std::iter::once(&group["name"])
+            .chain(versions.map(|version| &version["groupVersion"]))
+            .filter_map(Value::as_str);
         paths.extend(names.map(|name| format!("/apis/{name}")));
     }
     paths.sort_unstable();
-    answer(&json!({"paths": paths}), headers)
+    serve_document(&json!({"paths": paths}), headers)
 }
 
 /// `/apis/GROUP`.
 pub fn group(kinds: &Kinds, group: &str, headers: &HeaderMap) -> Result<Response, Status> {
-    answer(
-        &discovery::group(kinds, group).ok_or_else(path::no_such_resource)?,
+    serve_document(
+        &discovery::group(kinds, group).ok_or_else(path::resource_not_found)?,
         headers,
     )
 }
@@ -145,8 +146,8 @@ pub fn resources(
     headers: &HeaderMap,
 ) -> Result<Response, Status> {
     let list =
-        discovery::resource_list(kinds, group, version).ok_or_else(path::no_such_resource)?;
-    answer(&list, headers)
+        discovery::resource_list(kinds, group, version).ok_or_else(path::resource_not_found)?;
+    serve_document(&list, headers)
 }
 
 fn wants_aggregated(headers: &HeaderMap) -> bool {
@@ -160,20 +161,19 @@ fn wants_aggregated(headers: &HeaderMap) -> bool {
         .unwrap_or(false)
 }
 
-fn tagged(document: &Tagged, headers: &HeaderMap) -> Response {
-    let known = headers
+fn serve_with_etag(document: &CachedDocument, headers: &HeaderMap) -> Response {
+    let is_unmodified = headers
         .get(IF_NONE_MATCH)
-        .and_then(|value| value.to_str().ok());
-    let is_known = known.is_some_and(|tags| tags.split(',').any(|tag| tag.trim() == document.etag));
-    let mut response = if is_known {
-        respond::text(StatusCode::NOT_MODIFIED, "")
-    } else {
-        let gzip = Style::of(headers, Format::Json, None).gzip;
-        respond::whole(StatusCode::OK, AGGREGATED, document.bytes.clone(), gzip)
-    };
-    if is_known {
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|tags| tags.split(',').any(|tag| tag.trim() == document.etag));
+    let mut response = if is_unmodified {
+        let mut response = respond::text(StatusCode::NOT_MODIFIED, "");
         response.headers_mut().remove(CONTENT_TYPE);
-    }
+        response
+    } else {
+        let gzip = Encoding::new(headers, Format::Json, None).gzip;
+        respond::buffered(StatusCode::OK, AGGREGATED, document.bytes.clone(), gzip)
+    };
     if let Ok(etag) = HeaderValue::try_from(&document.etag) {
         response.headers_mut().insert(ETAG, etag);
     }
@@ -183,10 +183,10 @@ fn tagged(document: &Tagged, headers: &HeaderMap) -> Response {
     response
 }
 
-/// A document that is made for each request.
-pub fn answer(document: &Value, headers: &HeaderMap) -> Result<Response, Status> {
-    let style = Style::of(headers, accept::negotiate_plain(headers)?, None);
-    let mut response = respond::value(StatusCode::OK, document, style);
+/// Responds with a document that is not cached.
+pub fn serve_document(document: &Value, headers: &HeaderMap) -> Result<Response, Status> {
+    let encoding = Encoding::new(headers, accept::negotiate_plain(headers)?, None);
+    let mut response = respond::value(StatusCode::OK, document, encoding);
     response
         .headers_mut()
         .insert(VARY, HeaderValue::from_static("Accept"));

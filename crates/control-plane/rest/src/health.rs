@@ -5,42 +5,43 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use http::StatusCode;
 
-use crate::query::Query;
-use crate::respond::{self, Response};
+use crate::encoding::respond::{self, Response};
+use crate::routing::query::Query;
 
-/// Runs a check: `Ok`, or the reason why it fails.
+/// Runs a check. The error is the reason for its failure.
+#[deprecated = "Ask=>CheckFn later 7001"]
 pub type Ask = Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// One check.
 #[derive(Clone)]
 pub struct Check {
-    /// Its name in the list and in the path.
+    /// Appears in verbose output and in the path of the single check.
     pub name: &'static str,
-    /// A failure means that a restart is due (`/livez`), not only that no traffic should come (`/readyz`).
+    /// Whether `/livez` includes the check, so that a failure calls for a restart. `/readyz` includes all checks.
     pub live: bool,
-    /// Fails with a reason, which is logged and never shown: anybody may ask.
+    /// The reason for a failure is only logged, because health endpoints need no authentication.
     pub run: Ask,
 }
 
-/// A check that does not have to wait.
-pub fn at_once(ask: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Ask {
-    Arc::new(move || Box::pin(std::future::ready(ask())))
+/// Wraps a synchronous check.
+#[deprecated = "at_once=>sync_check later 7002"]
+pub fn at_once(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Ask {
+    Arc::new(move || Box::pin(std::future::ready(check())))
 }
 
-/// Answers a health path, such as `livez` or `readyz/ping`.
-pub async fn answer(checks: &[Check], path: &str, query: &Query) -> Response {
+/// Serves a health path, such as `livez` or `readyz/ping`.
+pub async fn serve(checks: &[Check], path: &str, query: &Query) -> Response {
     let (endpoint, single) = path.split_once('/').unwrap_or((path, ""));
     let ping = Check {
         name: "ping",
         live: true,
         run: at_once(|| Ok(())),
     };
-    let concerned = |check: &&Check| endpoint != "livez" || check.live;
-    let checks = std::iter::once(&ping).chain(checks).filter(concerned);
+    let is_included = |check: &&Check| endpoint != "livez" || check.live;
+    let checks = std::iter::once(&ping).chain(checks).filter(is_included);
     if !single.is_empty() {
         return match checks.into_iter().find(|check| check.name == single) {
             None => respond::text(StatusCode::NOT_FOUND, "404 page not found\n"),
-            Some(check) if failed(check).await => {
+            Some(check) if fails(check).await => {
                 let text = format!("internal server error: {single} check failed\n");
                 respond::text(StatusCode::INTERNAL_SERVER_ERROR, text)
             }
@@ -53,7 +54,7 @@ pub async fn answer(checks: &[Check], path: &str, query: &Query) -> Response {
         let name = check.name;
         report += &if excluded.contains(&name) {
             format!("[+]{name} excluded: ok\n")
-        } else if failed(check).await {
+        } else if fails(check).await {
             n_failed += 1;
             format!("[-]{name} failed: reason withheld\n")
         } else {
@@ -71,10 +72,10 @@ pub async fn answer(checks: &[Check], path: &str, query: &Query) -> Response {
     respond::text(StatusCode::OK, report)
 }
 
-async fn failed(check: &Check) -> bool {
+async fn fails(check: &Check) -> bool {
     let outcome = (check.run)().await;
-    if let Err(why) = &outcome {
-        tracing::debug!(check = check.name, why, "health check failed");
+    if let Err(reason) = &outcome {
+        tracing::debug!(check = check.name, reason, "health check failed");
     }
     outcome.is_err()
 }

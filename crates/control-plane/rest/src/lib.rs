@@ -1,44 +1,27 @@
 //! The REST API on top of `kontiki-apiserver`, compatible with kube-apiserver: URLs, content types, status codes, limits,
 //! discovery, OpenAPI, Tables, lists, watches and logs. Also the server of the one public port, which serves gRPC too.
 //!
-//! A request passes through `server` (TLS, HTTP) → `layers` (authentication, flow control, time-outs) → `route` and `path`
-//! (which resource) → `rest` (which verb) → `list`, `watch`, `shape` and `respond` (the answer). `relay` serves the same API in
-//! a separate process, in front of replicas elsewhere.
+//! A request passes through `server` (TLS, HTTP) → `handlers` (authentication, flow control, timeouts, verbs), which use
+//! `routing` to parse the URL and `encoding` to read and write bodies. `discovery` describes the API, and `streams` serves exec,
+//! attach, port-forward and proxy. `relay` is the core of `kontiki gateway`: the same API in a stateless process in front of the
+//! replicas.
 
-mod accept;
-mod aggregate;
-mod audit;
-mod body;
-mod codec;
 mod discovery;
-mod gathered;
+mod encoding;
+mod handlers;
 pub mod health;
-mod layers;
-mod list;
-mod logs;
-mod openapi;
-mod openapi_v2;
-mod openid;
-mod path;
-mod query;
 pub mod relay;
-mod request_info;
-mod respond;
-mod rest;
-mod route;
-mod router;
+mod reverse_proxy;
+mod routing;
 mod server;
-mod shape;
+mod state;
 mod streams;
 #[cfg(test)]
 mod tests;
 pub mod tls;
-mod until_stop;
-mod upgrade;
-mod urlencoded;
-mod version;
-mod watch;
 
-pub use router::{Faces, GatewayOptions, router};
+pub use discovery::version::Build;
+pub use handlers::router;
+pub use server::routers::Faces;
 pub use server::{ListenerState, OpenConnections, Places, serve};
-pub use version::Build;
+pub use state::GatewayOptions;

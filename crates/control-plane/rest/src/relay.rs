@@ -1,15 +1,15 @@
-//! The REST API in a separate process in front of the replicas. It is stateless, so there can be any number of them.
+//! The REST API of `kontiki gateway`, a process in front of the replicas. It is stateless, so there can be any number of them.
 //!
-//! Every request goes to a replica as it came, with the identity that the client showed here, and is answered there by the
-//! same code as without a gateway. Watches are the exception that pays: a replica begins each, which is where rights are
-//! asked, and the events that follow come out of a ring of this process, filled once for each kind.
+//! Requests are forwarded unchanged to a replica, along with the client's identity, and are served there as if the client had
+//! connected directly. Watches are the exception, and the reason to run gateways: a replica authorizes each watch and sends the
+//! initial objects, and all later events come from a ring buffer in this process, which has one feed per kind.
 //!
 //! ```text
-//! client ─▶ health, metrics ─▶ here
-//!        ─▶ watch ─▶ replica: who, may he, first objects ─▶ ring of the kind: all further events
-//!        ─▶ all else, upgrades too ─▶ replica
+//! client ─▶ health, metrics ─▶ served locally
+//!        ─▶ watch ─▶ replica: authentication, authorization, initial objects ─▶ ring of the kind: all later events
+//!        ─▶ everything else, including upgrades ─▶ replica
 //! ```
-//! Deliberately absent: authentication and authorization (the replicas'), gRPC (`kontiki-rpc`), objects at rest.
+//! Deliberately absent: authentication and authorization (done by the replicas), gRPC (`kontiki-grpc`), and storage.
 
 mod definitions;
 mod forward;
@@ -32,61 +32,62 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::status::Status;
 pub use revocations::follow_revocations;
 use rings::Rings;
-use watches::TakeOver;
+use watches::SharedWatchState;
 
+use crate::encoding::respond::{self, Response};
+use crate::encoding::{accept, codec};
+use crate::handlers::layers;
 use crate::health::{self, Check};
-use crate::respond::{self, Response};
-use crate::route::{Parsed, Route};
-use crate::{accept, codec, layers};
+use crate::routing::route::{ParsedRequest, Route};
 
-/// What every request shares.
+/// State shared by all requests.
 struct Relay {
     replicas: Arc<dyn Replicas>,
     definitions: Arc<Definitions>,
     rings: Arc<Rings>,
-    take_over: TakeOver,
+    watch_state: SharedWatchState,
     checks: Vec<Check>,
 }
 
-/// The router of a gateway in front of replicas.
 pub fn router(replicas: Arc<dyn Replicas>) -> Router {
     let definitions = Definitions::follow(replicas.clone());
-    let known = definitions.clone();
-    let reached = move || {
-        if known.is_current() {
+    let followed = definitions.clone();
+    let is_connected = move || {
+        if followed.is_current() {
             Ok(())
         } else {
-            Err("no replica is followed".to_owned())
+            Err("not connected to any replica".to_owned())
         }
     };
     let relay = Arc::new(Relay {
         rings: Arc::new(Rings::new(replicas.clone())),
         replicas,
         definitions,
-        take_over: TakeOver::default(),
+        watch_state: SharedWatchState::default(),
         checks: vec![Check {
             name: "replicas",
             live: false,
-            run: health::at_once(reached),
+            run: health::at_once(is_connected),
         }],
     });
     Router::new()
-        .fallback(answer)
-        .layer(from_fn(layers::enclosed))
+        .fallback(handle)
+        .layer(from_fn(layers::trace_and_recover_middleware))
         .with_state(relay)
 }
 
-async fn answer(State(relay): State<Arc<Relay>>, request: Request) -> Response {
+async fn handle(State(relay): State<Arc<Relay>>, request: Request) -> Response {
     METRICS.api_requests_total.inc();
-    let form = accept::negotiate_failure(request.headers());
-    let answered = serve(&relay, request).await;
-    let response = answered.unwrap_or_else(|status| respond::status(&status));
+    let error_format = accept::negotiate_error_format(request.headers());
+    let response = serve(&relay, request)
+        .await
+        .unwrap_or_else(|status| respond::status(&status));
     match response.status().as_u16() {
         429 => METRICS.api_throttled_total.inc(),
         500.. => METRICS.api_errors_total.inc(),
         _ => {}
     }
-    respond::in_form_of(response, form)
+    respond::encode_error_as(response, error_format)
 }
 
 async fn serve(relay: &Relay, request: Request) -> Result<Response, Status> {
@@ -94,57 +95,56 @@ async fn serve(relay: &Relay, request: Request) -> Result<Response, Status> {
         return Ok(unimplemented());
     }
     let kinds = relay.definitions.kinds();
-    let parsed = Parsed::of(&kinds, request.method(), request.uri());
+    let parsed = ParsedRequest::new(&kinds, request.method(), request.uri());
     match &parsed.route {
-        Route::Health(path) => Ok(health::answer(&relay.checks, path, &parsed.query).await),
+        Route::Health(path) => Ok(health::serve(&relay.checks, path, &parsed.query).await),
         Route::Metrics if request.method() == Method::GET => metrics(relay, request).await,
         _ => match watches::prepare(&parsed, request.method(), request.headers()) {
             Some(prepared) => watch(relay, prepared, request).await,
-            None => forward::pass_on(&*relay.replicas, request, false).await,
+            None => forward::forward_request(&*relay.replicas, request, false).await,
         },
     }
 }
 
-/// Serves a watch: a replica starts it, and the gateway continues. A ring is only created for watches that a replica has
-/// authorized.
+/// A replica begins the watch, and the gateway continues it. Rings are only created for authorized watches.
 async fn watch(
     relay: &Relay,
-    prepared: watches::Prepared,
+    prepared: watches::PreparedWatch,
     request: Request,
 ) -> Result<Response, Status> {
     let (parts, _) = request.into_parts();
-    let again = Request::from_parts(parts.clone(), Body::empty());
+    let fallback_request = Request::from_parts(parts.clone(), Body::empty());
     let request = Request::from_parts(parts, Body::empty());
-    let mut answer = forward::pass_on(&*relay.replicas, request, true).await?;
-    let Some(from) = watches::goes_on(&mut answer)? else {
-        return Ok(answer);
+    let mut response = forward::forward_request(&*relay.replicas, request, true).await?;
+    let Some(from) = watches::take_resume_revision(&mut response)? else {
+        return Ok(response);
     };
-    match relay.rings.of(prepared.kind()).await {
-        Some(ring) => prepared.go_on(&relay.take_over, ring, from, answer),
+    match relay.rings.get_or_open(prepared.kind()).await {
+        Some(ring) => prepared.resume(&relay.watch_state, ring, from, response),
         // Without a ring the replica serves the watch as well.
-        None => forward::pass_on(&*relay.replicas, again, false).await,
+        None => forward::forward_request(&*relay.replicas, fallback_request, false).await,
     }
 }
 
-/// The metrics of this process, for users who may read those of a replica.
+/// Serves the gateway's own metrics. The request is forwarded first, so that a replica authorizes it.
 async fn metrics(relay: &Relay, request: Request) -> Result<Response, Status> {
-    let mut answer = forward::pass_on(&*relay.replicas, request, false).await?;
-    if answer.status() == StatusCode::OK {
-        answer = respond::plain(
+    let mut response = forward::forward_request(&*relay.replicas, request, false).await?;
+    if response.status() == StatusCode::OK {
+        response = respond::with_body(
             StatusCode::OK,
             "text/plain; version=0.0.4; charset=utf-8",
             METRICS.render().into(),
         );
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// gRPC's way to say that this is not the place.
+/// A gRPC response with the code UNIMPLEMENTED.
 fn unimplemented() -> Response {
-    let mut response = respond::plain(StatusCode::OK, "application/grpc", Body::empty());
+    let mut response = respond::with_body(StatusCode::OK, "application/grpc", Body::empty());
     let headers = response.headers_mut();
     headers.insert("grpc-status", http::HeaderValue::from_static("12"));
-    let why = "this is a REST gateway: gRPC is served by the replicas";
-    headers.insert("grpc-message", http::HeaderValue::from_static(why));
+    let message = "this is a REST gateway: gRPC is served by the replicas";
+    headers.insert("grpc-message", http::HeaderValue::from_static(message));
     response
 }

@@ -1,10 +1,13 @@
-//! The server of the public port: accepts connections, TLS, HTTP/1.1, HTTP/2, and orderly shutdown.
+//! The server of the public port: accepts connections, and handles TLS, HTTP/1.1, HTTP/2 and graceful shutdown.
 //!
-//! An error of one connection never affects others. Slow clients have time-outs in every phase: handshake, first request,
-//! headers, and writes that make no progress.
+//! An error on one connection never affects others. Slow clients time out in every phase: handshake, first request, headers,
+//! and writes that make no progress.
 
+pub mod coalescing_writer;
 mod connections;
-mod places;
+pub mod graceful_shutdown;
+mod limiter;
+pub mod routers;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,71 +34,70 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
 
+use self::coalescing_writer::CoalescingWriter;
 pub use self::connections::OpenConnections;
-use self::places::Place;
-pub use self::places::Places;
-use crate::gathered::Gathered;
-use crate::router::Faces;
-use crate::until_stop::{Draining, bounded};
+use self::graceful_shutdown::{Draining, end_on_shutdown};
+use self::limiter::ConnectionPermit;
+pub use self::limiter::Places;
+use self::routers::Faces;
 
 /// How long open requests may continue when the server stops. Watches end immediately.
-const GRACE: Duration = Duration::from_secs(10);
-/// How long a connection that is opened while the server is unavailable stays open, so that health checks get their answer.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// How long a connection that is opened while the server is unavailable stays open, so that health checks get a response.
 const UNAVAILABLE_CONNECTION_TIME: Duration = Duration::from_secs(2);
-/// Pause after an error of the whole process (such as no free file descriptors), so that the loop does not spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Longest pause between two requests of an HTTP/1 connection, as in kube-apiserver. It is long because clients reuse
-/// connections, and a write on a connection that is just being closed fails.
+/// The delay after a process-wide accept error (such as running out of file descriptors), so that the loop does not spin.
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
+/// How long an HTTP/1 connection may be idle, as in kube-apiserver. It is long because clients reuse connections, and a write
+/// on a connection that is just being closed fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Idle HTTP/2 connections are pinged this often, and closed if no answer arrives within `KEEP_ALIVE_TIMEOUT`.
+/// Idle HTTP/2 connections are pinged this often, and closed if no reply arrives within `KEEP_ALIVE_TIMEOUT`.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Streams that a client may reset before we have processed them (protection against rapid reset, CVE-2023-44487).
-const PENDING_RESETS: usize = 64;
-/// Bytes buffered towards one HTTP/2 stream.
+/// How many streams a client may reset before they are accepted (protection against rapid reset, CVE-2023-44487).
+const MAX_PENDING_RESETS: usize = 64;
+/// The send buffer of one HTTP/2 stream.
 const STREAM_SEND_BYTES: usize = 256 * 1024;
 
-/// What the listeners of a process share.
+/// State shared by all listeners of a process.
 #[derive(Clone)]
 pub struct ListenerState {
-    /// The limit on connections.
+    #[deprecated = "places=>limiter later 7003"]
     pub places: Places,
-    /// The connections that are open.
     pub connections: OpenConnections,
-    /// True while the process cannot serve. Watches and streams then end, and connections are closed after their requests, so that
-    /// clients connect again and reach another server.
+    /// True while the process cannot serve. Watches and streams then end, and connections are closed after their requests, so
+    /// that clients connect again and reach another server.
     pub unavailable: watch::Receiver<bool>,
 }
 
-/// What every connection is served with.
+/// State shared by the connections of one listener.
 struct Shared {
     acceptor: TlsAcceptor,
     builder: Builder<TokioExecutor>,
-    faces: Faces,
+    routers: Faces,
     state: ListenerState,
-    /// True while the process is unavailable, and once it stops.
+    /// True while the process is unavailable or shutting down.
     draining: watch::Receiver<bool>,
     stopping: watch::Receiver<bool>,
 }
 
-/// Serves connections until `shutdown`, then lets open requests end for at most ten seconds.
+/// Serves connections until `shutdown` completes, then gives open requests ten seconds to finish.
 ///
 /// Neither async nor generic, because such functions are compiled in the crate that calls them, together with everything they
-/// use of hyper and TLS. That crate is optimised for size, and every request runs through this code.
+/// use of hyper and TLS. That crate is optimized for size, and every request runs through this code.
 pub fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
-    faces: Faces,
+    routers: Faces,
     state: ListenerState,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept(listener, tls, faces, state, shutdown))
+    Box::pin(accept(listener, tls, routers, state, shutdown))
 }
 
 async fn accept(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
-    faces: Faces,
+    routers: Faces,
     state: ListenerState,
     mut shutdown: BoxFuture<'static, ()>,
 ) {
@@ -106,13 +108,13 @@ async fn accept(
     let shared = Arc::new(Shared {
         acceptor,
         builder: http_builder(),
-        faces,
+        routers,
         state,
         draining,
         stopping,
     });
-    // Each connection holds a receiver, so the sender also tells when all have ended.
-    let (cut, cut_seen) = watch::channel(());
+    // Each connection holds a receiver, so the sender also detects when all of them have ended.
+    let (abort, aborted) = watch::channel(());
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -126,37 +128,39 @@ async fn accept(
             Ok(accepted) => accepted,
             Err(error) => {
                 if !is_connection_error(&error) {
-                    tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "failed to accept a connection");
+                    tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
                 }
                 continue;
             }
         };
-        // Too many connections. Closing immediately is the cheapest answer, and clients retry.
-        let Some(place) = shared.state.places.for_handshake() else {
+        // Too many connections. Closing immediately is cheapest, and clients retry.
+        let Some(permit) = shared.state.places.for_handshake() else {
             continue;
         };
-        let connection = serve_connection(shared.clone(), stream, peer, place);
         // Boxed, because the task would contain it twice.
-        let connection = Box::pin(connection);
-        let mut cut_seen = cut_seen.clone();
+        let connection = Box::pin(serve_connection(shared.clone(), stream, peer, permit));
+        let mut aborted = aborted.clone();
         spawn(TaskKind::Connection, async move {
             tokio::select! {
                 () = connection => {}
-                _ = cut_seen.changed() => {}
+                _ = aborted.changed() => {}
             }
         });
     }
-    drop((listener, cut_seen));
+    drop((listener, aborted));
     stop.send_replace(true);
     drain.send_replace(true);
-    if tokio::time::timeout(GRACE, cut.closed()).await.is_err() {
-        tracing::info!("closing connections that did not end in time");
-        cut.send_replace(());
+    if tokio::time::timeout(GRACE_PERIOD, abort.closed())
+        .await
+        .is_err()
+    {
+        tracing::info!("closing connections that outlasted the shutdown grace period");
+        abort.send_replace(());
     }
 }
 
-/// Whether an accept error is about the one connection that was to be accepted.
+/// Whether an accept error only concerns one connection.
 fn is_connection_error(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(
@@ -177,7 +181,7 @@ fn http_builder() -> Builder<TokioExecutor> {
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .max_pending_accept_reset_streams(PENDING_RESETS)
+        .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_send_buf_size(STREAM_SEND_BYTES)
         .max_frame_size(TUNNEL_FRAME_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -185,7 +189,12 @@ fn http_builder() -> Builder<TokioExecutor> {
     builder
 }
 
-async fn serve_connection(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, place: Place) {
+async fn serve_connection(
+    shared: Arc<Shared>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    permit: ConnectionPermit,
+) {
     // Watch events are small and must be sent immediately.
     let _ = stream.set_nodelay(true);
     let local = stream.local_addr();
@@ -200,16 +209,18 @@ async fn serve_connection(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
         }
         Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
     };
-    let certs = stream.get_ref().1.peer_certificates();
-    let cert = certs
+    let cert = stream
+        .get_ref()
+        .1
+        .peer_certificates()
         .and_then(<[_]>::first)
         .map(|cert| PeerCert::new(Bytes::copy_from_slice(cert)));
-    let Some(_place) = shared.state.places.after_handshake(place, cert.is_some()) else {
+    let Some(_permit) = shared.state.places.after_handshake(permit, cert.is_some()) else {
         return;
     };
-    let (faces, draining) = (shared.faces.clone(), shared.draining.clone());
+    let (routers, draining) = (shared.routers.clone(), shared.draining.clone());
     if let Some(cert) = &cert {
-        stream.get_mut().0.track(&faces.connections, cert.clone());
+        stream.get_mut().0.track(&routers.connections, cert.clone());
     }
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let mut request = request.map(Body::new);
@@ -220,31 +231,34 @@ async fn serve_connection(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
         if request.headers().contains_key(http::header::UPGRADE) {
             request.extensions_mut().insert(Draining(draining.clone()));
         }
-        let face = faces.of(&request).clone();
-        let (answer, draining) = (face.oneshot(request), draining.clone());
-        answer.map_ok(|response| bounded(response, draining))
+        let draining = draining.clone();
+        routers
+            .select(&request)
+            .clone()
+            .oneshot(request)
+            .map_ok(|response| end_on_shutdown(response, draining))
     });
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
-    let io = GuardedIo::new(Gathered::new(stream, is_http2));
+    let io = GuardedIo::new(CoalescingWriter::new(stream, is_http2));
     let connection = shared
         .builder
         .serve_connection_with_upgrades(TokioIo::new(io), service);
     let mut connection = std::pin::pin!(connection);
-    let ended = tokio::select! {
-        ended = &mut connection => ended,
-        () = shared.time_to_close() => {
+    let result = tokio::select! {
+    result = &mut connection => result,
+        () = shared.close_signal() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    if let Err(error) = ended {
-        tracing::debug!(%peer, %error, "connection ended");
+    if let Err(error) = result {
+        tracing::debug!(%peer, %error, "connection failed");
     }
 }
 
 impl Shared {
-    /// Returns when a connection that is opened now should take no further requests.
-    async fn time_to_close(&self) {
+    /// Completes when a connection that is opened now should stop accepting requests.
+    async fn close_signal(&self) {
         let (mut draining, mut stopping) = (self.draining.clone(), self.stopping.clone());
         if *draining.borrow() {
             let stop = stopping.wait_for(|stop| *stop);
@@ -265,8 +279,8 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
+    use crate::server::graceful_shutdown::LongRunning;
     use crate::tls::{ClientCerts, ServerCert, server_config};
-    use crate::until_stop::Endless;
 
     struct Pki {
         ca: rcgen::Certificate,
@@ -316,7 +330,7 @@ mod tests {
         }
     }
 
-    struct Served {
+    struct TestServer {
         pki: Pki,
         cert: Arc<ServerCert>,
         address: SocketAddr,
@@ -325,8 +339,8 @@ mod tests {
         server: tokio::task::JoinHandle<()>,
     }
 
-    /// Serves a route that answers with the size of the caller's certificate.
-    async fn served() -> Served {
+    /// Starts a server that responds with the size of the client's certificate.
+    async fn start_server() -> TestServer {
         let pki = Pki::new();
         let (cert, key) = pki.issue("localhost");
         let cert = ServerCert::from_pem(&cert.pem(), &key.serialize_pem()).unwrap();
@@ -351,7 +365,7 @@ mod tests {
             let shutdown = Box::pin(async { drop(stopped.await) });
             serve(listener, Arc::new(tls), router.into(), state, shutdown).await;
         });
-        Served {
+        TestServer {
             pki,
             cert,
             address,
@@ -362,18 +376,21 @@ mod tests {
     }
 
     async fn connect(
-        served: &Served,
+        test_server: &TestServer,
         connector: &TlsConnector,
     ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-        let stream = TcpStream::connect(served.address).await?;
+        let stream = TcpStream::connect(test_server.address).await?;
         connector
             .connect(ServerName::try_from("localhost").unwrap(), stream)
             .await
     }
 
-    async fn get(served: &Served, connector: &TlsConnector) -> (StatusCode, HeaderMap, Bytes) {
+    async fn get(
+        test_server: &TestServer,
+        connector: &TlsConnector,
+    ) -> (StatusCode, HeaderMap, Bytes) {
         use http_body_util::BodyExt as _;
-        let stream = TokioIo::new(connect(served, connector).await.unwrap());
+        let stream = TokioIo::new(connect(test_server, connector).await.unwrap());
         let (mut client, connection) = http2::handshake(TokioExecutor::new(), stream)
             .await
             .unwrap();
@@ -388,53 +405,55 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_carry_the_client_certificate_and_strangers_end_nothing() {
-        let served = served().await;
-        let anonymous = served.pki.connector(None);
-        assert_eq!(get(&served, &anonymous).await.2, "0");
-        let known = served.pki.issue("client");
-        let size = known.0.der().len().to_string();
+    async fn requests_carry_the_client_certificate_and_failed_handshakes_are_isolated() {
+        let test_server = start_server().await;
+        let anonymous = test_server.pki.connector(None);
+        assert_eq!(get(&test_server, &anonymous).await.2, "0");
+        let identity = test_server.pki.issue("client");
+        let size = identity.0.der().len().to_string();
         assert_eq!(
-            get(&served, &served.pki.connector(Some(known))).await.2,
+            get(&test_server, &test_server.pki.connector(Some(identity)))
+                .await
+                .2,
             size
         );
 
-        // A certificate of another CA: refused in TLS. Garbage instead of TLS: likewise.
+        // The handshake fails for a certificate from another CA, and for plain HTTP.
         let other = Pki::new().issue("client");
-        let mut refused = connect(&served, &served.pki.connector(Some(other)))
+        let mut rejected = connect(&test_server, &test_server.pki.connector(Some(other)))
             .await
             .unwrap();
-        assert!(refused.read_u8().await.is_err());
-        let mut raw = TcpStream::connect(served.address).await.unwrap();
+        assert!(rejected.read_u8().await.is_err());
+        let mut raw = TcpStream::connect(test_server.address).await.unwrap();
         tokio::io::AsyncWriteExt::write_all(&mut raw, b"GET / HTTP/1.1\r\n\r\n")
             .await
             .unwrap();
-        let mut answer = Vec::new();
-        let _ = raw.read_to_end(&mut answer).await;
-        assert_eq!(get(&served, &anonymous).await.0, StatusCode::OK);
+        let mut response = Vec::new();
+        let _ = raw.read_to_end(&mut response).await;
+        assert_eq!(get(&test_server, &anonymous).await.0, StatusCode::OK);
 
-        served.stop.send(()).unwrap();
-        served.server.await.unwrap();
-        assert!(TcpStream::connect(served.address).await.is_err());
+        test_server.stop.send(()).unwrap();
+        test_server.server.await.unwrap();
+        assert!(TcpStream::connect(test_server.address).await.is_err());
     }
 
     #[tokio::test]
-    async fn an_unavailable_server_closes_connections_but_answers_on_new_ones() {
-        let served = served().await;
-        let anonymous = served.pki.connector(None);
-        let stream = TokioIo::new(connect(&served, &anonymous).await.unwrap());
+    async fn unavailable_server_drains_connections_but_serves_new_ones() {
+        let test_server = start_server().await;
+        let anonymous = test_server.pki.connector(None);
+        let stream = TokioIo::new(connect(&test_server, &anonymous).await.unwrap());
         let handshake = http2::handshake::<_, _, Body>(TokioExecutor::new(), stream);
         let (_client, connection) = handshake.await.unwrap();
-        served.unavailable.send_replace(true);
+        test_server.unavailable.send_replace(true);
         let _closed = connection.await;
-        assert_eq!(get(&served, &anonymous).await.0, StatusCode::OK);
+        assert_eq!(get(&test_server, &anonymous).await.0, StatusCode::OK);
     }
 
     #[tokio::test]
-    async fn a_watch_ends_in_good_order_when_the_server_stops() {
+    async fn shutdown_ends_watches_and_grpc_streams_cleanly() {
         use http_body_util::BodyExt as _;
         let (stop, stopping) = watch::channel(false);
-        let answer = |kind: &'static str| {
+        let make_response = |kind: &'static str| {
             let first = futures::stream::iter([Ok::<_, std::io::Error>("event")]);
             let body = Body::from_stream(first.chain(futures::stream::pending()));
             let mut response = axum::response::Response::new(body);
@@ -444,47 +463,51 @@ mod tests {
                 .insert(http::header::CONTENT_TYPE, kind);
             response
         };
-        let mut watched = answer("application/json");
-        watched.extensions_mut().insert(Endless);
-        let watched = bounded(watched, stopping.clone()).into_body();
-        let streamed = bounded(answer("application/grpc"), stopping.clone()).into_body();
-        let other = bounded(answer("application/json"), stopping).into_body();
+        let mut watch_body = make_response("application/json");
+        watch_body.extensions_mut().insert(LongRunning);
+        let watch_body = end_on_shutdown(watch_body, stopping.clone()).into_body();
+        let grpc_body =
+            end_on_shutdown(make_response("application/grpc"), stopping.clone()).into_body();
+        let other = end_on_shutdown(make_response("application/json"), stopping).into_body();
         stop.send_replace(true);
-        let watched = watched.collect().await.unwrap();
-        assert!(watched.trailers().is_none() && watched.to_bytes() == "event");
-        let streamed = streamed.collect().await.unwrap();
-        assert_eq!(streamed.trailers().unwrap()["grpc-status"], "14");
-        assert!(other.collect().now_or_never().is_none(), "it has its grace");
+        let watch_body = watch_body.collect().await.unwrap();
+        assert!(watch_body.trailers().is_none() && watch_body.to_bytes() == "event");
+        let grpc_body = grpc_body.collect().await.unwrap();
+        assert_eq!(grpc_body.trailers().unwrap()["grpc-status"], "14");
+        assert!(
+            other.collect().now_or_never().is_none(),
+            "other responses get the grace period"
+        );
     }
 
     #[tokio::test]
-    async fn a_renewed_certificate_serves_new_connections() {
-        let served = served().await;
-        let anonymous = served.pki.connector(None);
-        let shown = |stream: &tokio_rustls::client::TlsStream<TcpStream>| {
+    async fn renewed_certificate_is_used_for_new_connections() {
+        let test_server = start_server().await;
+        let anonymous = test_server.pki.connector(None);
+        let leaf_cert = |stream: &tokio_rustls::client::TlsStream<TcpStream>| {
             let certs: &[CertificateDer<'_>] = stream.get_ref().1.peer_certificates().unwrap();
             certs[0].to_vec()
         };
-        let before = shown(&connect(&served, &anonymous).await.unwrap());
-        let (cert, key) = served.pki.issue("localhost");
-        served
+        let before = leaf_cert(&connect(&test_server, &anonymous).await.unwrap());
+        let (cert, key) = test_server.pki.issue("localhost");
+        test_server
             .cert
             .renew(&cert.pem(), &key.serialize_pem())
             .unwrap();
-        let after = shown(&connect(&served, &anonymous).await.unwrap());
+        let after = leaf_cert(&connect(&test_server, &anonymous).await.unwrap());
         assert_eq!(after, cert.der().to_vec());
         assert_ne!(before, after);
-        let stolen = rcgen::KeyPair::generate().unwrap();
+        let wrong_key = rcgen::KeyPair::generate().unwrap();
         assert!(
-            served
+            test_server
                 .cert
-                .renew(&cert.pem(), &stolen.serialize_pem())
+                .renew(&cert.pem(), &wrong_key.serialize_pem())
                 .is_err()
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_says_nothing_is_closed() {
+    async fn stalled_connections_time_out() {
         use tokio::io::AsyncWriteExt as _;
         let (mut client, server) = tokio::io::duplex(64);
         let mut guarded = GuardedIo::new(server);
@@ -494,17 +517,17 @@ mod tests {
         let error = guarded.read(&mut byte).await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
 
-        // And one that never reads: the write gives up once no byte moved for a minute.
+        // If the client never reads, the write fails after a minute without progress.
         let error = guarded.write_all(&[0; 1024]).await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_may_pause_between_requests_but_not_for_ever() {
-        type Nothing = http_body_util::Empty<Bytes>;
+    async fn http1_connections_close_after_the_idle_timeout() {
+        type EmptyBody = http_body_util::Empty<Bytes>;
         let (client, server) = tokio::io::duplex(1024);
         let service = hyper::service::service_fn(|_: hyper::Request<Incoming>| async {
-            Ok::<_, std::convert::Infallible>(hyper::Response::new(Nothing::new()))
+            Ok::<_, std::convert::Infallible>(hyper::Response::new(EmptyBody::new()))
         });
         spawn(TaskKind::Request, async move {
             let io = TokioIo::new(GuardedIo::new(server));
@@ -516,7 +539,7 @@ mod tests {
         spawn(TaskKind::Request, connection.map(drop));
         for _ in 0..3 {
             let request = hyper::Request::get("/").header("host", "x");
-            let request = request.body(Nothing::new()).unwrap();
+            let request = request.body(EmptyBody::new()).unwrap();
             assert_eq!(sender.send_request(request).await.unwrap().status(), 200);
             tokio::time::sleep(IDLE_TIMEOUT - Duration::from_secs(1)).await;
         }
@@ -524,9 +547,10 @@ mod tests {
         assert!(sender.ready().await.is_err());
     }
 
-    /// Agents of many nodes share a connection: their heartbeats wait where the processor is busy, and are no attack.
+    /// The agents of many nodes can share a connection. Their heartbeats queue up under CPU load, which must not count as a
+    /// flood.
     #[tokio::test(start_paused = true)]
-    async fn small_messages_of_many_streams_may_wait_unread() {
+    async fn small_unread_frames_on_many_streams_are_tolerated() {
         use http_body_util::{BodyExt as _, Full, StreamBody};
         let (client, server) = tokio::io::duplex(1024);
         let service = hyper::service::service_fn(|request: hyper::Request<Incoming>| async {
@@ -543,16 +567,16 @@ mod tests {
         let io = TokioIo::new(client);
         let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
         spawn(TaskKind::Request, connection.map(drop));
-        let answers = (0..200).map(|_| {
-            let beats = ["one", "two", "six"].map(|beat| {
-                Ok::<_, std::convert::Infallible>(hyper::body::Frame::data(Bytes::from(beat)))
+        let responses = (0..200).map(|_| {
+            let heartbeats = ["one", "two", "six"].map(|heartbeat| {
+                Ok::<_, std::convert::Infallible>(hyper::body::Frame::data(Bytes::from(heartbeat)))
             });
-            let body = StreamBody::new(futures::stream::iter(beats));
+            let body = StreamBody::new(futures::stream::iter(heartbeats));
             let request = hyper::Request::post("http://localhost/").body(body);
             sender.clone().send_request(request.unwrap())
         });
-        for answer in futures::future::join_all(answers).await {
-            let body = answer.unwrap().into_body().collect().await.unwrap();
+        for response in futures::future::join_all(responses).await {
+            let body = response.unwrap().into_body().collect().await.unwrap();
             assert_eq!(body.to_bytes(), "onetwosix");
         }
     }

@@ -1,41 +1,44 @@
-//! The router as clients meet it: requests in, codes and bodies out, over a server in memory.
+//! Tests of the REST API through its router, on top of an in-memory store.
 
+mod auth;
+mod component_status;
+mod custom_resources;
+mod flow_control;
 mod protobuf;
+mod streams;
 
 use axum::Router;
 use axum::body::Body;
 use axum::routing::post;
 use bytes::Bytes;
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use kontiki_apiserver::testing::{self, ADMIN_TOKEN};
 use kontiki_base::limits::REQUEST_BYTES;
+use kontiki_base::task::{TaskKind, spawn};
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-use crate::{Faces, GatewayOptions, router};
+use crate::handlers::router;
+use crate::{Faces, GatewayOptions};
 
-mod access;
 mod audit;
-mod components;
-mod connections;
-mod custom;
 mod extensions;
-mod fairness;
 
+const JSON: &str = "application/json";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 struct Client(Router);
 
 #[derive(Debug)]
-struct Answer {
+struct TestResponse {
     code: u16,
     headers: HeaderMap,
     body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
@@ -65,28 +68,23 @@ impl Client {
         Self(router(testing::server().await, GatewayOptions::default()))
     }
 
-    async fn response(&self, request: Request<Body>) -> crate::respond::Response {
+    async fn response(&self, request: Request<Body>) -> crate::encoding::respond::Response {
         self.0.clone().oneshot(request).await.unwrap()
     }
 
-    async fn send(&self, request: Request<Body>) -> Answer {
+    async fn send(&self, request: Request<Body>) -> TestResponse {
         let (parts, body) = self.response(request).await.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        Answer {
+        TestResponse {
             code: parts.status.as_u16(),
             headers: parts.headers,
             body,
         }
     }
 
-    async fn get(&self, path: &str, accept: &str) -> Answer {
-        self.send(
-            as_admin("GET", path)
-                .header("accept", accept)
-                .body(Body::empty())
-                .unwrap(),
-        )
-        .await
+    async fn get(&self, path: &str, accept: &str) -> TestResponse {
+        let request = as_admin("GET", path).header("accept", accept);
+        self.send(request.body(Body::empty()).unwrap()).await
     }
 
     async fn write(
@@ -95,20 +93,34 @@ impl Client {
         path: &str,
         content_type: &str,
         body: impl Into<Body>,
-    ) -> Answer {
+    ) -> TestResponse {
         let request = as_admin(method, path).header("content-type", content_type);
         self.send(request.body(body.into()).unwrap()).await
     }
 
-    async fn create_pod(&self, name: &str) -> Answer {
-        self.write(
-            "POST",
-            PODS,
-            "application/json",
-            testing::pod(name).to_string(),
-        )
-        .await
+    async fn get_json(&self, path: &str) -> Value {
+        self.get(path, JSON).await.json()
     }
+
+    async fn post_json(&self, path: &str, object: &Value) -> TestResponse {
+        self.write("POST", path, JSON, object.to_string()).await
+    }
+
+    async fn create_pod(&self, name: &str) -> TestResponse {
+        self.post_json(PODS, &testing::pod(name)).await
+    }
+}
+
+/// Serves a router over an in-memory HTTP/1 connection, and returns the client's end.
+pub fn serve_http1(router: Router) -> tokio::io::DuplexStream {
+    let (client, server) = tokio::io::duplex(1024);
+    let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+        router.clone().oneshot(request.map(Body::new))
+    });
+    let io = hyper_util::rt::TokioIo::new(server);
+    let connection = hyper::server::conn::http1::Builder::new().serve_connection(io, service);
+    spawn(TaskKind::Connection, connection.with_upgrades().map(drop));
+    client
 }
 
 fn as_admin(method: &str, path: &str) -> http::request::Builder {
@@ -119,17 +131,17 @@ fn as_admin(method: &str, path: &str) -> http::request::Builder {
 }
 
 #[tokio::test]
-async fn an_object_lives_and_dies() {
+async fn object_lifecycle() {
     let client = Client::new().await;
     let created = client.create_pod("a").await;
     assert_eq!(created.code, 201, "{}", created.json());
-    assert_eq!(created.header("content-type"), "application/json");
+    assert_eq!(created.header("content-type"), JSON);
     assert!(!created.header("audit-id").is_empty());
     assert_eq!(created.header("cache-control"), "no-cache, private");
     assert_eq!(client.create_pod("a").await.code, 409);
 
     let path = format!("{PODS}/a");
-    let got = client.get(&path, "application/json").await;
+    let got = client.get(&path, JSON).await;
     assert_eq!(
         (got.code, &got.json()["metadata"]["name"]),
         (200, &json!("a"))
@@ -150,14 +162,9 @@ async fn an_object_lives_and_dies() {
         patched.json()
     );
     let options = r#"{"kind":"DeleteOptions","apiVersion":"v1","gracePeriodSeconds":0}"#;
-    assert_eq!(
-        client
-            .write("DELETE", &path, "application/json", options)
-            .await
-            .code,
-        200
-    );
-    let gone = client.get(&path, "application/json").await;
+    let response = client.write("DELETE", &path, JSON, options).await;
+    assert_eq!(response.code, 200);
+    let gone = client.get(&path, JSON).await;
     assert_eq!(
         (gone.code, gone.message().as_str()),
         (404, "pods \"a\" not found")
@@ -165,7 +172,7 @@ async fn an_object_lives_and_dies() {
 }
 
 #[tokio::test]
-async fn tables_and_metadata_say_the_version_that_was_asked_for() {
+async fn tables_and_metadata_use_the_requested_meta_version() {
     let client = Client::new().await;
     client.create_pod("a").await;
     for version in ["v1", "v1beta1"] {
@@ -183,12 +190,12 @@ async fn tables_and_metadata_say_the_version_that_was_asked_for() {
 }
 
 #[tokio::test]
-async fn lists_are_spliced_paged_and_reshaped() {
+async fn lists_support_pagination_tables_and_metadata() {
     let client = Client::new().await;
     for name in ["a", "b", "c"] {
         client.create_pod(name).await;
     }
-    let list = client.get(PODS, "application/json").await.json();
+    let list = client.get_json(PODS).await;
     assert_eq!(
         (&list["kind"], &list["apiVersion"]),
         (&json!("PodList"), &json!("v1"))
@@ -202,10 +209,7 @@ async fn lists_are_spliced_paged_and_reshaped() {
         list["items"]
     );
 
-    let page = client
-        .get(&format!("{PODS}?limit=2"), "application/json")
-        .await
-        .json();
+    let page = client.get_json(&format!("{PODS}?limit=2")).await;
     assert_eq!(page["metadata"]["remainingItemCount"], 1);
     let token = page["metadata"]["continue"].as_str().unwrap();
     let rest = client
@@ -235,27 +239,25 @@ async fn lists_are_spliced_paged_and_reshaped() {
 }
 
 #[tokio::test]
-async fn long_lists_are_streamed_and_compressed_when_asked() {
+async fn long_lists_are_streamed_and_compressed_on_request() {
     let client = Client::new().await;
     for index in 0..40 {
         let mut pod = testing::pod(&format!("p{index:02}"));
         pod["metadata"]["annotations"] = json!({"long": "x".repeat(8 * 1024)});
-        let created = client
-            .write("POST", PODS, "application/json", pod.to_string())
-            .await;
+        let created = client.post_json(PODS, &pod).await;
         assert_eq!(created.code, 201);
     }
-    let plain = client.get(PODS, "application/json").await;
+    let plain = client.get(PODS, JSON).await;
     assert_eq!(plain.json()["items"].as_array().unwrap().len(), 40);
     let request = as_admin("GET", PODS)
         .header("accept-encoding", "gzip")
         .body(Body::empty());
-    let packed = client.send(request.unwrap()).await;
-    assert_eq!(packed.header("content-encoding"), "gzip");
-    let mut unpacked = Vec::new();
-    let mut decoder = flate2::read::GzDecoder::new(&*packed.body);
-    std::io::Read::read_to_end(&mut decoder, &mut unpacked).unwrap();
-    assert_eq!(unpacked, plain.body);
+    let compressed = client.send(request.unwrap()).await;
+    assert_eq!(compressed.header("content-encoding"), "gzip");
+    let mut decompressed = Vec::new();
+    let mut decoder = flate2::read::GzDecoder::new(&*compressed.body);
+    std::io::Read::read_to_end(&mut decoder, &mut decompressed).unwrap();
+    assert_eq!(decompressed, plain.body);
 }
 
 #[tokio::test]
@@ -290,37 +292,27 @@ async fn watches_send_frames_bookmarks_and_errors() {
 }
 
 #[tokio::test]
-async fn refusals_are_upstreams() {
+async fn request_errors_match_upstream() {
     let client = Client::new().await;
     client.create_pod("a").await;
-    let not_there = "the server could not find the requested resource";
+    let not_found = "the server could not find the requested resource";
     let not_allowed = "the server does not allow this method on the requested resource";
     for (method, path, code, message) in [
-        ("GET", "/api/v1/foos", 404, not_there),
-        ("GET", "/api/v2", 404, not_there),
-        ("GET", "/apis/apps/v1beta2/deployments", 404, not_there),
+        ("GET", "/api/v1/foos", 404, not_found),
+        ("GET", "/api/v2", 404, not_found),
+        ("GET", "/apis/apps/v1beta2/deployments", 404, not_found),
         (
             "GET",
             "/apis/apps/v1/namespaces/default/pods",
             404,
-            not_there,
+            not_found,
         ),
-        ("GET", "/api/v1/namespaces/default/nodes/x", 404, not_there),
+        ("GET", "/api/v1/namespaces/default/nodes/x", 404, not_found),
         ("POST", "/api/v1/pods", 405, not_allowed),
         ("PUT", PODS, 405, not_allowed),
         ("DELETE", "/api/v1/namespaces", 405, not_allowed),
-        (
-            "POST",
-            "/api/v1/namespaces/default/pods/a/log",
-            405,
-            not_allowed,
-        ),
-        (
-            "DELETE",
-            "/api/v1/namespaces/default/pods/a/status",
-            405,
-            not_allowed,
-        ),
+        ("POST", &*format!("{PODS}/a/log"), 405, not_allowed),
+        ("DELETE", &*format!("{PODS}/a/status"), 405, not_allowed),
         ("POST", "/version", 405, not_allowed),
         (
             "GET",
@@ -336,11 +328,9 @@ async fn refusals_are_upstreams() {
             "invalid timeout specified in the request URL: \"soon\"",
         ),
     ] {
-        let answer = client
-            .write(method, path, "application/json", Body::empty())
-            .await;
+        let response = client.write(method, path, JSON, Body::empty()).await;
         assert_eq!(
-            (answer.code, answer.message().as_str()),
+            (response.code, response.message().as_str()),
             (code, message),
             "{method} {path}"
         );
@@ -354,9 +344,9 @@ async fn refusals_are_upstreams() {
         "/openapi/v3/nope",
         "/livez/nope",
     ] {
-        let answer = client.get(path, "*/*").await;
+        let response = client.get(path, "*/*").await;
         assert_eq!(
-            (answer.code, &*answer.body),
+            (response.code, &*response.body),
             (404, &b"404 page not found\n"[..]),
             "{path}"
         );
@@ -373,18 +363,18 @@ async fn refusals_are_upstreams() {
 }
 
 #[tokio::test]
-async fn bodies_within_reason_only() {
+async fn malformed_and_oversized_bodies_are_rejected() {
     let client = Client::new().await;
     let large = format!("{{\"a\":\"{}\"}}", "x".repeat(REQUEST_BYTES));
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     let duplicate = r#"{"kind":"Pod","apiVersion":"v1","metadata":{"name":"d","name":"d"},"spec":{"containers":[{"name":"a","image":"i"}]}}"#;
     for (content_type, body, code) in [
-        ("application/json", large, 413),
-        ("application/json", deep.clone(), 400),
+        (JSON, large, 413),
+        (JSON, deep.clone(), 400),
         ("application/yaml", deep, 400),
-        ("application/json", "{".to_owned(), 400),
-        ("application/json", String::new(), 400),
-        ("application/json", "\u{0}".to_owned(), 400),
+        (JSON, "{".to_owned(), 400),
+        (JSON, String::new(), 400),
+        (JSON, "\u{0}".to_owned(), 400),
         (
             "application/vnd.kubernetes.protobuf",
             "k8s\0".to_owned(),
@@ -392,25 +382,23 @@ async fn bodies_within_reason_only() {
         ),
         ("text/plain", "{}".to_owned(), 415),
         (
-            "application/json",
+            JSON,
             r#"{"kind":"Service","apiVersion":"v1"}"#.to_owned(),
             400,
         ),
-        ("application/json", duplicate.to_owned(), 400),
+        (JSON, duplicate.to_owned(), 400),
     ] {
         let start: String = body.chars().take(20).collect();
         let path = format!("{PODS}?fieldValidation=Strict");
-        let answer = client.write("POST", &path, content_type, body).await;
+        let response = client.write("POST", &path, content_type, body).await;
         assert_eq!(
-            answer.code,
+            response.code,
             code,
             "{content_type} {start}: {}",
-            answer.message()
+            response.message()
         );
     }
-    let warned = client
-        .write("POST", PODS, "application/json", duplicate)
-        .await;
+    let warned = client.write("POST", PODS, JSON, duplicate).await;
     assert_eq!(warned.code, 201);
     assert!(
         warned.header("warning").starts_with("299 - \""),
@@ -419,39 +407,24 @@ async fn bodies_within_reason_only() {
     );
 
     let request = as_admin("POST", PODS).header("content-encoding", "gzip");
-    assert_eq!(
-        client
-            .send(request.body(Body::from("x")).unwrap())
-            .await
-            .code,
-        415
-    );
+    let response = client.send(request.body(Body::from("x")).unwrap()).await;
+    assert_eq!(response.code, 415);
     let request = as_admin("POST", PODS).header("content-length", "99999999");
-    assert_eq!(
-        client
-            .send(request.body(Body::from("{}")).unwrap())
-            .await
-            .code,
-        413
-    );
+    let response = client.send(request.body(Body::from("{}")).unwrap()).await;
+    assert_eq!(response.code, 413);
     let yaml = "apiVersion: v1\nkind: Pod\nmetadata: {name: from-yaml}\nspec: {containers: [{name: a, image: i}]}\n";
-    assert_eq!(
-        client
-            .write("POST", PODS, "application/yaml", yaml)
-            .await
-            .code,
-        201
-    );
+    let response = client.write("POST", PODS, "application/yaml", yaml).await;
+    assert_eq!(response.code, 201);
 }
 
 #[tokio::test]
-async fn patches_by_content_type() {
+async fn content_type_selects_the_patch_type() {
     let client = Client::new().await;
     client.create_pod("a").await;
     let path = format!("{PODS}/a");
-    let refused = client.write("PATCH", &path, "application/json", "{}").await;
-    assert_eq!(refused.code, 415);
-    assert!(refused.message().ends_with("application/apply-patch+yaml"));
+    let rejected = client.write("PATCH", &path, JSON, "{}").await;
+    assert_eq!(rejected.code, 415);
+    assert!(rejected.message().ends_with("application/apply-patch+yaml"));
     let merge = "application/merge-patch+json";
     let forced = client
         .write("PATCH", &format!("{path}?force=true"), merge, "{}")
@@ -489,26 +462,17 @@ async fn patches_by_content_type() {
 }
 
 #[tokio::test]
-async fn discovery_in_both_forms() {
+async fn legacy_and_aggregated_discovery_are_served() {
     let client = Client::new().await;
     let version = client.get("/version", "*/*").await.json();
     assert_eq!(
         (&version["major"], &version["minor"]),
         (&json!("1"), &json!("35"))
     );
-    assert_eq!(
-        client.get("/api", "application/json").await.json()["kind"],
-        "APIVersions"
-    );
-    assert_eq!(
-        client.get("/apis", "application/json").await.json()["kind"],
-        "APIGroupList"
-    );
-    assert_eq!(
-        client.get("/apis/apps", "application/json").await.json()["name"],
-        "apps"
-    );
-    let resources = client.get("/api/v1", "application/json").await.json();
+    assert_eq!(client.get_json("/api").await["kind"], "APIVersions");
+    assert_eq!(client.get_json("/apis").await["kind"], "APIGroupList");
+    assert_eq!(client.get_json("/apis/apps").await["name"], "apps");
+    let resources = client.get_json("/api/v1").await;
     let names = resources["resources"].as_array().unwrap();
     assert!(names.iter().any(|resource| resource["name"] == "pods/log"));
 
@@ -524,28 +488,26 @@ async fn discovery_in_both_forms() {
     let request = as_admin("GET", "/apis")
         .header("accept", accept)
         .header("if-none-match", etag);
-    let known = client.send(request.body(Body::empty()).unwrap()).await;
-    assert_eq!((known.code, known.body.len()), (304, 0));
+    let unmodified = client.send(request.body(Body::empty()).unwrap()).await;
+    assert_eq!((unmodified.code, unmodified.body.len()), (304, 0));
 }
 
 #[tokio::test]
-async fn openapi_documents_are_found_by_their_hash() {
+async fn openapi_documents_are_addressed_by_hash() {
     let client = Client::new().await;
-    let index = client.get("/openapi/v3", "application/json").await.json();
+    let index = client.get_json("/openapi/v3").await;
     let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"]
         .as_str()
         .unwrap();
-    let document = client.get(url, "application/json").await;
+    let document = client.get(url, JSON).await;
     assert_eq!(document.code, 200);
     assert_eq!(document.header("cache-control"), "public, immutable");
-    let stale = client
-        .get("/openapi/v3/apis/apps/v1?hash=old", "application/json")
-        .await;
+    let stale = client.get("/openapi/v3/apis/apps/v1?hash=old", JSON).await;
     assert_eq!((stale.code, stale.header("location")), (301, url));
 }
 
 async fn panics() -> &'static str {
-    panic!("a handler, as it should")
+    panic!("deliberate panic in a handler")
 }
 
 #[tokio::test]
@@ -554,17 +516,17 @@ async fn grpc_and_rest_share_a_port() {
         .route("/panics", post(panics))
         .fallback(|| async { "grpc" });
     let rest = router(testing::server().await, GatewayOptions::default());
-    let both = Faces::with_grpc(rest, grpc);
+    let routers = Faces::with_grpc(rest, grpc);
     let send = async |request: http::request::Builder| {
         let request = request.body(Body::empty()).unwrap();
-        Client(both.of(&request).clone()).send(request).await
+        Client(routers.select(&request).clone()).send(request).await
     };
     let call = async |path: &str| {
         send(Request::post(path).header("content-type", "application/grpc+proto")).await
     };
-    let answer = call("/kontiki.api.v1.ObjectService/Get").await;
-    assert_eq!(answer.body, "grpc");
-    assert_eq!(call("/panics").await.code, 500, "and nothing else ends");
+    let response = call("/kontiki.api.v1.ObjectService/Get").await;
+    assert_eq!(response.body, "grpc");
+    assert_eq!(call("/panics").await.code, 500, "the panic is contained");
     let list = send(as_admin("GET", PODS)).await;
     assert_eq!(list.json()["kind"], "PodList");
 }

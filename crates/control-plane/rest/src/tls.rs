@@ -1,7 +1,7 @@
 //! TLS of the public port. The server's certificate can be replaced at runtime. Client certificates are optional, because
 //! clients with tokens, health checks and joining nodes have none.
 //!
-//! Deliberately absent: making certificates (the binary) and what a certificate allows (`apiserver::authn`).
+//! Deliberately absent: issuing certificates, and mapping them to users (`kontiki_apiserver::authn`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,28 +22,20 @@ use rustls::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// Minimum time between two log entries about client certificates that are out of date.
-const LOG_PERIOD_S: u64 = 10;
+/// The minimum time between two log entries about client certificates that are expired or not yet valid.
+const LOG_INTERVAL_S: u64 = 10;
 /// For how long, and for how many bytes, a client may go on sending after a failed handshake.
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_BYTES: u64 = 256 * 1024;
 
-/// Why TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Not PEM, or not of the kind expected there.
-    #[error("{what}: {message}")]
-    Pem {
-        /// Which of the files.
-        what: &'static str,
-        /// What is wrong with it.
-        message: String,
-    },
+    #[error("failed to parse the {what} as PEM: {message}")]
+    Pem { what: &'static str, message: String },
     /// The key does not belong to the certificate, or is of an unknown type.
-    #[error("certificate and key: {0}")]
+    #[error("invalid certificate or key: {0}")]
     Key(#[from] rustls::Error),
-    /// The client CA cannot be used.
-    #[error("client CA: {0}")]
+    #[error("invalid client CA: {0}")]
     ClientCa(#[from] rustls::server::VerifierBuilderError),
 }
 
@@ -52,14 +44,14 @@ pub enum Error {
 pub struct ServerCert(ArcSwap<CertifiedKey>);
 
 impl ServerCert {
-    /// From a certificate chain and its key, in PEM.
+    /// Loads a certificate chain and its key.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self(ArcSwap::from_pointee(certified_key(
             cert_pem, key_pem,
         )?))))
     }
 
-    /// Takes a renewed certificate into use; connections that are open keep the old one.
+    /// Replaces the certificate for new connections. Open connections are not affected.
     pub fn renew(&self, cert_pem: &str, key_pem: &str) -> Result<(), Error> {
         self.0.store(Arc::new(certified_key(cert_pem, key_pem)?));
         Ok(())
@@ -72,43 +64,44 @@ impl ResolvesServerCert for ServerCert {
     }
 }
 
-/// Verifies client certificates, both of connections to the public port and those that another process has forwarded. The
-/// authorities can be changed at runtime.
+/// Verifies client certificates, both of direct connections and those that a gateway has forwarded. The trusted CAs can be
+/// replaced at runtime.
 #[derive(Debug, Clone)]
 pub struct ClientCerts(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    trust: ArcSwap<Trust>,
+    trust: ArcSwap<TrustStore>,
     connections: OpenConnections,
-    /// When a certificate that is out of date was last logged, in seconds since the Unix epoch.
+    /// When an out-of-date certificate was last logged, in seconds since the Unix epoch.
     logged_unix_s: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Trust {
+struct TrustStore {
     authorities: Vec<CertificateDer<'static>>,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl ClientCerts {
-    /// Under the authorities of clients.
+    /// Trusts the CAs in a PEM bundle.
+    #[deprecated = "under=>from_pem later 7006"]
     pub fn under(client_ca_pem: &str) -> Result<Self, Error> {
         Ok(Self(Arc::new(Shared {
-            trust: ArcSwap::from_pointee(Trust::new(client_ca_pem)?),
+            trust: ArcSwap::from_pointee(TrustStore::new(client_ca_pem)?),
             connections: OpenConnections::default(),
             logged_unix_s: AtomicU64::new(0),
         })))
     }
 
-    /// Replaces the trusted authorities, and closes the connections whose certificates are no longer trusted.
+    /// Replaces the trusted CAs, and closes the connections whose certificates are no longer trusted.
     pub fn renew(&self, client_ca_pem: &str) -> Result<(), Error> {
-        let new = Arc::new(Trust::new(client_ca_pem)?);
+        let new = Arc::new(TrustStore::new(client_ca_pem)?);
         let old = self.0.trust.swap(Arc::clone(&new));
         if old
             .authorities
             .iter()
-            .any(|it| !new.authorities.contains(it))
+            .any(|ca| !new.authorities.contains(ca))
         {
             let now_unix_ms = SystemClock::shared().unix_ms();
             let connections = self.connections();
@@ -117,12 +110,12 @@ impl ClientCerts {
         Ok(())
     }
 
-    /// The open connections that were authenticated under these authorities.
+    /// The open connections that were authenticated with a client certificate.
     pub fn connections(&self) -> OpenConnections {
         self.0.connections.clone()
     }
 
-    /// Whether the authority signed a certificate, in DER, for a client, and it is good at that moment.
+    /// Whether a DER-encoded client certificate is signed by a trusted CA and valid at the given time.
     pub fn verifies(&self, der: &[u8], unix_ms: u64) -> bool {
         let now = UnixTime::since_unix_epoch(Duration::from_millis(unix_ms));
         let cert = CertificateDer::from(der);
@@ -133,14 +126,14 @@ impl ClientCerts {
         Arc::clone(&self.0.trust.load().verifier)
     }
 
-    /// Logs the dates of a refused certificate, because the client only gets a TLS alert. Anybody can cause this, so it is
-    /// rate-limited.
+    /// Logs the validity period of a rejected certificate, because the client only gets a TLS alert. Anybody can cause this, so
+    /// it is rate-limited.
     fn log_if_out_of_date(&self, der: &[u8], now: UnixTime) {
         let (PeerCert(cert), now_s) = (PeerCert::new(der.to_vec().into()), now.as_secs());
         let logged_s = self.0.logged_unix_s.load(Ordering::Relaxed);
-        if !cert.is_current(now_s * 1000) && now_s.abs_diff(logged_s) >= LOG_PERIOD_S {
+        if !cert.is_current(now_s * 1000) && now_s.abs_diff(logged_s) >= LOG_INTERVAL_S {
             self.0.logged_unix_s.store(now_s, Ordering::Relaxed);
-            tracing::warn!("refused a client: {}", cert.explain_dates(now_s * 1000));
+            tracing::warn!("rejected a client: {}", cert.explain_dates(now_s * 1000));
         }
     }
 }
@@ -150,7 +143,7 @@ impl ClientCertVerifier for ClientCerts {
         false
     }
 
-    /// No hints: they would have to outlive a change, and clients have one certificate.
+    /// Sends no hints: they would have to outlive a change of the CAs, and clients only have one certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -189,7 +182,7 @@ impl ClientCertVerifier for ClientCerts {
     }
 }
 
-impl Trust {
+impl TrustStore {
     fn new(client_ca_pem: &str) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let authorities = certs("client CA", client_ca_pem)?;

@@ -1,4 +1,5 @@
-//! What reading one object allocates: its bytes, once, and nothing else that grows with it. A decoder would show here.
+//! Checks that reading an object allocates its bytes once, and nothing else that grows with its size. Decoding it would fail
+//! this.
 
 use allocation_counter::{AllocationInfo, measure};
 use axum::Router;
@@ -13,7 +14,7 @@ use tower::ServiceExt as _;
 
 const SMALL_ITEMS: usize = 10;
 const LARGE_ITEMS: usize = 10_000;
-/// Allocations that two requests may differ by for other reasons: a buffer grown here, a table there.
+/// How much two requests may differ for unrelated reasons, such as a buffer or a hash table that grows.
 const SLACK: u64 = 16;
 const SLACK_BYTES: u64 = 4096;
 
@@ -24,34 +25,34 @@ fn config_map(name: &str, n_items: usize) -> Value {
     json!({"metadata": {"name": name}, "data": data})
 }
 
-/// The answer's length, and what making it allocated on this thread.
+/// Reads a ConfigMap. Returns the length of the response, and the allocations on this thread.
 fn read(runtime: &Runtime, router: &Router, name: &str) -> (u64, AllocationInfo) {
     let request = || {
         Request::get(format!("/api/v1/namespaces/default/configmaps/{name}"))
             .header("authorization", format!("Bearer {ADMIN_TOKEN}"))
             .header("accept", "application/json")
             .body(Body::empty())
-            .expect("a request of constants")
+            .expect("the request is valid")
     };
-    let answered = |request: Request<Body>| async {
+    let fetch = |request: Request<Body>| async {
         let response = router
             .clone()
             .oneshot(request)
             .await
-            .expect("a router always answers");
+            .expect("the router is infallible");
         assert_eq!(response.status(), 200);
         let mut body = response.into_body();
         let mut n_bytes = 0;
         while let Some(frame) = body.frame().await {
-            let frame = frame.expect("a body from memory");
+            let frame = frame.expect("the body is in memory");
             n_bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
         }
         n_bytes
     };
-    // The first time makes what is kept: where the revision goes, what the registry knows.
-    runtime.block_on(answered(request()));
+    // Warm up the caches.
+    runtime.block_on(fetch(request()));
     let (request, mut n_bytes) = (request(), 0);
-    let info = measure(|| n_bytes = runtime.block_on(answered(request)));
+    let info = measure(|| n_bytes = runtime.block_on(fetch(request)));
     (n_bytes, info)
 }
 
@@ -76,14 +77,14 @@ fn reading_an_object_allocates_its_bytes_once() {
     );
     assert!(
         large.count_total <= small.count_total + SLACK,
-        "{} allocations for the small, {} for the large",
+        "{} allocations for the small object, {} for the large one",
         small.count_total,
         large.count_total
     );
     let grown = large.bytes_total.saturating_sub(small.bytes_total);
     assert!(
         grown <= large_bytes - small_bytes + SLACK_BYTES,
-        "{grown} bytes allocated for {} more bytes of answer",
+        "{grown} bytes allocated for {} more bytes of response",
         large_bytes - small_bytes
     );
 }

@@ -1,5 +1,5 @@
-//! What writes allocate: ten times the items take about ten times the memory, and a small request never takes much. Allocations
-//! stand in for time, which a test cannot measure reliably.
+//! Checks that the memory of a write grows linearly with its size, and that a small request never needs much. Allocations stand
+//! in for time, which a test cannot measure reliably.
 
 use allocation_counter::{AllocationInfo, measure};
 use axum::Router;
@@ -14,8 +14,8 @@ use tokio::runtime::Runtime;
 use tower::ServiceExt as _;
 
 const MIB: u64 = 1 << 20;
-/// Peak memory of a request that is refused for what it would become.
-const REFUSAL_BYTES: u64 = 64 * MIB;
+/// The peak memory allowed for a request that would expand beyond the limits.
+const MAX_PEAK_BYTES: u64 = 64 * MIB;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const THINGS: &str = "/apis/example.com/v1/namespaces/default/things";
@@ -31,18 +31,18 @@ struct Server {
     router: Router,
 }
 
-struct Reply {
+struct TestResponse {
     code: u16,
     text: String,
     allocated: AllocationInfo,
 }
 
-impl Reply {
+impl TestResponse {
     #[track_caller]
-    fn expect(self, code: u16, part: &str) -> Self {
+    fn expect(self, code: u16, fragment: &str) -> Self {
         let start = &self.text[..self.text.floor_char_boundary(500)];
         assert!(
-            self.code == code && self.text.contains(part),
+            self.code == code && self.text.contains(fragment),
             "{}: {start}",
             self.code
         );
@@ -50,14 +50,14 @@ impl Reply {
     }
 
     #[track_caller]
-    fn expect_cheap(self, code: u16, part: &str) {
-        let reply = self.expect(code, part);
-        let peak = reply.allocated.bytes_max;
-        assert!(peak < REFUSAL_BYTES, "{part}: {} MiB", peak / MIB);
+    fn expect_cheap(self, code: u16, fragment: &str) {
+        let response = self.expect(code, fragment);
+        let peak = response.allocated.bytes_max;
+        assert!(peak < MAX_PEAK_BYTES, "{fragment}: {} MiB", peak / MIB);
         assert!(
-            reply.text.len() < 3 * MIB as usize,
-            "{part}: {} bytes",
-            reply.text.len()
+            response.text.len() < 3 * MIB as usize,
+            "{fragment}: {} bytes",
+            response.text.len()
         );
     }
 }
@@ -84,7 +84,7 @@ impl Server {
         server
     }
 
-    fn send(&self, method: &str, path: &str, format: &str, body: String) -> Reply {
+    fn send(&self, method: &str, path: &str, format: &str, body: String) -> TestResponse {
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -96,28 +96,28 @@ impl Server {
         let allocated = measure(|| {
             self.runtime.block_on(async {
                 let response = self.router.clone().oneshot(request).await;
-                let (parts, body) = response.expect("a router always answers").into_parts();
-                let body = body.collect().await.expect("a body from memory");
+                let (parts, body) = response.expect("the router is infallible").into_parts();
+                let body = body.collect().await.expect("the body is in memory");
                 code = parts.status.as_u16();
                 text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
             });
         });
-        Reply {
+        TestResponse {
             code,
             text,
             allocated,
         }
     }
 
-    fn post(&self, path: &str, body: &Value) -> Reply {
+    fn post(&self, path: &str, body: &Value) -> TestResponse {
         self.send("POST", path, "json", body.to_string())
     }
 
-    fn patch(&self, path: &str, format: &str, body: &Value) -> Reply {
+    fn patch(&self, path: &str, format: &str, body: &Value) -> TestResponse {
         self.send("PATCH", path, format, body.to_string())
     }
 
-    fn call(&self, method: &str, path: &str) -> Reply {
+    fn call(&self, method: &str, path: &str) -> TestResponse {
         self.send(method, path, "json", String::new())
     }
 }
@@ -144,13 +144,13 @@ fn many(n_items: usize, item: impl Fn(usize) -> Value) -> Value {
     (0..n_items).map(item).collect()
 }
 
-/// A list of objects whose field `a` has this schema.
+/// The schema of a list of objects with a single field `a`.
 fn list_of(field: Value) -> Value {
     json!({"type": "array", "items": {"type": "object", "properties": {"a": field}}})
 }
 
 #[track_caller]
-fn assert_linear(requests: impl Fn(usize) -> Vec<Reply>) {
+fn assert_linear(requests: impl Fn(usize) -> Vec<TestResponse>) {
     for (idx, (small, large)) in requests(200).iter().zip(requests(2_000)).enumerate() {
         let (small, large) = (small.allocated.bytes_total, large.allocated.bytes_total);
         assert!(
@@ -160,22 +160,24 @@ fn assert_linear(requests: impl Fn(usize) -> Vec<Reply>) {
     }
 }
 
-/// Creates an object, and then changes it by each other verb. `object(1)` and `object(2)` differ from `object(0)`.
-fn all_verbs(server: &Server, path: &str, object: impl Fn(usize) -> Value) -> Vec<Reply> {
-    let one = format!("{path}/a");
+/// Creates an object, then changes it with each of the other verbs. `object(1)` and `object(2)` must differ from `object(0)`.
+fn all_verbs(server: &Server, path: &str, object: impl Fn(usize) -> Value) -> Vec<TestResponse> {
+    let object_path = format!("{path}/a");
     let created = server.post(path, &object(0)).expect(201, "");
     let mut update = object(1);
-    let stored: Value = serde_json::from_str(&created.text).expect("an answer is JSON");
+    let stored: Value = serde_json::from_str(&created.text).expect("the response is JSON");
     update["metadata"] = stored["metadata"].clone();
-    let applying = format!("{one}?fieldManager=m&force=true");
+    let apply_path = format!("{object_path}?fieldManager=m&force=true");
     vec![
         created,
         server
-            .send("PUT", &one, "json", update.to_string())
+            .send("PUT", &object_path, "json", update.to_string())
             .expect(200, ""),
-        server.patch(&one, MERGE, &object(2)).expect(200, ""),
-        server.patch(&applying, APPLY, &object(1)).expect(200, ""),
-        server.patch(&applying, APPLY, &object(0)).expect(200, ""),
+        server
+            .patch(&object_path, MERGE, &object(2))
+            .expect(200, ""),
+        server.patch(&apply_path, APPLY, &object(1)).expect(200, ""),
+        server.patch(&apply_path, APPLY, &object(0)).expect(200, ""),
     ]
 }
 
@@ -191,13 +193,13 @@ fn writes_of_built_in_kinds_are_linear() {
             json!({"metadata": {"name": "a"}, "template": {"spec": {"containers": [container]}}})
         };
         let (server, path) = (Server::new(), "/api/v1/namespaces/default/podtemplates");
-        let mut replies = all_verbs(&server, path, template);
-        replies.push(
+        let mut responses = all_verbs(&server, path, template);
+        responses.push(
             server
                 .patch(&format!("{path}/a"), STRATEGIC, &template(2))
                 .expect(200, ""),
         );
-        replies
+        responses
     });
 }
 
@@ -247,7 +249,7 @@ fn pods_with_long_lists_are_linear() {
 }
 
 #[test]
-fn defaults_are_refused_before_they_are_built() {
+fn oversized_defaults_are_rejected_before_they_are_built() {
     let server = Server::with_things(list_of(
         json!({"type": "string", "default": "x".repeat(10_000)}),
     ));
@@ -255,9 +257,9 @@ fn defaults_are_refused_before_they_are_built() {
     server
         .post(THINGS, &thing)
         .expect_cheap(413, "the defaults");
-    let applying = format!("{THINGS}/a?fieldManager=m");
+    let apply_path = format!("{THINGS}/a?fieldManager=m");
     server
-        .patch(&applying, APPLY, &thing)
+        .patch(&apply_path, APPLY, &thing)
         .expect_cheap(413, "the defaults");
 
     let pod = |n| named(json!({"containers": many(n, |_| json!({}))}));
@@ -281,7 +283,7 @@ fn defaults_are_refused_before_they_are_built() {
 }
 
 #[test]
-fn an_object_survives_a_default_that_is_too_large_for_it() {
+fn stored_object_stays_usable_after_an_oversized_default_is_added() {
     let server = Server::with_things(list_of(json!({"type": "string"})));
     let mut thing = named(many(30_000, |_| json!({})));
     thing["metadata"]["finalizers"] = json!(["example.com/keep"]);
@@ -297,15 +299,17 @@ fn an_object_survives_a_default_that_is_too_large_for_it() {
         )
         .expect(200, "");
 
-    let one = format!("{THINGS}/a");
-    server.call("GET", &one).expect_cheap(200, "[{},{}");
+    let object_path = format!("{THINGS}/a");
+    server.call("GET", &object_path).expect_cheap(200, "[{},{}");
     server.call("GET", THINGS).expect_cheap(200, "[{},{}");
     server
-        .call("DELETE", &one)
+        .call("DELETE", &object_path)
         .expect_cheap(200, "deletionTimestamp");
     let released = json!({"metadata": {"finalizers": null}});
-    server.patch(&one, MERGE, &released).expect_cheap(200, "");
-    server.call("GET", &one).expect(404, "");
+    server
+        .patch(&object_path, MERGE, &released)
+        .expect_cheap(200, "");
+    server.call("GET", &object_path).expect(404, "");
 }
 
 #[test]
@@ -321,12 +325,12 @@ fn a_stored_object_with_too_many_items_can_be_changed_and_deleted() {
     server
         .memory
         .lag_behind(kontiki_state::Proposal::batch(vec![stored]));
-    let one = format!("{path}/a");
-    server.call("GET", &one).expect(200, "");
+    let object_path = format!("{path}/a");
+    server.call("GET", &object_path).expect(200, "");
     let released = json!({"metadata": {"finalizers": null}});
-    server.patch(&one, MERGE, &released).expect(200, "");
-    server.call("DELETE", &one).expect(200, "");
-    server.call("GET", &one).expect(404, "");
+    server.patch(&object_path, MERGE, &released).expect(200, "");
+    server.call("DELETE", &object_path).expect(200, "");
+    server.call("GET", &object_path).expect(404, "");
 }
 
 #[test]
@@ -350,17 +354,19 @@ fn errors_that_quote_the_request_stay_small() {
 }
 
 #[test]
-fn an_item_that_a_strategic_patch_repeats_is_limited() {
+fn repeated_items_in_a_strategic_merge_patch_are_limited() {
     let server = Server::new();
     let mut pod = testing::pod("a");
     pod["spec"]["containers"][0]["env"] = many(2_000, |idx| json!({"name": format!("V{idx}")}));
     server.post(PODS, &pod).expect(201, "");
     let item = json!({"name": "app", "env": [{"name": "V0"}]});
     let patch = |n| json!({"spec": {"containers": many(n, |_| item.clone())}});
-    let one = format!("{PODS}/a");
-    server.patch(&one, STRATEGIC, &patch(2)).expect(200, "");
+    let object_path = format!("{PODS}/a");
     server
-        .patch(&one, STRATEGIC, &patch(5_000))
+        .patch(&object_path, STRATEGIC, &patch(2))
+        .expect(200, "");
+    server
+        .patch(&object_path, STRATEGIC, &patch(5_000))
         .expect_cheap(413, "merges repeatedly");
 }
 
@@ -383,7 +389,7 @@ fn yaml_aliases_multiply_neither_size_nor_depth() {
 }
 
 #[test]
-fn definitions_are_refused_at_their_limits() {
+fn crds_are_rejected_at_their_limits() {
     let server = Server::new();
     let define = |spec: Value| server.post(&format!("{DEFINITIONS}?dryRun=All"), &definition(spec));
     let with_patterns = |n: usize, pattern: &str| {
@@ -394,7 +400,7 @@ fn definitions_are_refused_at_their_limits() {
         json!({"type": "object", "properties": properties})
     };
     define(with_patterns(100, r"\pL{100}")).expect_cheap(422, "regular expressions of this object");
-    // Definitions that embed pod templates have a thousand patterns like this one, of a quantity.
+    // CRDs that embed pod templates have a thousand copies of this pattern for quantities.
     let amount = r"^[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+))?$";
     define(with_patterns(5_000, amount)).expect(201, "");
 

@@ -5,20 +5,23 @@ use kontiki_proto::cluster::backup_service_server::{BackupService, BackupService
 use kontiki_proto::cluster::{GetBackupStatusRequest, GetBackupStatusResponse};
 use tonic::Request;
 
-use super::Answer;
-use crate::face::{Asked, Face};
+use super::RpcResult;
+use crate::interceptor::CallInterceptor;
 
-/// The service. The binary takes the backups, and provides their status.
+/// Creates the service. The caller takes the backups and provides their status.
 pub fn service(
     api: ApiServer,
     status: impl Fn() -> GetBackupStatusResponse + Send + Sync + 'static,
 ) -> BackupServiceServer<impl BackupService> {
-    let face = Face::new(api);
-    BackupServiceServer::new(Service { face, status })
+    let interceptor = CallInterceptor::new(api);
+    BackupServiceServer::new(Service {
+        interceptor,
+        status,
+    })
 }
 
 struct Service<F> {
-    face: Face,
+    interceptor: CallInterceptor,
     status: F,
 }
 
@@ -27,12 +30,9 @@ impl<F: Fn() -> GetBackupStatusResponse + Send + Sync + 'static> BackupService f
     async fn get_backup_status(
         &self,
         request: Request<GetBackupStatusRequest>,
-    ) -> Answer<GetBackupStatusResponse> {
+    ) -> RpcResult<GetBackupStatusResponse> {
         let method = "/kontiki.cluster.v1.BackupService/GetBackupStatus";
-        let context = self.face.operator(method, &request).await?;
         let status = async { Ok((self.status)()) };
-        self.face
-            .unary(&context, &Asked::call(method), status)
-            .await
+        self.interceptor.as_admin(method, &request, status).await
     }
 }

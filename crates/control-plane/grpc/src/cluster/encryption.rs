@@ -1,4 +1,4 @@
-//! Keys of encryption at rest: the keys that each replica reports, and requests for new ones.
+//! Encryption at rest: reports the keys of each replica, and requests key rotation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,47 +12,45 @@ use kontiki_proto::cluster as proto;
 use kontiki_replication::{CallError, CallHandler, CallStream, ProposeError, ReplicaId};
 use prost::Message as _;
 
-/// The call that asks a replica how its disk stands.
+use super::peer_call;
+
+/// The peer call that returns the encryption status of a replica.
 const ENCRYPTION: &str = "encryption";
-/// A replica reads all encrypted records to answer. If it takes longer than this, it is reported as not responding.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// A replica reads all encrypted records to respond. If it takes longer than this, it is reported as not responding.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Answers that call. Consensus drops this handler when it stops.
-struct Answers(Consensus);
+/// Serves `ENCRYPTION`. Consensus drops this handler when it stops.
+struct EncryptionHandler(Consensus);
 
-impl CallHandler for Answers {
+impl CallHandler for EncryptionHandler {
     fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
         let consensus = self.0.clone();
         Box::pin(async move {
-            let known = consensus.encryption().await;
-            let known = known.map_err(|error| CallError::Refused(error.to_string()))?;
-            let body = Bytes::from(message(consensus.id(), known).encode_to_vec());
+            let encryption = consensus
+                .encryption()
+                .await
+                .map_err(|error| CallError::Refused(error.to_string()))?;
+            let body = Bytes::from(to_proto(consensus.id(), encryption).encode_to_vec());
             Ok(futures::stream::iter([Ok(body)]).boxed())
         })
     }
 }
 
-/// Lets other replicas ask this one.
-pub(super) fn serve(consensus: &Consensus) {
-    consensus.handle_calls(ENCRYPTION, Arc::new(Answers(consensus.clone())));
+pub(super) fn register_handler(consensus: &Consensus) {
+    consensus.handle_calls(ENCRYPTION, Arc::new(EncryptionHandler(consensus.clone())));
 }
 
 /// The state of encryption at rest on all replicas.
 pub(super) async fn status(consensus: &Consensus) -> proto::GetEncryptionResponse {
     let members = consensus.members();
     let replicas = members.iter().map(|member| async {
-        let id = member.id;
-        let asked = tokio::time::timeout(ANSWER_TIMEOUT, ask(consensus, id)).await;
-        let error = match asked {
-            Ok(Ok(answer)) => return answer,
-            Ok(Err(error)) => error,
-            Err(_) => format!("no answer in {} s", ANSWER_TIMEOUT.as_secs()),
-        };
-        proto::ReplicaEncryption {
-            replica_id: id,
-            error,
-            ..proto::ReplicaEncryption::default()
-        }
+        peer_call::call_proto(consensus, member.id, ENCRYPTION, CALL_TIMEOUT)
+            .await
+            .unwrap_or_else(|error| proto::ReplicaEncryption {
+                replica_id: member.id,
+                error: error.to_string(),
+                ..proto::ReplicaEncryption::default()
+            })
     });
     proto::GetEncryptionResponse {
         replicas: join_all(replicas).await,
@@ -60,36 +58,28 @@ pub(super) async fn status(consensus: &Consensus) -> proto::GetEncryptionRespons
     }
 }
 
-async fn ask(consensus: &Consensus, id: ReplicaId) -> Result<proto::ReplicaEncryption, String> {
-    let answer = consensus.call(id, ENCRYPTION, Bytes::new()).await;
-    let mut answer = answer.map_err(|error| error.to_string())?;
-    let body = answer.next().await.ok_or("an empty answer")?;
-    let body = body.map_err(|error| error.to_string())?;
-    proto::ReplicaEncryption::decode(body).map_err(|error| error.to_string())
-}
-
-fn message(replica_id: ReplicaId, known: Encryption) -> proto::ReplicaEncryption {
-    let seals = known.keys.first().map(|key| key.id);
+fn to_proto(replica_id: ReplicaId, encryption: Encryption) -> proto::ReplicaEncryption {
+    let active_key = encryption.keys.first().map(|key| key.id);
     let count = |tally: &Tally, key: KeyId| tally.sealed.get(&key).copied().unwrap_or_default();
     let key = |key: &KeyInfo| proto::EncryptionKey {
         id: key.id.to_string(),
         created_unix_ms: i64::try_from(key.created_unix_ms).unwrap_or(i64::MAX),
-        seals: seals == Some(key.id),
-        n_objects: count(&known.objects, key.id),
-        n_log_entries: count(&known.entries, key.id),
+        seals: active_key == Some(key.id),
+        n_objects: count(&encryption.objects, key.id),
+        n_log_entries: count(&encryption.entries, key.id),
     };
     proto::ReplicaEncryption {
         replica_id,
         error: String::new(),
-        rotation: known.rotation,
-        settled: known.settled,
-        keys: known.keys.iter().map(key).collect(),
-        n_plain_objects: known.objects.plain,
-        resources: known.resources,
+        rotation: encryption.rotation,
+        settled: encryption.settled,
+        keys: encryption.keys.iter().map(key).collect(),
+        n_plain_objects: encryption.objects.plain,
+        resources: encryption.resources,
     }
 }
 
-/// Wishes for new keys.
+/// Asks all replicas to rotate their keys.
 pub(super) async fn rotate(
     consensus: &Consensus,
 ) -> Result<proto::RotateEncryptionKeysResponse, Status> {
@@ -98,7 +88,10 @@ pub(super) async fn rotate(
             ProposeError::Unknown => Reason::Timeout,
             _ => Reason::ServiceUnavailable,
         };
-        Status::new(reason, format!("keys are not rotated: {error}"))
+        Status::new(
+            reason,
+            format!("failed to rotate the encryption keys: {error}"),
+        )
     })?;
     Ok(proto::RotateEncryptionKeysResponse { rotation })
 }

@@ -9,16 +9,15 @@ use tonic::metadata::MetadataMap;
 
 const KEY: &str = "kontiki-free-bytes";
 
-/// Free bytes by replica. Replicas that are away or of an earlier version are missing.
+/// Free bytes by replica. Replicas that are unreachable or do not report the value are missing.
 pub type FreeBytes = BTreeMap<ReplicaId, u64>;
 
-/// Asks all members.
 pub(super) async fn gather(consensus: &Consensus) -> FreeBytes {
-    let asked = consensus
+    let calls = consensus
         .members()
         .into_iter()
         .map(|member| async move { Some((member.id, consensus.free_bytes(member.id).await?)) });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(calls).await.into_iter().flatten().collect()
 }
 
 pub(super) fn write(free: &FreeBytes, metadata: &mut MetadataMap) {
@@ -31,10 +30,11 @@ pub(super) fn write(free: &FreeBytes, metadata: &mut MetadataMap) {
     }
 }
 
-/// Reads the metadata of a response.
+/// Parses the metadata of a `GetStatus` response.
 pub fn read(metadata: &MetadataMap) -> FreeBytes {
-    let value = metadata.get(KEY).and_then(|value| value.to_str().ok());
-    value
+    metadata
+        .get(KEY)
+        .and_then(|value| value.to_str().ok())
         .unwrap_or_default()
         .split(',')
         .filter_map(|pair| {

@@ -20,30 +20,32 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::Request;
 
-use super::Answer;
-use crate::face::{Asked, Face};
+use super::RpcResult;
+use crate::interceptor::{CallInterceptor, RequestAttributes};
 
 /// The call with which a replica confirms that it has applied a revision, and thereby that it enforces revocations.
 const CONFIRM: &str = "confirm-revocation";
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the poll of a gateway waits for a change.
 const POLL_WAIT: Duration = Duration::from_secs(5);
-/// Maximum length of a name, in bytes. That of a node has up to 265.
-const NAME_BYTES: usize = 1024;
-/// Maximum number of revoked names. Their list fits into one message if the names have a usual length.
-const REVOKED_NAMES: usize = 20_000;
+/// The maximum length of a name. The user name of a node has up to 265 bytes.
+const MAX_NAME_BYTES: usize = 1024;
+/// The maximum number of revoked names. Their list fits into one message if the names have a usual length.
+const MAX_REVOKED_NAMES: usize = 20_000;
 
-/// The service.
 pub struct Service {
-    face: Face,
+    interceptor: CallInterceptor,
     consensus: Consensus,
 }
 
 impl Service {
-    /// Creates the service, and answers the confirmation calls of other replicas.
-    pub fn new(face: Face, consensus: Consensus) -> Self {
+    /// Creates the service, and registers the handler for confirmation calls from other replicas.
+    pub fn new(interceptor: CallInterceptor, consensus: Consensus) -> Self {
         consensus.handle_calls(CONFIRM, Arc::new(ConfirmHandler(consensus.clone())));
-        Self { face, consensus }
+        Self {
+            interceptor,
+            consensus,
+        }
     }
 
     async fn write(
@@ -52,24 +54,28 @@ impl Service {
         by: &str,
         kept_key: Option<&str>,
     ) -> Result<proto::RevokeResponse, Status> {
-        let unix_s = (self.face.api.options().clock.unix_ms() / 1000).cast_signed();
+        let unix_s = (self.interceptor.api.options().clock.unix_ms() / 1000).cast_signed();
         for _ in 0..UPDATE_RETRIES {
             self.consensus.read_barrier().await.map_err(unavailable)?;
             let snapshot = self.consensus.store().snapshot();
             let previous = Record::find(&snapshot, name);
             let previous = previous.as_deref();
-            let is_new = previous.is_none_or(|it| it.revoked.is_none());
-            let revoked = || Record::all(&snapshot).filter(|it| it.revoked.is_some());
-            if is_new && revoked().count() >= REVOKED_NAMES {
+            let is_new = previous.is_none_or(|record| record.revoked.is_none());
+            let revoked = || Record::all(&snapshot).filter(|record| record.revoked.is_some());
+            if is_new && revoked().count() >= MAX_REVOKED_NAMES {
                 return Err(Status::bad_request(format!(
-                    "{REVOKED_NAMES} names are revoked already; use `kontiki certificates rotate` instead"
+                    "{MAX_REVOKED_NAMES} names are revoked already; use `kontiki certificates rotate` instead"
                 )));
             }
             let record = Record {
                 name: name.to_owned(),
                 kept_key: kept_key.map(str::to_owned),
-                previous_key: previous
-                    .and_then(|it| it.kept_key.clone().or_else(|| it.previous_key.clone())),
+                previous_key: previous.and_then(|record| {
+                    record
+                        .kept_key
+                        .clone()
+                        .or_else(|| record.previous_key.clone())
+                }),
                 revoked: Some(Revoked {
                     unix_s,
                     by: by.to_owned(),
@@ -79,15 +85,17 @@ impl Service {
             let proposal = Proposal::batch(vec![record.replacing(previous)]);
             let results = self.consensus.propose(proposal, Lane::System).await;
             if let [OpResult::Done { revision, .. }] = results.map_err(unavailable)?.as_slice() {
-                let joined = previous.and_then(|it| it.joined.as_ref());
+                let joined = previous.and_then(|record| record.joined.as_ref());
                 return Ok(proto::RevokeResponse {
                     unconfirmed_replicas: unconfirmed(&self.consensus, *revision).await,
-                    join_token_id: joined.map(|it| it.token_id.clone()).unwrap_or_default(),
+                    join_token_id: joined
+                        .map(|record| record.token_id.clone())
+                        .unwrap_or_default(),
                 });
             }
         }
-        let why = format!("{name:?} is being joined or revoked by somebody else; try again");
-        Err(Status::new(Reason::Conflict, why))
+        let message = format!("{name:?} is being joined or revoked concurrently; try again");
+        Err(Status::new(Reason::Conflict, message))
     }
 }
 
@@ -96,9 +104,9 @@ impl RevocationService for Service {
     async fn revoke(
         &self,
         request: Request<proto::RevokeRequest>,
-    ) -> Answer<proto::RevokeResponse> {
+    ) -> RpcResult<proto::RevokeResponse> {
         let method = "/kontiki.cluster.v1.RevocationService/Revoke";
-        let context = self.face.operator(method, &request).await?;
+        let context = self.interceptor.admin_context(method, &request).await?;
         let proto::RevokeRequest { name, keep_own_key } = request.get_ref();
         let own_key = request
             .extensions()
@@ -106,9 +114,9 @@ impl RevocationService for Service {
             .filter(|cert| cert.0.name() == Some(name))
             .and_then(|cert| cert.0.key_fingerprint());
         let revoke = async {
-            if name.is_empty() || name.len() > NAME_BYTES {
-                let why = format!("name: must have 1 to {NAME_BYTES} bytes");
-                return Err(Status::bad_request(why));
+            if name.is_empty() || name.len() > MAX_NAME_BYTES {
+                let message = format!("name: must have 1 to {MAX_NAME_BYTES} bytes");
+                return Err(Status::bad_request(message));
             }
             if own_key.is_some() && !keep_own_key {
                 return Err(Status::bad_request(format!(
@@ -119,16 +127,15 @@ impl RevocationService for Service {
             tracing::info!(name, by = context.user.name, "revoked certificates");
             Ok(response)
         };
-        let asked = Asked::call(method);
-        self.face.unary(&context, &asked, revoke).await
+        let attributes = RequestAttributes::call(method);
+        self.interceptor.unary(&context, &attributes, revoke).await
     }
 
     async fn list_revocations(
         &self,
         request: Request<proto::ListRevocationsRequest>,
-    ) -> Answer<proto::ListRevocationsResponse> {
+    ) -> RpcResult<proto::ListRevocationsResponse> {
         let method = "/kontiki.cluster.v1.RevocationService/ListRevocations";
-        let context = self.face.operator(method, &request).await?;
         let list = async {
             self.consensus.read_barrier().await.map_err(unavailable)?;
             let snapshot = self.consensus.store().snapshot();
@@ -144,7 +151,7 @@ impl RevocationService for Service {
                 .collect();
             Ok(proto::ListRevocationsResponse { revocations })
         };
-        self.face.unary(&context, &Asked::call(method), list).await
+        self.interceptor.as_admin(method, &request, list).await
     }
 }
 
@@ -152,7 +159,7 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::new(Reason::ServiceUnavailable, error.to_string())
 }
 
-/// Answers `CONFIRM`. Consensus drops this handler when it stops.
+/// Serves `CONFIRM`. Consensus drops this handler when it stops.
 struct ConfirmHandler(Consensus);
 
 impl CallHandler for ConfirmHandler {
@@ -162,8 +169,8 @@ impl CallHandler for ConfirmHandler {
             let revision = <[u8; 8]>::try_from(&*body)
                 .map(Revision::from_be_bytes)
                 .map_err(|error| CallError::Refused(error.to_string()))?;
-            let applied = consensus.wait_applied_revision(revision, CONFIRM_TIMEOUT);
-            applied
+            consensus
+                .wait_applied_revision(revision, CONFIRM_TIMEOUT)
                 .await
                 .map_err(|error| CallError::Refused(error.to_string()))?;
             Ok(futures::stream::iter([Ok(Bytes::new())]).boxed())
@@ -177,12 +184,14 @@ async fn confirm(consensus: &Consensus, revision: Revision) -> Vec<(ReplicaId, C
     let calls = members.iter().map(|member| async move {
         let body = Bytes::copy_from_slice(&revision.to_be_bytes());
         let call = async {
-            let mut answer = consensus.call(member.id, CONFIRM, body).await?;
-            answer.next().await.transpose()
+            let mut response = consensus.call(member.id, CONFIRM, body).await?;
+            response.next().await.transpose()
         };
-        let silent = |_| Err(CallError::Unreachable("no answer".to_owned()));
-        let answer = timeout(CONFIRM_TIMEOUT, call).await.unwrap_or_else(silent);
-        answer.err().map(|error| (member.id, error))
+        let timed_out = |_| Err(CallError::Unreachable("timed out".to_owned()));
+        let response = timeout(CONFIRM_TIMEOUT, call)
+            .await
+            .unwrap_or_else(timed_out);
+        response.err().map(|error| (member.id, error))
     });
     join_all(calls).await.into_iter().flatten().collect()
 }
@@ -202,12 +211,13 @@ async fn unconfirmed(consensus: &Consensus, revision: Revision) -> Vec<String> {
 
 /// Whether a reachable replica runs a release that neither enforces revocations nor reloads the key of ServiceAccount tokens.
 pub async fn has_outdated_replica(consensus: &Consensus) -> bool {
-    let failures = confirm(consensus, 0).await;
-    let mut errors = failures.iter().map(|(_, error)| error);
-    errors.any(|error| matches!(error, CallError::UnknownMethod(_)))
+    confirm(consensus, 0)
+        .await
+        .iter()
+        .any(|(_, error)| matches!(error, CallError::UnknownMethod(_)))
 }
 
-/// Answers a gateway's poll for the records after the revision in `query`.
+/// Serves a gateway's long poll for the records after the revision in `query`.
 pub async fn poll(api: &ApiServer, query: Option<&str>) -> http::Response<Body> {
     let after = query.and_then(|query| query.parse().ok()).unwrap_or(0);
     let changes = next_changes(api.store(), after).await;

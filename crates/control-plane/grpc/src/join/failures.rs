@@ -1,7 +1,6 @@
 //! Limits how often an address can try invalid tokens.
 //!
-//! A secret of 128 bits is not found by trying; but each try costs a read of the quorum and a record in the audit log,
-//! and strangers may send as many as they like.
+//! A 128-bit secret cannot be guessed, but each attempt costs a quorum read and an audit record, and anyone can send them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -10,27 +9,25 @@ use std::time::Duration;
 use kontiki_base::clock::SharedClock;
 use parking_lot::Mutex;
 
-/// Failures of an address within the window before it has to wait: people mistype, machines restart.
-const FAILURES: u32 = 20;
-/// How long they count.
+/// How many failures an address may have within the window. It allows for typos and restarting machines.
+const MAX_FAILURES: u32 = 20;
 const WINDOW: Duration = Duration::from_secs(60);
-/// Addresses that are kept in mind.
-const ADDRESSES: usize = 4096;
+/// The maximum number of tracked addresses.
+const MAX_ADDRESSES: usize = 4096;
 
 /// Recent failures, by address.
-pub(super) struct Failures {
+pub(super) struct FailureLimiter {
     clock: SharedClock,
-    recent: Mutex<HashMap<IpAddr, Recent>>,
+    recent: Mutex<HashMap<IpAddr, FailureWindow>>,
 }
 
 #[derive(Clone, Copy)]
-struct Recent {
+struct FailureWindow {
     since: Duration,
     count: u32,
 }
 
-impl Failures {
-    /// None yet.
+impl FailureLimiter {
     pub(super) fn new(clock: SharedClock) -> Self {
         Self {
             clock,
@@ -38,42 +35,41 @@ impl Failures {
         }
     }
 
-    /// How long an address has to wait before it may try again; none when it may now.
-    pub(super) fn wait(&self, peer: Option<SocketAddr>) -> Option<Duration> {
+    /// How long an address has to wait before it may try again, or `None` if it is not throttled.
+    pub(super) fn retry_after(&self, peer: Option<SocketAddr>) -> Option<Duration> {
         let recent = self.recent.lock();
-        let found = recent.get(&network(peer))?;
-        let age = self.clock.monotonic().saturating_sub(found.since);
-        (found.count >= FAILURES && age < WINDOW).then(|| WINDOW.saturating_sub(age))
+        let window = recent.get(&network(peer))?;
+        let age = self.clock.monotonic().saturating_sub(window.since);
+        (window.count >= MAX_FAILURES && age < WINDOW).then(|| WINDOW.saturating_sub(age))
     }
 
-    /// Counts a failure.
-    pub(super) fn count(&self, peer: Option<SocketAddr>) {
+    pub(super) fn record(&self, peer: Option<SocketAddr>) {
         let now = self.clock.monotonic();
-        let is_old = |recent: &Recent| now.saturating_sub(recent.since) >= WINDOW;
+        let is_expired = |recent: &FailureWindow| now.saturating_sub(recent.since) >= WINDOW;
         let mut recent = self.recent.lock();
         let network = network(peer);
-        if !recent.contains_key(&network) && recent.len() >= ADDRESSES {
-            recent.retain(|_, recent| !is_old(recent));
+        if !recent.contains_key(&network) && recent.len() >= MAX_ADDRESSES {
+            recent.retain(|_, recent| !is_expired(recent));
         }
-        if !recent.contains_key(&network) && recent.len() >= ADDRESSES {
+        if !recent.contains_key(&network) && recent.len() >= MAX_ADDRESSES {
             let oldest = recent.iter().min_by_key(|(_, recent)| recent.since);
             if let Some(oldest) = oldest.map(|(network, _)| *network) {
                 recent.remove(&oldest);
             }
         }
-        let fresh = Recent {
+        let fresh = FailureWindow {
             since: now,
             count: 0,
         };
-        let own = recent.entry(network).or_insert(fresh);
-        if is_old(own) {
-            *own = fresh;
+        let entry = recent.entry(network).or_insert(fresh);
+        if is_expired(entry) {
+            *entry = fresh;
         }
-        own.count += 1;
+        entry.count += 1;
     }
 }
 
-/// What one party has to itself: an IPv4 address, or the 64 bits that an IPv6 host is given.
+/// The key that failures are counted by: an IPv4 address, or the /64 of an IPv6 address, which one host usually controls.
 fn network(peer: Option<SocketAddr>) -> IpAddr {
     let ip = peer.map_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED), |peer| peer.ip());
     match ip.to_canonical() {
@@ -93,33 +89,40 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_fails_too_often_waits_and_others_do_not() {
+    fn repeated_failures_throttle_only_that_address() {
         let clock = ManualClock::at(1_000_000);
-        let failures = Failures::new(clock.clone());
+        let failures = FailureLimiter::new(clock.clone());
         let (one, other) = (peer("10.0.0.1:1"), peer("10.0.0.2:1"));
-        for _ in 0..FAILURES {
-            assert_eq!(failures.wait(one), None);
-            failures.count(one);
+        for _ in 0..MAX_FAILURES {
+            assert_eq!(failures.retry_after(one), None);
+            failures.record(one);
         }
-        assert_eq!(failures.wait(one), Some(WINDOW));
-        assert_eq!(failures.wait(peer("[::ffff:10.0.0.1]:9")), Some(WINDOW));
-        assert_eq!(failures.wait(other), None);
+        assert_eq!(failures.retry_after(one), Some(WINDOW));
+        assert_eq!(
+            failures.retry_after(peer("[::ffff:10.0.0.1]:9")),
+            Some(WINDOW)
+        );
+        assert_eq!(failures.retry_after(other), None);
         clock.advance(WINDOW);
-        assert_eq!(failures.wait(one), None);
-        failures.count(one);
-        assert_eq!(failures.wait(one), None, "counted anew");
+        assert_eq!(failures.retry_after(one), None);
+        failures.record(one);
+        assert_eq!(
+            failures.retry_after(one),
+            None,
+            "the count restarts with a new window"
+        );
     }
 
     #[test]
-    fn one_host_has_one_count_and_all_have_a_bound() {
-        let failures = Failures::new(ManualClock::at(0));
-        for idx in 0..FAILURES {
-            failures.count(peer(&format!("[2001:db8::{idx}]:1")));
+    fn ipv6_prefix_shares_one_count_and_the_table_is_bounded() {
+        let failures = FailureLimiter::new(ManualClock::at(0));
+        for idx in 0..MAX_FAILURES {
+            failures.record(peer(&format!("[2001:db8::{idx}]:1")));
         }
-        assert!(failures.wait(peer("[2001:db8::ffff]:1")).is_some());
-        for idx in 0..2 * ADDRESSES {
-            failures.count(peer(&format!("10.1.{}.{}:1", idx / 256, idx % 256)));
+        assert!(failures.retry_after(peer("[2001:db8::ffff]:1")).is_some());
+        for idx in 0..2 * MAX_ADDRESSES {
+            failures.record(peer(&format!("10.1.{}.{}:1", idx / 256, idx % 256)));
         }
-        assert_eq!(failures.recent.lock().len(), ADDRESSES);
+        assert_eq!(failures.recent.lock().len(), MAX_ADDRESSES);
     }
 }

@@ -6,35 +6,43 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use kontiki_base::limits::{GATEWAY_CONNECTIONS, STREAMS_PER_CONNECTION};
+use kontiki_base::status::Status;
 use kontiki_failover::{ReplicaPicker, describe};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 
-/// A name that each replica's certificate has, however it is reached.
+/// A name that is in every replica's certificate, whatever address it is reached at.
 const SERVER_NAME: &str = "kubernetes";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A quiet connection is pinged this often, and given up when no answer comes: its streams go elsewhere.
+/// Idle connections are pinged this often. Without a reply, the connection is closed and its streams fail over.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes of an answer that wait for a client which does not read. Clients share a connection, so it has room for as much of
-/// each of its streams: none holds up the others.
+/// How much of a response is buffered for a client that does not read. Clients share a connection, so its window is large enough
+/// for all streams to be stalled without blocking one another.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_PER_CONNECTION;
 
-/// The gateway's certificate and its trusted authorities, in PEM.
+/// The gateway's client certificate and the CAs that it trusts.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster's authority.
     pub ca_pem: String,
-    /// The gateway's certificate.
     pub cert_pem: String,
-    /// Its key.
     pub key_pem: String,
 }
 
-/// One replica.
-pub(super) struct Replica {
+/// The reason why a replica did not serve a call.
+pub(super) enum Failure {
+    /// Another replica may succeed.
+    Unreachable(String),
+    /// All connections to the replica are at their stream limit.
+    Full,
+    /// Other replicas would reject the call too.
+    Rejected(Status),
+}
+
+/// The connections to one replica.
+pub(super) struct ConnectionPool {
     /// `host:port`.
     pub(super) endpoint: String,
     identity: Arc<ArcSwap<Identity>>,
@@ -45,22 +53,22 @@ pub(super) struct Replica {
 #[derive(Clone)]
 struct Connection {
     channel: Channel,
-    places: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
 }
 
-/// A place on a connection.
+/// The right to open one stream on a connection.
 pub(super) struct Lease {
     pub(super) channel: Channel,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// What is using one.
+/// A response that holds its lease.
 pub(super) struct Leased<T> {
     pub(super) inner: T,
     pub(super) lease: Lease,
 }
 
-impl Replica {
+impl ConnectionPool {
     pub(super) fn new(
         endpoint: String,
         identity: Arc<ArcSwap<Identity>>,
@@ -74,36 +82,42 @@ impl Replica {
         }
     }
 
-    /// A place on a connection that is open, or on a new one; none when all are full.
-    pub(super) async fn lease(&self) -> Result<Option<Lease>, String> {
+    /// Leases a stream on an open connection, or on a new one if all are full.
+    pub(super) async fn lease(&self) -> Result<Lease, Failure> {
         let open = self.connections.lock().clone();
         if let Some(lease) = open.iter().find_map(Connection::lease) {
-            return Ok(Some(lease));
+            return Ok(lease);
         }
         if open.len() >= GATEWAY_CONNECTIONS {
-            return Ok(None);
+            return Err(Failure::Full);
         }
         let connection = self.connect().await?;
         let lease = connection.lease();
         let mut connections = self.connections.lock();
-        // Others may have connected meanwhile: theirs are kept, ours ends with its lease.
+        // Other tasks may have filled the pool in the meantime. Then this connection ends with its lease.
         if connections.len() < GATEWAY_CONNECTIONS {
             connections.push(connection);
         }
-        Ok(lease)
+        lease.ok_or(Failure::Full)
     }
 
-    async fn connect(&self) -> Result<Connection, String> {
-        let channel = dial(self.endpoint.clone(), self.identity.load_full()).await?;
-        let verified = self.picker.verify(&self.endpoint, channel).await;
+    async fn connect(&self) -> Result<Connection, Failure> {
+        let channel = dial(self.endpoint.clone(), self.identity.load_full())
+            .await
+            .map_err(Failure::Unreachable)?;
+        let verified = self
+            .picker
+            .verify(&self.endpoint, channel)
+            .await
+            .map_err(|failure| Failure::Unreachable(failure.to_string()))?;
         Ok(Connection {
-            channel: verified.map_err(|failure| failure.to_string())?.channel,
-            places: Arc::new(Semaphore::new(STREAMS_PER_CONNECTION as usize)),
+            channel: verified.channel,
+            streams: Arc::new(Semaphore::new(STREAMS_PER_CONNECTION as usize)),
         })
     }
 }
 
-/// Opens a channel to a replica.
+/// Opens a channel to a replica. The error is a description, as `ReplicaPicker::connect` expects.
 pub(super) async fn dial(endpoint: String, identity: Arc<Identity>) -> Result<Channel, String> {
     let pair = tonic::transport::Identity::from_pem(&identity.cert_pem, &identity.key_pem);
     let tls = ClientTlsConfig::new()
@@ -113,12 +127,13 @@ pub(super) async fn dial(endpoint: String, identity: Arc<Identity>) -> Result<Ch
     let endpoint = Endpoint::from_shared(format!("https://{endpoint}"))
         .and_then(|endpoint| endpoint.tls_config(tls))
         .map_err(|error| describe(&error))?;
-    let channel = kept(endpoint).connect().await;
-    channel.map_err(|error| describe(&error))
+    configure(endpoint)
+        .connect()
+        .await
+        .map_err(|error| describe(&error))
 }
 
-/// The settings of all connections.
-fn kept(endpoint: Endpoint) -> Endpoint {
+fn configure(endpoint: Endpoint) -> Endpoint {
     endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -131,10 +146,10 @@ fn kept(endpoint: Endpoint) -> Endpoint {
 
 impl Connection {
     fn lease(&self) -> Option<Lease> {
-        let place = self.places.clone().try_acquire_owned().ok()?;
+        let permit = self.streams.clone().try_acquire_owned().ok()?;
         Some(Lease {
             channel: self.channel.clone(),
-            _place: place,
+            _permit: permit,
         })
     }
 }
@@ -155,9 +170,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_that_nobody_reads_hold_up_no_other() {
+    async fn unread_responses_do_not_block_other_streams() {
         const LONG_BYTES: usize = 4 << 20;
-        let (near, far) = tokio::io::duplex(64 * 1024);
+        let (local_io, remote_io) = tokio::io::duplex(64 * 1024);
         let service = hyper::service::service_fn(|request: Request<Incoming>| async move {
             let body = match request.uri().path() {
                 "/long" => Body::from(vec![0; LONG_BYTES]),
@@ -167,14 +182,16 @@ mod tests {
         });
         spawn(TaskKind::Connection, async move {
             let server = http2::Builder::new(TokioExecutor::new());
-            let _ = server.serve_connection(TokioIo::new(far), service).await;
+            let _ = server
+                .serve_connection(TokioIo::new(remote_io), service)
+                .await;
         });
-        let mut near = Some(TokioIo::new(near));
+        let mut local_io = Some(TokioIo::new(local_io));
         let connector = tower::service_fn(move |_: Uri| {
-            let near = near.take();
-            std::future::ready(near.ok_or_else(|| Error::from(ErrorKind::ConnectionRefused)))
+            let local_io = local_io.take();
+            std::future::ready(local_io.ok_or_else(|| Error::from(ErrorKind::ConnectionRefused)))
         });
-        let endpoint = kept(Endpoint::from_static("http://replica"));
+        let endpoint = configure(Endpoint::from_static("http://replica"));
         let channel = endpoint.connect_with_connector(connector).await.unwrap();
         let get = |path: &str| {
             let request = Request::get(path).body(tonic::body::Body::empty());

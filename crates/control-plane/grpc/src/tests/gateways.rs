@@ -1,4 +1,4 @@
-//! The calls of gateways, and their authentication.
+//! `GatewayService`: authorization of gateways, and feeds.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use time::OffsetDateTime;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Request};
 
-use super::joining::Strict;
+use super::join::FakeAuthority;
 use crate::gateway::Service;
 
-/// A certificate for somebody, as the listener found it good.
+/// A client certificate, as the listener passes it on after verification.
 fn cert(name: &str, group: &str) -> PeerCert {
     let now = OffsetDateTime::from_unix_timestamp(NOW_UNIX_MS as i64 / 1000).unwrap();
     let mut params = CertificateParams::default();
@@ -33,14 +33,18 @@ fn cert(name: &str, group: &str) -> PeerCert {
     PeerCert::new(Bytes::copy_from_slice(signed.der()))
 }
 
-fn feed_of(resource: &str, start: Start, cert: Option<PeerCert>) -> Request<proto::FeedRequest> {
+fn feed_request(
+    resource: &str,
+    start: Start,
+    cert: Option<PeerCert>,
+) -> Request<proto::FeedRequest> {
     let mut request = Request::new(proto::FeedRequest {
         version: "v1".into(),
         resource: resource.into(),
         start: start.into(),
         ..proto::FeedRequest::default()
     });
-    // Whatever else a request says.
+    // Neither an administrator's token nor impersonation may grant access.
     let metadata = request.metadata_mut();
     let token = format!("Bearer {}", testing::ADMIN_TOKEN);
     metadata.insert("authorization", token.parse().unwrap());
@@ -60,8 +64,12 @@ fn gateway() -> PeerCert {
 }
 
 #[tokio::test]
-async fn only_a_certificate_of_their_group_makes_a_gateway() {
-    let service = Service::new(testing::server().await, Router::new(), Arc::new(Strict));
+async fn gateway_calls_require_a_certificate_in_the_gateway_group() {
+    let service = Service::new(
+        testing::server().await,
+        Router::new(),
+        Arc::new(FakeAuthority),
+    );
     for (cert, code) in [
         (None, Code::Unauthenticated),
         (Some(cert("root", "system:masters")), Code::PermissionDenied),
@@ -71,35 +79,37 @@ async fn only_a_certificate_of_their_group_makes_a_gateway() {
         ),
         (Some(cert(GATEWAYS, "others")), Code::PermissionDenied),
     ] {
-        let refused = service.feed(feed_of("pods", Start::Oldest, cert)).await;
-        assert_eq!(refused.err().unwrap().code(), code);
+        let rejected = service
+            .feed(feed_request("pods", Start::Oldest, cert))
+            .await;
+        assert_eq!(rejected.err().unwrap().code(), code);
     }
-    let begun = service.feed(feed_of("pods", Start::Oldest, Some(gateway())));
-    assert!(begun.await.is_ok());
-    let unknown = service.feed(feed_of("nonsense", Start::Oldest, Some(gateway())));
+    let opened = service.feed(feed_request("pods", Start::Oldest, Some(gateway())));
+    assert!(opened.await.is_ok());
+    let unknown = service.feed(feed_request("nonsense", Start::Oldest, Some(gateway())));
     assert_eq!(unknown.await.err().unwrap().code(), Code::NotFound);
-    let malformed = service.feed(feed_of("pods", Start::Unspecified, Some(gateway())));
+    let malformed = service.feed(feed_request("pods", Start::Unspecified, Some(gateway())));
     assert_eq!(malformed.await.err().unwrap().code(), Code::InvalidArgument);
 }
 
 #[tokio::test]
-async fn a_feed_tells_what_happened_and_what_is_there() {
+async fn feeds_deliver_past_events_current_objects_and_new_events() {
     let server = testing::server().await;
-    let service = Service::new(server.clone(), Router::new(), Arc::new(Strict));
+    let service = Service::new(server.clone(), Router::new(), Arc::new(FakeAuthority));
     testing::create(&server, "pods", "default", testing::pod("a")).await;
-    let events = service.feed(feed_of("pods", Start::Oldest, Some(gateway())));
+    let events = service.feed(feed_request("pods", Start::Oldest, Some(gateway())));
     let mut events = events.await.unwrap().into_inner();
-    let present = service.feed(feed_of("pods", Start::Present, Some(gateway())));
+    let present = service.feed(feed_request("pods", Start::Present, Some(gateway())));
     let mut present = present.await.unwrap().into_inner();
 
     let head = events.next().await.unwrap().unwrap();
     assert!(head.events.is_empty() && head.objects.is_empty());
-    let mut told = Vec::new();
-    while told.is_empty() {
-        told = events.next().await.unwrap().unwrap().events;
+    let mut received = Vec::new();
+    while received.is_empty() {
+        received = events.next().await.unwrap().unwrap().events;
     }
-    assert_eq!(told[0].r#type(), Type::Added);
-    let object = told[0].object.clone().unwrap();
+    assert_eq!(received[0].r#type(), Type::Added);
+    let object = received[0].object.clone().unwrap();
     assert_eq!(
         (object.name.as_str(), &object.labels["app"]),
         ("a", &"a".to_owned())
@@ -107,16 +117,16 @@ async fn a_feed_tells_what_happened_and_what_is_there() {
     assert!(!String::from_utf8_lossy(&object.json).contains("resourceVersion"));
 
     assert!(present.next().await.unwrap().unwrap().floor >= object.revision);
-    let there = present.next().await.unwrap().unwrap().objects;
-    assert_eq!(there, [object]);
+    let current = present.next().await.unwrap().unwrap().objects;
+    assert_eq!(current, [object]);
 
     testing::create(&server, "pods", "default", testing::pod("b")).await;
     for stream in [&mut events, &mut present] {
-        let mut piece = proto::FeedResponse::default();
-        while piece.events.is_empty() {
-            piece = stream.next().await.unwrap().unwrap();
+        let mut chunk = proto::FeedResponse::default();
+        while chunk.events.is_empty() {
+            chunk = stream.next().await.unwrap().unwrap();
         }
-        assert_eq!(piece.events[0].object.as_ref().unwrap().name, "b");
-        assert!(piece.revision >= piece.events[0].object.as_ref().unwrap().revision);
+        assert_eq!(chunk.events[0].object.as_ref().unwrap().name, "b");
+        assert!(chunk.revision >= chunk.events[0].object.as_ref().unwrap().revision);
     }
 }

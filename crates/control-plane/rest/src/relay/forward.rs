@@ -7,23 +7,21 @@ use axum::extract::{ConnectInfo, Request};
 use http::header::{CONNECTION, EXPECT, HOST, HeaderValue, UPGRADE};
 use http::{Method, StatusCode, Uri};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::relay::{Client, Replicas};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
-use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::task::TaskKind;
 use kontiki_base::trace;
 
-use crate::respond::Response;
-use crate::upgrade;
+use crate::encoding::respond::Response;
+use crate::reverse_proxy;
 
-/// How often a read is sent again when its replica went away before it answered.
+/// The maximum number of attempts for a read whose replica disconnects before responding.
 const READ_ATTEMPTS: usize = 3;
 
-/// Passes a request on.
-pub async fn pass_on(
+/// Forwards a request. With `takes_over`, the replica only begins the watch, and this gateway continues it.
+pub async fn forward_request(
     replicas: &dyn Replicas,
     mut request: Request,
     takes_over: bool,
@@ -34,35 +32,35 @@ pub async fn pass_on(
         cert: extensions.remove::<PeerCert>(),
         peer: extensions
             .remove::<ConnectInfo<SocketAddr>>()
-            .map(|it| it.0),
+            .map(|info| info.0),
         takes_over,
     };
     let upgraded = extensions.remove::<hyper::upgrade::OnUpgrade>();
-    let outgoing = outgoing(request);
-    let mut answer = if is_read(&outgoing) {
-        read(replicas, &client, outgoing).await?
+    let outgoing = upstream_request(request);
+    let mut response = if is_read(&outgoing) {
+        send_with_retries(replicas, &client, outgoing).await?
     } else {
-        let answered = exchange(replicas, &client, outgoing).await?;
-        answered.map_err(|error| broken_off(&error))?
+        let result = send(replicas, &client, outgoing).await?;
+        result.map_err(|error| disconnected(&error))?
     };
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        // The replica's connection serves one request and says that it closes; the client's is about to be upgraded.
-        let headers = answer.headers_mut();
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        // The replica sends `Connection: close`, because its connection serves one request. The client must not see that.
+        let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-        upgrade::join(upgraded, hyper::upgrade::on(&mut answer));
+        reverse_proxy::splice(upgraded, hyper::upgrade::on(&mut response), ());
     } else {
-        upgrade::strip(answer.headers_mut());
+        reverse_proxy::strip_hop_by_hop(response.headers_mut());
     }
-    Ok(answer.map(Body::new))
+    Ok(response.map(Body::new))
 }
 
-/// The request as the replica gets it.
-fn outgoing(request: Request) -> http::Request<Body> {
+/// Builds the request for the replica.
+fn upstream_request(request: Request) -> http::Request<Body> {
     let (mut parts, body) = request.into_parts();
-    upgrade::strip_but_upgrade(&mut parts.headers);
-    // Answered by the listener here, once the body is read.
+    reverse_proxy::strip_hop_by_hop_except_upgrade(&mut parts.headers);
+    // The gateway's own listener answers `Expect: 100-continue` when the body is first read.
     parts.headers.remove(EXPECT);
-    // The replica's span is part of the one here, if that is recorded, and else of the client's.
+    // The replica's span becomes a child of the gateway's span if that is recorded, and of the client's otherwise.
     if let Some(context) = trace::header().and_then(|it| HeaderValue::try_from(it).ok()) {
         parts.headers.insert(trace::HEADER, context);
     }
@@ -80,7 +78,7 @@ fn outgoing(request: Request) -> http::Request<Body> {
     outgoing
 }
 
-/// Whether a request changes nothing and has nothing behind it, so that it may be sent again.
+/// Whether a request is safe to retry: a read without a body or an upgrade.
 fn is_read(request: &http::Request<Body>) -> bool {
     use http_body::Body as _;
     matches!(*request.method(), Method::GET | Method::HEAD)
@@ -88,8 +86,8 @@ fn is_read(request: &http::Request<Body>) -> bool {
         && request.body().is_end_stream()
 }
 
-/// A read, at another replica when the first does not answer.
-async fn read(
+/// Sends a read, and retries it if the replica disconnects before responding.
+async fn send_with_retries(
     replicas: &dyn Replicas,
     client: &Client,
     request: http::Request<Body>,
@@ -98,38 +96,30 @@ async fn read(
     let mut attempt = 1;
     loop {
         let request = http::Request::from_parts(parts.clone(), Body::empty());
-        match exchange(replicas, client, request).await? {
-            Ok(answer) => return Ok(answer),
+        match send(replicas, client, request).await? {
+            Ok(response) => return Ok(response),
             Err(error) if attempt < READ_ATTEMPTS => {
-                tracing::debug!(%error, attempt, "a read is sent again");
+                tracing::debug!(%error, attempt, "retrying a read");
                 attempt += 1;
             }
-            Err(error) => return Err(broken_off(&error)),
+            Err(error) => return Err(disconnected(&error)),
         }
     }
 }
 
-/// Sends a request; the outer failure is that no replica took it, the inner that one did and did not answer.
-async fn exchange(
+/// Sends a request. The outer error means that no replica accepted it, the inner one that a replica accepted it and then failed.
+async fn send(
     replicas: &dyn Replicas,
     client: &Client,
     request: http::Request<Body>,
 ) -> Result<Result<http::Response<Incoming>, hyper::Error>, Status> {
-    let io = TokioIo::new(replicas.open(client.clone()).await?);
-    let (mut sender, connection) = match http1::handshake(io).await {
-        Ok(opened) => opened,
-        Err(error) => return Ok(Err(error)),
-    };
-    spawn(TaskKind::Request, async move {
-        // The sender, or the reader of the body, sees how it ends.
-        let _ = connection.with_upgrades().await;
-    });
-    Ok(sender.send_request(request).await)
+    let io = replicas.open(client.clone()).await?;
+    Ok(reverse_proxy::send_http1(io, request, TaskKind::Request).await)
 }
 
-/// A replica went away with the request: it may have been served.
-fn broken_off(error: &hyper::Error) -> Status {
+/// The replica disconnected after it received the request, so the outcome is unknown.
+fn disconnected(error: &hyper::Error) -> Status {
     tracing::warn!(%error, "a replica closed the connection before it responded");
-    let message = "the replica that served the request went away before it answered; a write may still have happened";
+    let message = "the replica disconnected before it responded; a write may still have happened";
     Status::new(Reason::Timeout, message)
 }

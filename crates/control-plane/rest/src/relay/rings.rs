@@ -1,4 +1,4 @@
-//! The watch rings of a gateway: one for each version of a kind that somebody watches, each filled by one feed from a replica.
+//! The event ring buffers of a gateway: one for each watched kind and version, each filled by one feed from a replica.
 //!
 //! An interrupted feed continues at its last revision, if necessary from another replica, without watchers noticing. If events
 //! were missed, or the kind is no longer served, the ring is closed and its watchers have to list again (410).
@@ -20,50 +20,46 @@ use kontiki_scheme::kind::Kind;
 use kontiki_state::{History as _, Relay};
 use tokio::sync::OnceCell;
 
-/// Longest wait of a watch for its ring's first feed; without one, a replica serves the watch.
-const BEGIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a ring is looked at for whether anybody watches it.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// How long a watch waits for the feed of a new ring to open. After that, a replica serves the watch.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a ring is checked for watchers.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of consecutive checks without watchers after which a ring is dropped.
-const UNWATCHED_LOOKS: u32 = 5;
-/// Pauses between attempts to begin a feed again.
-const FIRST_RETRY: Duration = Duration::from_millis(50);
-const LAST_RETRY: Duration = Duration::from_secs(2);
+const MAX_IDLE_CHECKS: u32 = 5;
+/// Bounds of the backoff between attempts to reopen a feed.
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// A kind: group, version, plural.
-type Path = (String, String, String);
+/// Group, version and plural.
+type RingKey = (String, String, String);
 
-/// All rings.
 pub struct Rings {
     replicas: Arc<dyn Replicas>,
-    slots: Mutex<HashMap<Path, Arc<OnceCell<Arc<Ring>>>>>,
+    slots: Mutex<HashMap<RingKey, Arc<OnceCell<Arc<Ring>>>>>,
 }
 
-/// One of them, for as long as it is held.
 pub struct Ring {
-    /// Its events.
     pub relay: Relay,
-    _counted: Counted,
+    _gauge: GaugeGuard,
 }
 
-/// Counts a ring while it lives.
-struct Counted;
+/// Keeps the `gateway_rings` gauge up to date.
+struct GaugeGuard;
 
-impl Counted {
+impl GaugeGuard {
     fn new() -> Self {
         METRICS.gateway_rings.inc();
         Self
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         METRICS.gateway_rings.sub(1);
     }
 }
 
 impl Rings {
-    /// None yet.
     pub fn new(replicas: Arc<dyn Replicas>) -> Self {
         Self {
             replicas,
@@ -71,162 +67,163 @@ impl Rings {
         }
     }
 
-    /// The ring of a kind, made if need be; none when there are too many, or no replica feeds it now.
-    pub async fn of(self: &Arc<Self>, kind: &Kind) -> Option<Arc<Ring>> {
-        let path = path(kind);
+    /// Returns the ring of a kind, and creates it if needed. `None` if there are too many rings or no replica provides a feed.
+    pub async fn get_or_open(self: &Arc<Self>, kind: &Kind) -> Option<Arc<Ring>> {
+        let key = ring_key(kind);
         let slot = {
             let mut slots = self.slots();
-            if !slots.contains_key(&path) && slots.len() >= GATEWAY_RINGS {
+            if !slots.contains_key(&key) && slots.len() >= GATEWAY_RINGS {
                 tracing::warn!(
-                    "more than {GATEWAY_RINGS} kinds are watched: replicas serve the rest"
+                    "more than {GATEWAY_RINGS} kinds are watched; forwarding watches of the others to replicas"
                 );
                 return None;
             }
-            Arc::clone(slots.entry(path.clone()).or_default())
+            Arc::clone(slots.entry(key.clone()).or_default())
         };
-        let begun = slot.get_or_try_init(|| self.begin(kind)).await;
-        match begun {
+        match slot.get_or_try_init(|| self.open(kind)).await {
             Ok(ring) => Some(Arc::clone(ring)),
             Err(status) => {
-                tracing::debug!(%status, kind = kind.kind(), "a ring cannot begin");
+                tracing::debug!(%status, kind = kind.kind(), "failed to open a feed");
                 let mut slots = self.slots();
-                if slots.get(&path).is_some_and(|it| !it.initialized()) {
-                    slots.remove(&path);
+                if slots.get(&key).is_some_and(|slot| !slot.initialized()) {
+                    slots.remove(&key);
                 }
                 None
             }
         }
     }
 
-    async fn begin(self: &Arc<Self>, kind: &Kind) -> Result<Arc<Ring>, Status> {
-        let beginning = self.replicas.feed(kind.clone(), Start::Oldest);
-        let late = |_| Status::new(Reason::Timeout, "a feed did not begin in time");
-        let feed = tokio::time::timeout(BEGIN_TIMEOUT, beginning)
-            .await
-            .map_err(late)??;
+    async fn open(self: &Arc<Self>, kind: &Kind) -> Result<Arc<Ring>, Status> {
+        let timed_out = |_| Status::new(Reason::Timeout, "timed out opening a feed");
+        let feed = tokio::time::timeout(
+            OPEN_TIMEOUT,
+            self.replicas.feed(kind.clone(), Start::Oldest),
+        )
+        .await
+        .map_err(timed_out)??;
         let ring = Arc::new(Ring {
             relay: Relay::starting_at(feed.floor),
-            _counted: Counted::new(),
+            _gauge: GaugeGuard::new(),
         });
-        let filling = Filling {
+        let filler = RingFiller {
             rings: Arc::clone(self),
             kind: kind.clone(),
             ring: Arc::clone(&ring),
-            n_unwatched: 0,
+            idle_checks: 0,
         };
-        spawn(TaskKind::Housekeeping, filling.run(feed));
+        spawn(TaskKind::Housekeeping, filler.run(feed));
         Ok(ring)
     }
 
-    fn slots(&self) -> std::sync::MutexGuard<'_, HashMap<Path, Arc<OnceCell<Arc<Ring>>>>> {
+    fn slots(&self) -> std::sync::MutexGuard<'_, HashMap<RingKey, Arc<OnceCell<Arc<Ring>>>>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn path(kind: &Kind) -> Path {
-    let text = str::to_owned;
+fn ring_key(kind: &Kind) -> RingKey {
     (
-        text(kind.group()),
-        text(kind.version()),
-        text(kind.plural()),
+        kind.group().to_owned(),
+        kind.version().to_owned(),
+        kind.plural().to_owned(),
     )
 }
 
-/// A ring with the feed that fills it.
-struct Filling {
+/// The background task that fills one ring.
+struct RingFiller {
     rings: Arc<Rings>,
     kind: Kind,
     ring: Arc<Ring>,
-    n_unwatched: u32,
+    idle_checks: u32,
 }
 
-/// Why a feed was left.
-enum Left {
-    /// It broke off.
-    Broken,
-    /// Its ring is of no use any more.
-    Over,
-    /// Nobody watches.
-    Unwatched,
+enum FeedEnd {
+    /// The feed failed and can be resumed.
+    Interrupted,
+    /// Events were missed, or the kind is no longer served.
+    Expired,
+    /// The ring has no watchers.
+    Idle,
 }
 
-impl Filling {
+impl RingFiller {
     async fn run(mut self, feed: Feed) {
         let mut next = Some(feed);
-        let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
-            let left = match next.take() {
+            let end = match next.take() {
                 Some(feed) => self.fill(feed, &mut backoff).await,
-                None => self.again(&mut next).await,
+                None => self.reopen(&mut next).await,
             };
-            match left {
-                Some(Left::Broken) => tokio::time::sleep(backoff.next_delay(&SystemRandom)).await,
-                Some(Left::Over) => {
-                    self.forget();
+            match end {
+                Some(FeedEnd::Interrupted) => {
+                    tokio::time::sleep(backoff.next_delay(&SystemRandom)).await
+                }
+                Some(FeedEnd::Expired) => {
+                    self.remove();
                     return self.ring.relay.end();
                 }
-                Some(Left::Unwatched) => return,
+                Some(FeedEnd::Idle) => return,
                 None => {}
             }
         }
     }
 
-    /// Takes in what a feed brings.
-    async fn fill(&mut self, mut feed: Feed, backoff: &mut Backoff) -> Option<Left> {
-        let mut looks = tokio::time::interval(LOOK_EVERY);
+    /// Publishes the events of a feed until it ends or the ring becomes idle.
+    async fn fill(&mut self, mut feed: Feed, backoff: &mut Backoff) -> Option<FeedEnd> {
+        let mut idle_check = tokio::time::interval(IDLE_CHECK_INTERVAL);
         loop {
             tokio::select! {
-                piece = feed.pieces.next() => match piece {
-                    Some(Ok(piece)) => {
-                        self.ring.relay.publish(piece.events, piece.revision);
+                chunk = feed.pieces.next() => match chunk {
+                    Some(Ok(chunk)) => {
+                        self.ring.relay.publish(chunk.events, chunk.revision);
                         backoff.reset();
                     }
-                    Some(Err(status)) => return Some(left(&status)),
-                    None => return Some(Left::Broken),
+                    Some(Err(status)) => return Some(classify(&status)),
+                    None => return Some(FeedEnd::Interrupted),
                 },
-                _ = looks.tick() => {
-                    if self.is_unwatched() {
-                        return Some(Left::Unwatched);
+                _ = idle_check.tick() => {
+                    if self.remove_if_idle() {
+                        return Some(FeedEnd::Idle);
                     }
                 }
             }
         }
     }
 
-    /// Begins a feed where the last one ended.
-    async fn again(&self, next: &mut Option<Feed>) -> Option<Left> {
+    /// Opens a new feed at the revision where the last one ended.
+    async fn reopen(&self, next: &mut Option<Feed>) -> Option<FeedEnd> {
         let start = Start::After(self.ring.relay.revision());
         match self.rings.replicas.feed(self.kind.clone(), start).await {
             Ok(feed) => {
                 *next = Some(feed);
                 None
             }
-            Err(status) => Some(left(&status)),
+            Err(status) => Some(classify(&status)),
         }
     }
 
-    /// Whether the ring can be dropped: only this task and the map have referred to it during the last checks.
-    fn is_unwatched(&mut self) -> bool {
+    /// Removes the ring if only this task and the map have referred to it during the last checks. Returns whether it did.
+    fn remove_if_idle(&mut self) -> bool {
         let mut slots = self.rings.slots();
-        self.n_unwatched = match Arc::strong_count(&self.ring) {
-            0..=2 => self.n_unwatched + 1,
+        self.idle_checks = match Arc::strong_count(&self.ring) {
+            0..=2 => self.idle_checks + 1,
             _ => 0,
         };
-        let is_over = self.n_unwatched > UNWATCHED_LOOKS;
-        if is_over {
-            slots.remove(&path(&self.kind));
+        let is_idle = self.idle_checks > MAX_IDLE_CHECKS;
+        if is_idle {
+            slots.remove(&ring_key(&self.kind));
         }
-        is_over
+        is_idle
     }
 
-    fn forget(&self) {
-        self.rings.slots().remove(&path(&self.kind));
+    fn remove(&self) {
+        self.rings.slots().remove(&ring_key(&self.kind));
     }
 }
 
-fn left(status: &Status) -> Left {
+fn classify(status: &Status) -> FeedEnd {
     match status.reason {
-        Reason::Expired | Reason::Gone | Reason::NotFound => Left::Over,
-        _ => Left::Broken,
+        Reason::Expired | Reason::Gone | Reason::NotFound => FeedEnd::Expired,
+        _ => FeedEnd::Interrupted,
     }
 }

@@ -1,4 +1,4 @@
-//! A gateway in front of replicas of this process: each a REST face over one store, without gRPC in between.
+//! A gateway in front of in-process replicas, which it reaches without gRPC.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -20,62 +20,66 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::{GatewayOptions, router as rest_router};
+use crate::GatewayOptions;
+use crate::handlers::router as rest_router;
 
 mod streams;
-mod watching;
+mod watches;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// Replicas that share a store; one answers at a time.
-struct Local {
+/// Stands in for the replicas of a cluster.
+struct FakeReplicas {
     api: ApiServer,
     rest: Router,
-    /// Nobody answers.
+    /// While set, no replica is reachable.
     is_down: AtomicBool,
-    /// Feeds of pods that were begun.
+    /// The number of pod feeds that were opened.
     n_feeds: AtomicUsize,
-    /// Each change breaks all feeds off.
-    deaths: watch::Sender<usize>,
+    /// Each change ends all open feeds.
+    crashes: watch::Sender<usize>,
 }
 
-impl Local {
+impl FakeReplicas {
     async fn new() -> Arc<Self> {
         let api = testing::server().await;
         let rest = rest_router(api.clone(), GatewayOptions::default());
-        Self::over(api, rest)
+        Self::with(api, rest)
     }
 
-    fn over(api: ApiServer, rest: Router) -> Arc<Self> {
+    fn with(api: ApiServer, rest: Router) -> Arc<Self> {
         Arc::new(Self {
             api,
             rest,
             is_down: AtomicBool::new(false),
             n_feeds: AtomicUsize::new(0),
-            deaths: watch::Sender::new(0),
+            crashes: watch::Sender::new(0),
         })
     }
 
     fn reachable(&self) -> Result<(), Status> {
         if self.is_down.load(Ordering::SeqCst) {
-            return Err(Status::new(Reason::ServiceUnavailable, "nobody answers"));
+            return Err(Status::new(
+                Reason::ServiceUnavailable,
+                "no replica is reachable",
+            ));
         }
         Ok(())
     }
 
-    /// The replica that is followed dies.
-    fn die(&self) {
-        self.deaths.send_modify(|n| *n += 1);
+    /// Simulates a crash of the replica that serves the feeds.
+    fn crash(&self) {
+        self.crashes.send_modify(|n| *n += 1);
     }
 }
 
-impl Replicas for Local {
+impl Replicas for FakeReplicas {
     fn open(&self, client: Client) -> BoxFuture<'_, Result<Box<dyn Io>, Status>> {
         Box::pin(async move {
             self.reachable()?;
-            let (near, far) = tokio::io::duplex(1024);
+            let (gateway_io, replica_io) = tokio::io::duplex(1024);
             let rest = self.rest.clone();
             let service = hyper::service::service_fn(
                 move |mut request: http::Request<hyper::body::Incoming>| {
@@ -88,10 +92,10 @@ impl Replicas for Local {
             kontiki_base::task::spawn(kontiki_base::task::TaskKind::Request, async move {
                 let server = hyper::server::conn::http1::Builder::new()
                     .keep_alive(false)
-                    .serve_connection(TokioIo::new(far), service);
+                    .serve_connection(TokioIo::new(replica_io), service);
                 let _ = server.with_upgrades().await;
             });
-            Ok(Box::new(near) as Box<dyn Io>)
+            Ok(Box::new(gateway_io) as Box<dyn Io>)
         })
     }
 
@@ -102,29 +106,29 @@ impl Replicas for Local {
                 self.n_feeds.fetch_add(1, Ordering::SeqCst);
             }
             let feed = self.api.feed(&kind, start).await?;
-            let mut deaths = self.deaths.subscribe();
-            let death = async move { drop(deaths.changed().await) };
+            let mut crashes = self.crashes.subscribe();
+            let crashed = async move { drop(crashes.changed().await) };
             Ok(Feed {
                 floor: feed.floor,
-                pieces: feed.pieces.take_until(Box::pin(death)).boxed(),
+                pieces: feed.pieces.take_until(Box::pin(crashed)).boxed(),
             })
         })
     }
 }
 
 struct Gateway {
-    local: Arc<Local>,
+    replicas: Arc<FakeReplicas>,
     router: Router,
 }
 
 impl Gateway {
     async fn new() -> Self {
-        Self::over(Local::new().await)
+        Self::with(FakeReplicas::new().await)
     }
 
-    fn over(local: Arc<Local>) -> Self {
-        let router = router(local.clone());
-        Self { local, router }
+    fn with(replicas: Arc<FakeReplicas>) -> Self {
+        let router = router(replicas.clone());
+        Self { replicas, router }
     }
 
     async fn send(&self, request: Request) -> Response {
@@ -135,7 +139,7 @@ impl Gateway {
         self.send(get(path, accept, ADMIN_TOKEN)).await
     }
 
-    /// Until the gateway follows a replica.
+    /// Waits until the gateway is connected to a replica.
     async fn ready(&self) {
         while self.get("/readyz", "*/*").await.status() != StatusCode::OK {
             tokio::task::yield_now().await;
@@ -162,145 +166,110 @@ async fn bytes(response: Response) -> Bytes {
     response.into_body().collect().await.unwrap().to_bytes()
 }
 
-/// The same request through the gateway and without it.
-async fn both(gateway: &Gateway, make: impl Fn() -> Request) -> [(u16, String, Bytes); 2] {
-    let direct = gateway.local.rest.clone().oneshot(make()).await.unwrap();
-    let mut answers = Vec::new();
+/// Sends the same request through the gateway and directly to the replica.
+async fn via_gateway_and_direct(
+    gateway: &Gateway,
+    make: impl Fn() -> Request,
+) -> [(u16, String, Bytes); 2] {
+    let direct = gateway.replicas.rest.clone().oneshot(make()).await.unwrap();
+    let mut responses = Vec::new();
     for response in [gateway.send(make()).await, direct] {
-        let content_type = response.headers().get("content-type");
-        let content_type = content_type
-            .map_or("", |it| it.to_str().unwrap())
+        let content_type = response
+            .headers()
+            .get("content-type")
+            .map_or("", |value| value.to_str().unwrap())
             .to_owned();
-        answers.push((
+        responses.push((
             response.status().as_u16(),
             content_type,
             bytes(response).await,
         ));
     }
-    answers.try_into().unwrap()
+    responses.try_into().unwrap()
 }
 
 #[tokio::test]
-async fn answers_are_those_of_a_replica() {
+async fn gateway_responses_match_replica_responses() {
     let gateway = Gateway::new().await;
-    testing::create(&gateway.local.api, "pods", "default", testing::pod("a")).await;
+    testing::create(&gateway.replicas.api, "pods", "default", testing::pod("a")).await;
     let patch = r#"{"metadata":{"labels":{"x":"y"}}}"#;
+    let (pod, absent) = (&*format!("{PODS}/a"), &*format!("{PODS}/absent"));
+    let page = "/api/v1/pods?limit=1&resourceVersion=0";
+    let watch = "/api/v1/pods?watch=1";
+    let bad_revision = &*format!("{watch}&resourceVersion=x");
+    let bad_match = &*format!("{watch}&resourceVersionMatch=Exact");
     for (method, path, accept, token, body) in [
-        (
-            "GET",
-            "/api/v1/namespaces/default/pods/a",
-            "*/*",
-            ADMIN_TOKEN,
-            "",
-        ),
+        ("GET", pod, "*/*", ADMIN_TOKEN, ""),
         ("GET", PODS, "application/yaml", ADMIN_TOKEN, ""),
         ("GET", PODS, TABLE, ADMIN_TOKEN, ""),
         ("GET", PODS, PROTOBUF, ADMIN_TOKEN, ""),
-        (
-            "GET",
-            "/api/v1/pods?limit=1&resourceVersion=0",
-            "*/*",
-            ADMIN_TOKEN,
-            "",
-        ),
+        ("GET", page, "*/*", ADMIN_TOKEN, ""),
         ("GET", "/apis", "*/*", ADMIN_TOKEN, ""),
         ("GET", "/openapi/v3", "*/*", ADMIN_TOKEN, ""),
         ("GET", "/version", "*/*", ADMIN_TOKEN, ""),
-        (
-            "GET",
-            "/api/v1/namespaces/default/pods/absent",
-            "*/*",
-            ADMIN_TOKEN,
-            "",
-        ),
+        ("GET", absent, "*/*", ADMIN_TOKEN, ""),
         ("GET", "/nonsense", "*/*", ADMIN_TOKEN, ""),
         ("GET", PODS, "*/*", PLAIN_TOKEN, ""),
         ("GET", PODS, "*/*", "unknown", ""),
         ("GET", PODS, "text/html", ADMIN_TOKEN, ""),
         ("POST", PODS, "*/*", ADMIN_TOKEN, "{"),
         ("POST", PODS, PROTOBUF, ADMIN_TOKEN, r#"{"kind":"Pod"}"#),
-        (
-            "PATCH",
-            "/api/v1/namespaces/default/pods/a",
-            "*/*",
-            ADMIN_TOKEN,
-            patch,
-        ),
-        (
-            "DELETE",
-            "/api/v1/namespaces/default/pods/absent",
-            "*/*",
-            ADMIN_TOKEN,
-            "",
-        ),
+        ("PATCH", pod, "*/*", ADMIN_TOKEN, patch),
+        ("DELETE", absent, "*/*", ADMIN_TOKEN, ""),
         ("PUT", PODS, "*/*", ADMIN_TOKEN, "{}"),
-        (
-            "GET",
-            "/api/v1/pods?watch=1&resourceVersion=x",
-            "*/*",
-            ADMIN_TOKEN,
-            "",
-        ),
-        ("GET", "/api/v1/pods?watch=1", "*/*", PLAIN_TOKEN, ""),
-        (
-            "GET",
-            "/api/v1/pods?watch=1",
-            "application/yaml",
-            ADMIN_TOKEN,
-            "",
-        ),
-        (
-            "GET",
-            "/api/v1/pods?watch=1&resourceVersionMatch=Exact",
-            "*/*",
-            ADMIN_TOKEN,
-            "",
-        ),
+        ("GET", bad_revision, "*/*", ADMIN_TOKEN, ""),
+        ("GET", watch, "*/*", PLAIN_TOKEN, ""),
+        ("GET", watch, "application/yaml", ADMIN_TOKEN, ""),
+        ("GET", bad_match, "*/*", ADMIN_TOKEN, ""),
     ] {
-        let [through, direct] = both(&gateway, || request(method, path, accept, token, body)).await;
-        assert_eq!(through, direct, "{method} {path} {accept}");
+        let [forwarded, direct] =
+            via_gateway_and_direct(&gateway, || request(method, path, accept, token, body)).await;
+        assert_eq!(forwarded, direct, "{method} {path} {accept}");
     }
     assert_eq!(
-        gateway.local.n_feeds.load(Ordering::SeqCst),
+        gateway.replicas.n_feeds.load(Ordering::SeqCst),
         0,
-        "nobody watched"
+        "no watch was established"
     );
 }
 
 #[tokio::test]
-async fn writes_reach_the_store_and_users_are_told_apart() {
+async fn writes_are_forwarded_with_the_client_identity() {
     let gateway = Gateway::new().await;
     let pod = testing::pod("b").to_string();
-    let made = gateway
+    let created = gateway
         .send(request("POST", PODS, "*/*", ADMIN_TOKEN, &pod))
         .await;
-    assert_eq!(made.status(), StatusCode::CREATED);
-    assert!(made.headers().contains_key("audit-id"));
-    let refused = gateway
+    assert_eq!(created.status(), StatusCode::CREATED);
+    assert!(created.headers().contains_key("audit-id"));
+    let rejected = gateway
         .send(request("POST", PODS, "*/*", PLAIN_TOKEN, &pod))
         .await;
-    assert_eq!(refused.status(), StatusCode::FORBIDDEN);
-    let mut acting = request("GET", PODS, "*/*", ADMIN_TOKEN, "");
-    let headers = acting.headers_mut();
+    assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
+    let mut impersonating = request("GET", PODS, "*/*", ADMIN_TOKEN, "");
+    let headers = impersonating.headers_mut();
     headers.insert("impersonate-user", "jane".parse().unwrap());
-    assert_eq!(gateway.send(acting).await.status(), StatusCode::FORBIDDEN);
-    // Nobody tells a replica by headers that a gateway asks.
+    assert_eq!(
+        gateway.send(impersonating).await.status(),
+        StatusCode::FORBIDDEN
+    );
+    // A client cannot bypass authorization by forging the gateway's header.
     let mut forged = get("/api/v1/pods?watch=1", "*/*", PLAIN_TOKEN);
     let headers = forged.headers_mut();
-    headers.insert(crate::watch::GOES_ON, "1".parse().unwrap());
+    headers.insert(crate::encoding::watch::RESUME_FROM, "1".parse().unwrap());
     assert_eq!(gateway.send(forged).await.status(), StatusCode::FORBIDDEN);
 }
 
 #[tokio::test]
-async fn without_a_replica_clients_are_told_to_come_back() {
+async fn gateway_without_replicas_returns_503_with_retry_after() {
     let gateway = Gateway::new().await;
     gateway.ready().await;
-    gateway.local.is_down.store(true, Ordering::SeqCst);
-    gateway.local.die();
-    let refused = gateway.get(PODS, "*/*").await;
-    assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(refused.headers()["retry-after"], "1");
-    let status: Value = serde_json::from_slice(&bytes(refused).await).unwrap();
+    gateway.replicas.is_down.store(true, Ordering::SeqCst);
+    gateway.replicas.crash();
+    let rejected = gateway.get(PODS, "*/*").await;
+    assert_eq!(rejected.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(rejected.headers()["retry-after"], "1");
+    let status: Value = serde_json::from_slice(&bytes(rejected).await).unwrap();
     assert_eq!(status["reason"], "ServiceUnavailable");
     let in_protobuf = gateway.get(PODS, PROTOBUF).await;
     assert_eq!(in_protobuf.headers()["content-type"], PROTOBUF);
@@ -308,20 +277,20 @@ async fn without_a_replica_clients_are_told_to_come_back() {
     while gateway.get("/readyz", "*/*").await.status() == StatusCode::OK {
         tokio::task::yield_now().await;
     }
-    gateway.local.is_down.store(false, Ordering::SeqCst);
+    gateway.replicas.is_down.store(false, Ordering::SeqCst);
     gateway.ready().await;
     assert_eq!(gateway.get(PODS, "*/*").await.status(), StatusCode::OK);
 }
 
 #[tokio::test]
-async fn metrics_are_the_gateways_own_and_need_the_right() {
+async fn metrics_are_local_and_need_authorization() {
     let gateway = Gateway::new().await;
     let metrics = gateway.get("/metrics", "*/*").await;
     assert_eq!(metrics.status(), StatusCode::OK);
     let text = bytes(metrics).await;
     assert!(String::from_utf8_lossy(&text).contains("kontiki_gateway_"));
-    let refused = gateway.send(get("/metrics", "*/*", PLAIN_TOKEN)).await;
-    assert_eq!(refused.status(), StatusCode::FORBIDDEN);
+    let rejected = gateway.send(get("/metrics", "*/*", PLAIN_TOKEN)).await;
+    assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
     let mut call = get("/kontiki.api.v1.ObjectService/Get", "*/*", ADMIN_TOKEN);
     let headers = call.headers_mut();
     headers.insert(CONTENT_TYPE, "application/grpc".parse().unwrap());
@@ -329,7 +298,7 @@ async fn metrics_are_the_gateways_own_and_need_the_right() {
 }
 
 #[tokio::test]
-async fn the_span_of_a_replica_is_part_of_that_of_the_gateway() {
+async fn replica_span_is_a_child_of_the_gateway_span() {
     let mut spans = trace::collect().expect("no other test of this crate collects spans");
     let gateway = Gateway::new().await;
     let mut traced = get(PODS, "*/*", ADMIN_TOKEN);

@@ -14,95 +14,103 @@ use kontiki_scheme::kind::Kind;
 use kontiki_state::Revision;
 
 use super::rings::Ring;
-use crate::accept::{self, Format, Offer};
-use crate::query;
-use crate::respond::Response;
-use crate::route::{Parsed, Route, is_watch};
-use crate::shape::Shaper;
-use crate::until_stop::Endless;
-use crate::watch::{self, Encoded, GOES_ON};
+use crate::encoding::accept::{self, EndpointType, Format};
+use crate::encoding::respond::Response;
+use crate::encoding::transform::Transformer;
+use crate::encoding::watch::{self, FrameCache, RESUME_FROM};
+use crate::routing::query;
+use crate::routing::route::{ParsedRequest, Route, is_watch};
+use crate::server::graceful_shutdown::LongRunning;
 
-/// What all watches share.
+/// State shared by all watches of the gateway.
 #[derive(Default)]
-pub struct TakeOver {
+pub struct SharedWatchState {
     watches: Watches,
-    encoded: Arc<Encoded>,
+    frame_cache: Arc<FrameCache>,
 }
 
-/// A watch that can be taken over.
-pub struct Prepared {
+/// A parsed watch request that the gateway can serve from a ring.
+pub struct PreparedWatch {
     target: Target,
     options: WatchOptions,
-    shaper: Shaper,
+    transformer: Transformer,
     format: Format,
 }
 
-/// Makes ready for a watch; none when the request is no watch, or one that a replica has to serve or to refuse.
-pub fn prepare(parsed: &Parsed, method: &Method, headers: &HeaderMap) -> Option<Prepared> {
+/// Parses a watch request. Returns `None` for other requests, and for watches that a replica has to serve or reject.
+pub fn prepare(
+    parsed: &ParsedRequest,
+    method: &Method,
+    headers: &HeaderMap,
+) -> Option<PreparedWatch> {
     let Route::Resource(resource) = &parsed.route else {
         return None;
     };
     let target = &resource.target;
-    let is_one = *method == Method::GET
+    let is_eligible = *method == Method::GET
         && is_watch(resource, &parsed.query)
         && target.subresource.is_none()
         && target.kind.review().is_none()
         && !headers.contains_key(UPGRADE);
-    if !is_one {
+    if !is_eligible {
         return None;
     }
     let options = query::watch_options(&parsed.query).ok()?;
-    let offer = Offer::of_kind(&target.kind);
-    let accepted = accept::negotiate(headers, offer).ok()?;
-    accepted.format.stream_type()?;
+    let endpoint = EndpointType::for_kind(&target.kind);
+    let negotiated = accept::negotiate(headers, endpoint).ok()?;
+    negotiated.format.stream_type()?;
     let now_unix_ms = SystemClock::shared().unix_ms();
     let (kind, query) = (target.kind.clone(), &parsed.query);
-    let shaper = Shaper::new(kind, accepted, query, now_unix_ms);
-    Some(Prepared {
-        shaper: shaper.ok()?,
+    let transformer = Transformer::new(kind, negotiated, query, now_unix_ms);
+    Some(PreparedWatch {
+        transformer: transformer.ok()?,
         target: target.clone(),
         options,
-        format: accepted.format,
+        format: negotiated.format,
     })
 }
 
 /// The revision after which the gateway has to continue a watch that a replica has started. `None` for other responses.
-pub fn goes_on(answer: &mut Response) -> Result<Option<Revision>, Status> {
-    let Some(from) = answer.headers_mut().remove(GOES_ON) else {
+pub fn take_resume_revision(response: &mut Response) -> Result<Option<Revision>, Status> {
+    let Some(from) = response.headers_mut().remove(RESUME_FROM) else {
         return Ok(None);
     };
-    let from = from.to_str().ok().and_then(|text| text.parse().ok());
-    let unreadable = || Status::internal("a replica began a watch at no revision");
-    from.map(Some).ok_or_else(unreadable)
+    let revision = from.to_str().ok().and_then(|text| text.parse().ok());
+    revision.map(Some).ok_or_else(|| {
+        Status::internal("a replica sent an invalid revision to resume the watch from")
+    })
 }
 
-impl Prepared {
-    /// The kind of the ring.
+impl PreparedWatch {
     pub fn kind(&self) -> &Kind {
         &self.target.kind
     }
 
-    /// Puts the events of the ring behind what a replica began.
-    pub fn go_on(
+    /// Appends the events of the ring to the initial events that a replica has sent.
+    pub fn resume(
         self,
-        shared: &TakeOver,
+        shared: &SharedWatchState,
         ring: Arc<Ring>,
         from: Revision,
-        begun: Response,
+        initial: Response,
     ) -> Result<Response, Status> {
         let relay = ring.relay.clone();
         let events = shared
             .watches
             .follow(relay, &self.target, &self.options, from)?;
-        let encoded = Arc::clone(&shared.encoded);
-        let frames = watch::frames(events, self.shaper, self.format, encoded).map(move |frame| {
+        let encoder = watch::EventEncoder {
+            transformer: self.transformer,
+            format: self.format,
+            frame_cache: Arc::clone(&shared.frame_cache),
+        };
+        let frames = watch::frames(events, encoder).map(move |frame| {
             // The ring lives as long as somebody watches it.
             let _held = &ring;
             Ok(frame)
         });
-        let (mut parts, body) = begun.into_parts();
-        parts.extensions.insert(Endless);
-        // A beginning that is cut ends the watch: an error is the last thing that is read of a body.
+        let (mut parts, body) = initial.into_parts();
+        parts.extensions.insert(LongRunning);
+        // If the replica's body fails, the watch ends: nothing is read from a body after an error.
         let body = Body::from_stream(body.into_data_stream().chain(frames));
         Ok(Response::from_parts(parts, body))
     }

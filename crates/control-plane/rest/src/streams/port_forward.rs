@@ -1,12 +1,4 @@
-//! port-forward: any number of connections to ports of a pod, over one connection of the client.
-//!
-//! There are three protocols: pairs of SPDY streams; the same SPDY inside a WebSocket; and the channels of a WebSocket, two for each
-//! port in the query. Each connection has its own tunnel to the pod's agent, so that a stalled connection does not block others.
-
-mod over_spdy;
-mod over_websocket;
-#[cfg(test)]
-mod tests;
+//! The `portforward` subresource: authorizes the request, negotiates the protocol, and dials the pod through its node.
 
 use std::sync::Arc;
 
@@ -15,135 +7,159 @@ use bytes::Bytes;
 use http::StatusCode;
 use kontiki_apiserver::{ApiServer, Context, NodeRequest, OnNode, PodPort, Target, Tunnel};
 use kontiki_base::status::Status;
+use kontiki_streaming::port_forward::{Dial, over_spdy, over_websocket};
+use kontiki_streaming::websocket;
 
-use super::upgrade::{self, Asked, Refused};
-use super::websocket;
-use crate::query::Query;
-use crate::respond::Response;
-use crate::route::Parsed;
-use crate::router::Gateway;
+use super::upgrade::{self, Rejection, UpgradeRequest};
+use crate::encoding::respond::Response;
+use crate::routing::query::Query;
+use crate::routing::route::ParsedRequest;
+use crate::state::AppState;
 
-/// The WebSocket protocol with SPDY inside.
-const TUNNELED: &str = "SPDY/3.1+portforward.k8s.io";
+/// The WebSocket subprotocol that tunnels SPDY.
+const SPDY_TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 /// The supported WebSocket protocols.
-const WEBSOCKET: &[&str] = &[
-    TUNNELED,
+const WEBSOCKET_PROTOCOLS: &[&str] = &[
+    SPDY_TUNNEL,
     "v4.channel.k8s.io",
     "v4.base64.channel.k8s.io",
     "",
 ];
 /// The supported stream protocols over SPDY.
-const SPDY: &[&str] = &["portforward.k8s.io"];
+const SPDY_PROTOCOLS: &[&str] = &["portforward.k8s.io"];
 /// The maximum number of ports over one WebSocket, which has 256 channels: two for each port.
-const PORTS: usize = 127;
+const MAX_PORTS: usize = 127;
 
-/// Opens connections to a pod. It is a trait so that tests do not need a node.
-trait Dial: Clone + Send + Sync + 'static {
-    /// Connects to a port.
-    fn dial(&self, port: u16) -> impl Future<Output = Result<Tunnel, Status>> + Send;
-}
-
-/// A pod that is reached through its node.
+/// Dials the ports of a pod through the agent of its node.
 #[derive(Clone)]
-struct Pod {
+struct PodDialer {
     api: ApiServer,
     user: String,
     node: String,
     uid: String,
 }
 
-impl Dial for Pod {
+impl Dial for PodDialer {
     async fn dial(&self, port: u16) -> Result<Tunnel, Status> {
-        let asked = OnNode {
+        let request = OnNode {
             node: self.node.clone(),
             request: NodeRequest::PortForward(PodPort {
                 pod_uid: self.uid.clone(),
                 port,
             }),
         };
-        let opened = self.api.connect_node(&self.user, asked).await;
-        opened.map_err(|mut status| {
-            status.message = format!(
-                "error forwarding port {port} to pod {}, uid : {}",
-                self.uid, status.message
-            );
-            status
-        })
+        self.api
+            .connect_node(&self.user, request)
+            .await
+            .map_err(|mut status| {
+                status.message = format!(
+                    "error forwarding port {port} to pod {}, uid : {}",
+                    self.uid, status.message
+                );
+                status
+            })
     }
 }
 
-/// Serves a request.
 pub async fn serve(
-    gateway: &Arc<Gateway>,
+    state: &Arc<AppState>,
     target: &Target,
-    parsed: &Parsed,
+    parsed: &ParsedRequest,
     context: Context,
     request: Request,
 ) -> Result<Response, Status> {
     let verb = parsed.verb(request.method());
-    // Admission gets the ports if they are valid. Invalid ones are refused later, in the same order as upstream.
-    let named = ports(&parsed.query).unwrap_or_default();
-    let api = &gateway.api;
-    let on_node = api.port_forward(&context, target, verb, &named).await?;
+    // Admission gets the ports if they are valid. Invalid ones are rejected later, in the same order as upstream.
+    let requested_ports = parse_ports(&parsed.query).unwrap_or_default();
+    let api = &state.api;
+    let on_node = api
+        .port_forward(&context, target, verb, &requested_ports)
+        .await?;
     let NodeRequest::PortForward(PodPort { pod_uid, .. }) = on_node.request else {
-        return Err(Status::internal("a request for something else"));
+        return Err(Status::internal(
+            "expected a port-forward request for the node",
+        ));
     };
-    let pod = Pod {
-        api: gateway.api.clone(),
+    let dialer = PodDialer {
+        api: state.api.clone(),
         user: context.user.name.clone(),
         node: on_node.node,
         uid: pod_uid,
     };
-    let switched = switch(pod, &parsed.query, context, request);
-    Ok(switched.unwrap_or_else(Refused::into_response))
+    Ok(switch(dialer, &parsed.query, context, request).unwrap_or_else(Rejection::into_response))
 }
 
 fn switch(
-    pod: Pod,
+    dialer: PodDialer,
     query: &Query,
     context: Context,
     mut request: Request,
-) -> Result<Response, Refused> {
-    let asked = upgrade::asked(request.method(), request.headers())?;
-    let protocol = asked.protocol(WEBSOCKET, SPDY)?;
-    let ports = match asked {
-        Asked::WebSocket(..) if protocol != TUNNELED => ports(query)?,
+) -> Result<Response, Rejection> {
+    let requested = upgrade::parse(request.method(), request.headers())?;
+    let protocol = requested.protocol(WEBSOCKET_PROTOCOLS, SPDY_PROTOCOLS)?;
+    let ports = match requested {
+        UpgradeRequest::WebSocket(..) if protocol != SPDY_TUNNEL => parse_ports(query)?,
         _ => Vec::new(),
     };
     let connection = upgrade::connection(&mut request)?;
-    let serve = move |asked, io, early: Bytes| async move {
-        match asked {
-            Asked::Spdy(_) => over_spdy::run(io, &early, pod).await,
-            Asked::WebSocket(..) if protocol == TUNNELED => {
-                websocket::carry(io, &early, |inner| over_spdy::run(inner, b"", pod)).await;
+    let serve = move |requested, io, buffered: Bytes| async move {
+        match requested {
+            UpgradeRequest::Spdy(_) => over_spdy::run(io, &buffered, dialer).await,
+            UpgradeRequest::WebSocket(..) if protocol == SPDY_TUNNEL => {
+                websocket::tunnel(io, &buffered, |inner| over_spdy::run(inner, b"", dialer)).await;
             }
-            Asked::WebSocket(..) => {
+            UpgradeRequest::WebSocket(..) => {
                 let is_base64 = protocol.contains("base64.");
-                over_websocket::run(io, &early, is_base64, &ports, pod).await;
+                over_websocket::run(io, &buffered, is_base64, &ports, dialer).await;
             }
         }
     };
-    Ok(upgrade::switch(connection, asked, protocol, context, serve))
+    Ok(upgrade::switch(
+        connection, requested, protocol, context, serve,
+    ))
 }
 
 /// Parses the ports in the query like upstream. Only WebSocket channels need them.
-fn ports(query: &Query) -> Result<Vec<u16>, Refused> {
-    let refuse = |why: String| Refused::text(StatusCode::BAD_REQUEST, &why);
+fn parse_ports(query: &Query) -> Result<Vec<u16>, Rejection> {
+    let reject = |message: String| Rejection::text(StatusCode::BAD_REQUEST, &message);
     let mut ports = Vec::new();
     for text in query.all("ports").flat_map(|text| text.split(',')) {
         let port: u16 = text
             .parse()
-            .map_err(|error| refuse(format!("unable to parse {text:?} as a port: {error}")))?;
+            .map_err(|error| reject(format!("unable to parse {text:?} as a port: {error}")))?;
         if port == 0 {
-            return Err(refuse(format!("port {text:?} must be > 0")));
+            return Err(reject(format!("port {text:?} must be > 0")));
         }
         ports.push(port);
     }
     match ports.len() {
-        0 => Err(refuse("query parameter \"port\" is required".to_owned())),
-        1..=PORTS => Ok(ports),
-        _ => Err(refuse(format!(
-            "at most {PORTS} ports can be forwarded at once"
+        0 => Err(reject("query parameter \"port\" is required".to_owned())),
+        1..=MAX_PORTS => Ok(ports),
+        _ => Err(reject(format!(
+            "at most {MAX_PORTS} ports can be forwarded at once"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_are_parsed_like_upstream() {
+        let ports = |text: &str| parse_ports(&Query::parse(Some(text)).unwrap());
+        assert_eq!(ports("ports=80&ports=81,82").unwrap(), [80, 81, 82]);
+        for bad in [
+            "",
+            "ports=",
+            "ports=0",
+            "ports=65536",
+            "ports=a",
+            "ports=80,",
+        ] {
+            assert!(ports(bad).is_err(), "{bad}");
+        }
+        let many = vec!["ports=1"; MAX_PORTS + 1].join("&");
+        assert!(ports(&many).is_err());
     }
 }

@@ -1,7 +1,7 @@
-//! The proxy subresources: forward a request to a pod, an endpoint of a Service, or a node's agent. Redirects and links in HTML pages are
-//! rewritten, so that they lead through the proxy again.
+//! The proxy subresources: forward a request to a pod, an endpoint of a Service, or a node's agent. Redirects and links in HTML
+//! pages are rewritten, so that they lead through the proxy again.
 //!
-//! Upgraded connections are forwarded unchanged. Redirects from an agent are refused, because a node must not be able to send an
+//! Upgraded connections are forwarded unchanged. Redirects from an agent are rejected, because a node must not be able to send an
 //! administrator with their credentials to another server.
 
 mod html;
@@ -12,27 +12,27 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use http::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderMap,
-    HeaderName, HeaderValue, LOCATION, UPGRADE,
+    AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName,
+    HeaderValue, LOCATION, UPGRADE,
 };
 use http::{Method, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 use kontiki_apiserver::{Context, NodeRequest, ProxyTo, ProxyWay, Target};
 use kontiki_base::status::{Reason, Status};
-use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::task::TaskKind;
 use links::Links;
 
-use super::{Io, closing};
-use crate::respond::{self, Response};
-use crate::route::Parsed;
-use crate::router::Gateway;
+use super::close_after;
+use crate::encoding::respond::Response;
+use crate::reverse_proxy;
+use crate::routing::route::ParsedRequest;
+use crate::state::AppState;
 
-/// Headers that would allow other origins to read the response. Like upstream, remove them, because the origin is that of the API.
-const CROSS_ORIGIN: &[&str] = &[
+/// Headers that would allow other origins to read the response. Like upstream, remove them, because the origin is that of the
+/// API.
+const CORS_HEADERS: &[&str] = &[
     "access-control-allow-credentials",
     "access-control-allow-headers",
     "access-control-allow-methods",
@@ -40,44 +40,41 @@ const CROSS_ORIGIN: &[&str] = &[
 ];
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
-const NOT_PERMITTED: &str =
-    "the backend attempted to redirect this request, which is not permitted";
-
-/// Serves a request.
 pub async fn serve(
-    gateway: &Arc<Gateway>,
+    state: &Arc<AppState>,
     target: &Target,
-    parsed: &Parsed,
+    parsed: &ParsedRequest,
     context: Context,
     request: Request,
 ) -> Result<Response, Status> {
     let verb = parsed.verb(request.method());
-    let links = Links::of(target, request.uri(), request.headers());
-    let api = &gateway.api;
-    let to = api.proxy_to(&context, target, verb, links.rest()).await?;
+    let links = Links::new(target, request.uri(), request.headers());
+    let api = &state.api;
+    let backend = api.proxy_to(&context, target, verb, links.rest()).await?;
     if request.headers().contains_key(UPGRADE) {
-        return upgraded(gateway, &to, &links, context, request).await;
+        return forward_upgrade(state, &backend, &links, context, request).await;
     }
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if links.rest().is_empty() && is_read {
-        return Ok(with_slash(request.uri()));
+        return Ok(redirect_with_slash(request.uri()));
     }
-    let is_agent = is_agent(&to);
-    let outgoing = outgoing(request, &links)?;
-    let answer = exchange(gateway, &context, &to, outgoing).await?;
-    let is_redirect = answer.status().is_redirection() && answer.headers().contains_key(LOCATION);
+    let is_agent = is_agent(&backend);
+    let outgoing = upstream_request(request, &links)?;
+    let response = send(state, &context, &backend, outgoing).await?;
+    let is_redirect =
+        response.status().is_redirection() && response.headers().contains_key(LOCATION);
     if is_agent && is_redirect {
-        return Ok(respond::text(StatusCode::BAD_GATEWAY, NOT_PERMITTED));
+        return Ok(reverse_proxy::redirect_not_permitted());
     }
-    Ok(incoming(answer, &links))
+    Ok(client_response(response, &links))
 }
 
-fn is_agent(to: &ProxyTo) -> bool {
-    matches!(&to.way, ProxyWay::Node(to) if to.request == NodeRequest::Http)
+fn is_agent(backend: &ProxyTo) -> bool {
+    matches!(&backend.way, ProxyWay::Node(backend) if backend.request == NodeRequest::Http)
 }
 
 /// Redirects to the same path with a slash at the end, which relative links need.
-fn with_slash(uri: &Uri) -> Response {
+fn redirect_with_slash(uri: &Uri) -> Response {
     let query = uri.query().map(|query| format!("?{query}"));
     let location = format!("{}/{}", uri.path(), query.unwrap_or_default());
     let mut response = Response::new(Body::empty());
@@ -88,17 +85,17 @@ fn with_slash(uri: &Uri) -> Response {
     response
 }
 
-/// The request for the backend: without credentials, and with the client's address.
-fn outgoing(request: Request, links: &Links) -> Result<http::Request<Body>, Status> {
+/// Builds the request for the backend: without credentials, and with the client's address.
+fn upstream_request(request: Request, links: &Links) -> Result<http::Request<Body>, Status> {
     let (mut parts, body) = request.into_parts();
-    let peer = parts.extensions.get::<ConnectInfo<std::net::SocketAddr>>();
-    let peer = peer.map(|peer| peer.0.ip().to_string());
-    crate::upgrade::strip(&mut parts.headers);
-    let is_impersonation = |name: &&HeaderName| name.as_str().starts_with("impersonate-");
-    let names = parts.headers.keys().filter(is_impersonation).cloned();
-    for name in names.collect::<Vec<HeaderName>>() {
-        parts.headers.remove(name);
-    }
+    let peer = parts
+        .extensions
+        .get::<ConnectInfo<std::net::SocketAddr>>()
+        .map(|peer| peer.0.ip().to_string());
+    reverse_proxy::strip_hop_by_hop(&mut parts.headers);
+    reverse_proxy::remove_headers(&mut parts.headers, |name| {
+        name.as_str().starts_with("impersonate-")
+    });
     parts.headers.remove(AUTHORIZATION);
     if !parts.headers.contains_key(HOST)
         && let Some(authority) = parts.uri.authority()
@@ -107,10 +104,14 @@ fn outgoing(request: Request, links: &Links) -> Result<http::Request<Body>, Stat
         parts.headers.insert(HOST, host);
     }
     if let Some(peer) = peer {
-        let before = parts.headers.get_all(&FORWARDED_FOR).iter();
-        let mut all: Vec<&str> = before.filter_map(|value| value.to_str().ok()).collect();
-        all.push(&peer);
-        if let Ok(value) = HeaderValue::try_from(all.join(", ")) {
+        let mut hops: Vec<&str> = parts
+            .headers
+            .get_all(&FORWARDED_FOR)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .collect();
+        hops.push(&peer);
+        if let Ok(value) = HeaderValue::try_from(hops.join(", ")) {
             parts.headers.insert(FORWARDED_FOR, value);
         }
     }
@@ -128,42 +129,38 @@ fn outgoing(request: Request, links: &Links) -> Result<http::Request<Body>, Stat
     *outgoing.headers_mut() = parts.headers;
     *outgoing.uri_mut() = uri
         .parse()
-        .map_err(|why| Status::bad_request(format!("the path cannot be passed on: {why}")))?;
+        .map_err(|error| Status::bad_request(format!("invalid proxy path: {error}")))?;
     Ok(outgoing)
 }
 
-fn strip(headers: &mut HeaderMap, names: &[&str]) {
-    for name in names {
-        headers.remove(*name);
-    }
-}
-
-async fn exchange(
-    gateway: &Gateway,
+async fn send(
+    state: &AppState,
     context: &Context,
-    to: &ProxyTo,
+    backend: &ProxyTo,
     request: http::Request<Body>,
 ) -> Result<http::Response<Incoming>, Status> {
-    let failed = |why: hyper::Error| {
-        let message = format!("error trying to reach service: {why}");
+    let failed = |error: hyper::Error| {
+        let message = format!("error trying to reach service: {error}");
         Status::new(Reason::ServiceUnavailable, message)
     };
-    let stream = gateway.api.dial_proxy(&context.user.name, to).await?;
-    let handshake = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(failed)?;
-    spawn(TaskKind::Connection, async move {
-        // If the connection fails, waiting for the response fails too.
-        let _ = connection.with_upgrades().await;
-    });
-    sender.send_request(request).await.map_err(failed)
+    let stream = state.api.dial_proxy(&context.user.name, backend).await?;
+    reverse_proxy::send_http1(stream, request, TaskKind::Connection)
+        .await
+        .map_err(failed)
 }
 
-/// The response for the client, with rewritten links.
-fn incoming(answer: http::Response<Incoming>, links: &Links) -> Response {
-    let (mut parts, body) = answer.into_parts();
-    crate::upgrade::strip(&mut parts.headers);
-    strip(&mut parts.headers, CROSS_ORIGIN);
-    if let Some(location) = parts.headers.get(LOCATION).and_then(|it| it.to_str().ok()) {
+/// Builds the response for the client, with rewritten links.
+fn client_response(response: http::Response<Incoming>, links: &Links) -> Response {
+    let (mut parts, body) = response.into_parts();
+    reverse_proxy::strip_hop_by_hop(&mut parts.headers);
+    reverse_proxy::remove_headers(&mut parts.headers, |name| {
+        CORS_HEADERS.contains(&name.as_str())
+    });
+    if let Some(location) = parts
+        .headers
+        .get(LOCATION)
+        .and_then(|value| value.to_str().ok())
+    {
         if let Ok(location) = HeaderValue::try_from(links.rewrite(location)) {
             parts.headers.insert(LOCATION, location);
         }
@@ -172,9 +169,7 @@ fn incoming(answer: http::Response<Incoming>, links: &Links) -> Response {
     let content_type = parts
         .headers
         .get(CONTENT_TYPE)
-        .and_then(|it| it.to_str().ok());
-    let content_type = content_type
-        .and_then(|it| it.split(';').next())
+        .and_then(|value| value.to_str().ok()?.split(';').next())
         .map(str::trim);
     if content_type != Some("text/html") {
         return http::Response::from_parts(parts, Body::new(body));
@@ -182,55 +177,43 @@ fn incoming(answer: http::Response<Incoming>, links: &Links) -> Response {
     let encoding = parts
         .headers
         .get(CONTENT_ENCODING)
-        .and_then(|it| it.to_str().ok());
+        .and_then(|value| value.to_str().ok());
     let Some(rewriter) = html::Rewriter::new(links.clone(), encoding.unwrap_or_default()) else {
         // Like upstream, forward pages in unknown encodings unchanged.
         return http::Response::from_parts(parts, Body::new(body));
     };
     parts.headers.remove(CONTENT_LENGTH);
     parts.headers.remove(CONTENT_ENCODING);
-    let pages = body.into_data_stream();
-    http::Response::from_parts(parts, Body::from_stream(rewriter.over(pages)))
+    let page = body.into_data_stream();
+    http::Response::from_parts(parts, Body::from_stream(rewriter.rewrite_stream(page)))
 }
 
 /// Forwards an upgrade. After both sides have switched protocols, copies bytes.
-async fn upgraded(
-    gateway: &Gateway,
-    to: &ProxyTo,
+async fn forward_upgrade(
+    state: &AppState,
+    backend: &ProxyTo,
     links: &Links,
     context: Context,
     mut request: Request,
 ) -> Result<Response, Status> {
     let client = request.extensions_mut().remove::<OnUpgrade>();
     let protocol = request.headers().get(UPGRADE).cloned();
-    let mut outgoing = outgoing(request, links)?;
+    let mut outgoing = upstream_request(request, links)?;
     if let Some(protocol) = protocol {
         let headers = outgoing.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, protocol);
     }
-    let mut answer = exchange(gateway, &context, to, outgoing).await?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        if is_agent(to) && answer.status().is_redirection() {
-            let refused = respond::text(StatusCode::BAD_GATEWAY, NOT_PERMITTED);
-            return Ok(closing(refused));
+    let mut response = send(state, &context, backend, outgoing).await?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        if is_agent(backend) && response.status().is_redirection() {
+            return Ok(close_after(reverse_proxy::redirect_not_permitted()));
         }
-        return Ok(closing(incoming(answer, links)));
+        return Ok(close_after(client_response(response, links)));
     }
-    let Some(client) = client else {
+    if client.is_none() {
         return Err(Status::bad_request("the connection cannot be upgraded"));
-    };
-    let server = hyper::upgrade::on(&mut answer);
-    spawn(TaskKind::Request, async move {
-        let _context = context;
-        if let (Ok(client), Ok(server)) = (client.await, server.await) {
-            let (mut client, early) = Io::new(client);
-            let mut server = TokioIo::new(server);
-            use tokio::io::AsyncWriteExt as _;
-            if server.write_all(&early).await.is_ok() {
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
-            }
-        }
-    });
-    Ok(answer.map(|_| Body::empty()))
+    }
+    reverse_proxy::splice(client, hyper::upgrade::on(&mut response), context);
+    Ok(response.map(|_| Body::empty()))
 }

@@ -1,31 +1,22 @@
-//! exec and attach: the streams of a process, over WebSocket channels or SPDY streams.
-//!
-//! Errors have their own channel. Since v4 of the protocol, an error is a `v1.Status`, before it was plain text. Since v5, which only
-//! exists for WebSockets, clients can close standard input.
-
-mod over_spdy;
-mod over_websocket;
+//! The `exec` and `attach` subresources: authorizes the request, negotiates the protocol, and connects to the pod's agent.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
 use kontiki_apiserver::{Context, NodeRequest, OnNode, RemoteOptions, Target};
 use kontiki_base::status::Status;
+use kontiki_streaming::remote_command::{Dialect, over_spdy, over_websocket};
 
-use super::upgrade::{self, Asked, Refused};
-use crate::query::Query;
-use crate::respond::Response;
-use crate::route::Parsed;
-use crate::router::Gateway;
+use super::upgrade::{self, Rejection, UpgradeRequest};
+use crate::encoding::respond::Response;
+use crate::routing::query::Query;
+use crate::routing::route::ParsedRequest;
+use crate::state::AppState;
 
-/// How long a client may take to open its streams (upstream's `DefaultStreamCreationTimeout`).
-const STREAM_CREATION: Duration = Duration::from_secs(30);
-
-/// The supported WebSocket protocols. The client's order decides.
-const WEBSOCKET: &[&str] = &[
+/// The supported WebSocket protocols. The client's order of preference decides.
+const WEBSOCKET_PROTOCOLS: &[&str] = &[
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
     "v4.base64.channel.k8s.io",
@@ -34,46 +25,29 @@ const WEBSOCKET: &[&str] = &[
     "",
 ];
 /// The supported stream protocols over SPDY.
-const SPDY: &[&str] = &[
+const SPDY_PROTOCOLS: &[&str] = &[
     "v4.channel.k8s.io",
     "v3.channel.k8s.io",
     "v2.channel.k8s.io",
     "channel.k8s.io",
 ];
 
-/// The requested streams, and the features of the protocol version.
-#[derive(Debug, Clone, Copy)]
-struct Dialect {
-    stdin: bool,
-    stdout: bool,
-    stderr: bool,
-    tty: bool,
-    /// Data is encoded as base64, in text messages.
-    is_base64: bool,
-    /// The client can close a channel.
-    has_close: bool,
-    /// Errors are plain text.
-    has_text_errors: bool,
-    /// There is a stream for the size of the terminal.
-    has_resize: bool,
-}
-
-/// Serves a request.
 pub async fn serve(
-    gateway: &Arc<Gateway>,
+    state: &Arc<AppState>,
     target: &Target,
-    parsed: &Parsed,
+    parsed: &ParsedRequest,
     context: Context,
     request: Request,
 ) -> Result<Response, Status> {
     let verb = parsed.verb(request.method());
     let options = options(&parsed.query);
-    let on_node = gateway
+    let on_node = state
         .api
         .remote_command(&context, target, verb, options)
         .await?;
-    let switched = switch(gateway, on_node, context, request).await;
-    Ok(switched.unwrap_or_else(Refused::into_response))
+    Ok(switch(state, on_node, context, request)
+        .await
+        .unwrap_or_else(Rejection::into_response))
 }
 
 fn options(query: &Query) -> RemoteOptions {
@@ -88,20 +62,20 @@ fn options(query: &Query) -> RemoteOptions {
 }
 
 async fn switch(
-    gateway: &Gateway,
+    state: &AppState,
     on_node: OnNode,
     context: Context,
     mut request: Request,
-) -> Result<Response, Refused> {
-    let asked = upgrade::asked(request.method(), request.headers())?;
+) -> Result<Response, Rejection> {
+    let requested = upgrade::parse(request.method(), request.headers())?;
     let NodeRequest::RemoteCommand(command) = &on_node.request else {
-        return Err(Status::internal("a request for something else").into());
+        return Err(Status::internal("expected an exec or attach request for the node").into());
     };
     if !(command.stdin || command.stdout || command.stderr) {
         let message = "you must specify at least 1 of stdin, stdout, stderr";
-        return Err(Refused::text(StatusCode::BAD_REQUEST, message));
+        return Err(Rejection::text(StatusCode::BAD_REQUEST, message));
     }
-    let protocol = asked.protocol(WEBSOCKET, SPDY)?;
+    let protocol = requested.protocol(WEBSOCKET_PROTOCOLS, SPDY_PROTOCOLS)?;
     let dialect = Dialect {
         stdin: command.stdin,
         stdout: command.stdout,
@@ -114,36 +88,16 @@ async fn switch(
         has_resize: !matches!(protocol, "v2.channel.k8s.io" | "channel.k8s.io"),
     };
     let connection = upgrade::connection(&mut request)?;
-    let tunnel = gateway.api.connect_node(&context.user.name, on_node);
-    let tunnel = tunnel.await?;
-    let serve = move |asked, io, early: Bytes| async move {
-        match asked {
-            Asked::WebSocket(..) => over_websocket::run(io, &early, dialect, tunnel).await,
-            Asked::Spdy(_) => over_spdy::run(io, &early, dialect, tunnel).await,
+    let tunnel = state.api.connect_node(&context.user.name, on_node).await?;
+    let serve = move |requested, io, buffered: Bytes| async move {
+        match requested {
+            UpgradeRequest::WebSocket(..) => {
+                over_websocket::run(io, &buffered, dialect, tunnel).await
+            }
+            UpgradeRequest::Spdy(_) => over_spdy::run(io, &buffered, dialect, tunnel).await,
         }
     };
-    Ok(upgrade::switch(connection, asked, protocol, context, serve))
+    Ok(upgrade::switch(
+        connection, requested, protocol, context, serve,
+    ))
 }
-
-/// Translates the outcome for the client's protocol version. `None` if it has no message for it.
-fn error_bytes(dialect: Dialect, status: Bytes) -> Option<Bytes> {
-    if !dialect.has_text_errors {
-        return Some(status);
-    }
-    let status: serde_json::Value = serde_json::from_slice(&status).unwrap_or_default();
-    if status["status"] == "Success" {
-        return None;
-    }
-    let message = status["message"].as_str().unwrap_or_default();
-    Some(Bytes::from(message.to_owned()))
-}
-
-/// Reports a broken tunnel like an error from the agent.
-fn failure(status: &Status) -> Bytes {
-    let mut tree = status.to_json();
-    tree["message"] = format!("Internal error occurred: {}", status.message).into();
-    Bytes::from(tree.to_string())
-}
-
-#[cfg(test)]
-mod tests;

@@ -1,19 +1,19 @@
-//! Bearer tokens of browsers. JavaScript cannot set the header `Authorization` for a WebSocket, so the token is among the offered
-//! protocols (upstream's `authentication/request/websocket`).
+//! Bearer tokens from browsers. JavaScript cannot set `Authorization` for a WebSocket, so the token is sent as one of the offered
+//! subprotocols (upstream's `authentication/request/websocket`).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::header::{HeaderMap, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 
-use super::upgrade::words;
+use super::upgrade::header_list;
 
-/// The beginning of the protocol that contains the token, in base64.
+/// The prefix of the subprotocol that contains the base64-encoded token.
 const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Removes the token from the request, so that it is not forwarded to anyone.
+/// Returns the token and removes it from the request, so that it is never forwarded.
 pub fn take(headers: &mut HeaderMap) -> Option<String> {
-    let offered = words(headers, &SEC_WEBSOCKET_PROTOCOL).into_iter();
-    let (tokens, others): (Vec<_>, Vec<_>) = offered.partition(|word| word.starts_with(PREFIX));
+    let offered = header_list(headers, &SEC_WEBSOCKET_PROTOCOL).into_iter();
+    let (tokens, others): (Vec<_>, Vec<_>) = offered.partition(|item| item.starts_with(PREFIX));
     let token = tokens.first()?.strip_prefix(PREFIX)?;
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
     if !others.is_empty()
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_token_is_read_and_goes_no_further() {
+    fn token_is_extracted_and_removed() {
         let mut headers = HeaderMap::new();
         let offer = |headers: &mut HeaderMap, protocols| {
             headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocols));

@@ -1,4 +1,4 @@
-//! Switches the protocol of a connection: negotiates WebSocket or SPDY, and answers with 101.
+//! HTTP upgrades: negotiates WebSocket or SPDY and a subprotocol, and responds with 101.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -14,8 +14,9 @@ use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::{Io, closing};
-use crate::respond::{self, Response};
+use super::close_after;
+use super::io::{UpgradedIo, unwrap_upgraded};
+use crate::encoding::respond::{self, Response};
 
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const ACCEPTED_PROTOCOLS: HeaderName =
@@ -25,20 +26,20 @@ const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// The protocol that a request wants to switch to.
 #[derive(Debug)]
-pub enum Asked {
-    /// WebSocket: the answer to its key, and the protocols that it offers.
+pub enum UpgradeRequest {
+    /// The value for `Sec-WebSocket-Accept`, and the offered subprotocols.
     WebSocket(String, Vec<String>),
-    /// SPDY/3.1: the protocols that it offers.
+    /// The offered stream protocols.
     Spdy(Vec<String>),
 }
 
-impl Asked {
+impl UpgradeRequest {
     /// The first of the client's protocols that the server supports.
     pub fn protocol(
         &self,
         websocket: &[&'static str],
         spdy: &[&'static str],
-    ) -> Result<&'static str, Refused> {
+    ) -> Result<&'static str, Rejection> {
         match self {
             Self::WebSocket(_, offered) => websocket_protocol(offered, websocket),
             Self::Spdy(offered) => spdy_protocol(offered, spdy),
@@ -46,69 +47,70 @@ impl Asked {
     }
 }
 
-/// Creates the response that switches the protocol. Then runs `serve` on the connection. `context` is kept until the connection ends,
-/// because that completes its record in the audit log.
+/// Creates the response that switches the protocol. Then runs `serve` on the connection. `context` is kept until the connection
+/// ends, because that completes its record in the audit log.
 pub fn switch<F: Future<Output = ()> + Send>(
     connection: OnUpgrade,
-    asked: Asked,
+    requested: UpgradeRequest,
     protocol: &'static str,
     context: impl Send + 'static,
-    serve: impl FnOnce(Asked, Io, bytes::Bytes) -> F + Send + 'static,
+    serve: impl FnOnce(UpgradeRequest, UpgradedIo, bytes::Bytes) -> F + Send + 'static,
 ) -> Response {
-    let response = match &asked {
-        Asked::WebSocket(accept, _) => to_websocket(accept, protocol),
-        Asked::Spdy(_) => to_spdy(protocol),
+    let response = match &requested {
+        UpgradeRequest::WebSocket(accept, _) => to_websocket(accept, protocol),
+        UpgradeRequest::Spdy(_) => to_spdy(protocol),
     };
     spawn(TaskKind::Request, async move {
         let _context = context;
         if let Ok(upgraded) = connection.await {
-            let (io, early) = Io::new(upgraded);
-            serve(asked, io, early).await;
+            let (io, buffered) = unwrap_upgraded(upgraded);
+            serve(requested, io, buffered).await;
         }
     });
     response
 }
 
 /// Determines the protocol that a request wants to switch to. Errors are the same as upstream's.
-pub fn asked(method: &Method, headers: &HeaderMap) -> Result<Asked, Refused> {
-    let connection = words(headers, &CONNECTION);
+pub fn parse(method: &Method, headers: &HeaderMap) -> Result<UpgradeRequest, Rejection> {
+    let connection = header_list(headers, &CONNECTION);
     if !connection
         .iter()
-        .any(|word| word.eq_ignore_ascii_case("upgrade"))
+        .any(|item| item.eq_ignore_ascii_case("upgrade"))
     {
-        return Err(required());
+        return Err(upgrade_required());
     }
-    let upgrade = words(headers, &UPGRADE);
-    let is = |name: &str| upgrade.iter().any(|word| word.eq_ignore_ascii_case(name));
-    if is("websocket") && *method == Method::GET {
+    let upgrade = header_list(headers, &UPGRADE);
+    let has_protocol = |name: &str| upgrade.iter().any(|item| item.eq_ignore_ascii_case(name));
+    if has_protocol("websocket") && *method == Method::GET {
         let key = headers.get(SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
         let version = headers.get(SEC_WEBSOCKET_VERSION);
         let key = key.filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
         let (Some(key), true) = (key, version.is_some_and(|version| version == "13")) else {
-            return Err(Refused::bad_websocket());
+            return Err(Rejection::bad_websocket());
         };
-        let offered = words(headers, &SEC_WEBSOCKET_PROTOCOL);
-        return Ok(Asked::WebSocket(accept(key), offered));
+        let offered = header_list(headers, &SEC_WEBSOCKET_PROTOCOL);
+        return Ok(UpgradeRequest::WebSocket(accept(key), offered));
     }
-    if is("SPDY/3.1") {
-        return Ok(Asked::Spdy(words(headers, &STREAM_PROTOCOL)));
+    if has_protocol("SPDY/3.1") {
+        return Ok(UpgradeRequest::Spdy(header_list(headers, &STREAM_PROTOCOL)));
     }
-    Err(required())
+    Err(upgrade_required())
 }
 
-/// Upstream's answer to a request that does not ask for it.
-pub fn required() -> Refused {
+/// Upstream's error for a request without a supported upgrade.
+pub fn upgrade_required() -> Rejection {
     Status::bad_request("Upgrade request required").into()
 }
 
 /// The items of a header that contains a comma-separated list, possibly in several lines.
-pub fn words(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
-    let lines = headers.get_all(name).into_iter();
-    lines
+pub fn header_list(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
+    headers
+        .get_all(name)
+        .into_iter()
         .filter_map(|line| line.to_str().ok())
         .flat_map(|line| line.split(','))
-        .map(|word| word.trim().to_owned())
-        .filter(|word| !word.is_empty())
+        .map(|item| item.trim().to_owned())
+        .filter(|item| !item.is_empty())
         .collect()
 }
 
@@ -117,83 +119,87 @@ fn accept(key: &[u8]) -> String {
     STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &text))
 }
 
-/// A refusal of the switch itself.
+/// The response to an upgrade that is not accepted. It closes the connection.
 #[derive(Debug)]
-pub struct Refused(Box<Response>);
+pub struct Rejection(Box<Response>);
 
-impl From<Status> for Refused {
+impl From<Status> for Rejection {
     fn from(status: Status) -> Self {
-        Self(Box::new(super::refuse(&status)))
+        Self(Box::new(super::reject(&status)))
     }
 }
 
-impl Refused {
-    /// The answer.
+impl Rejection {
     pub fn into_response(self) -> Response {
         *self.0
     }
 
-    /// A refusal in plain text, like those of upstream's kubelet.
+    /// A plain-text error, like those of upstream's kubelet.
     pub fn text(code: StatusCode, text: &str) -> Self {
         let response = respond::text(code, format!("{text}\n"));
-        Self(Box::new(closing(response)))
+        Self(Box::new(close_after(response)))
     }
 
     fn bad_websocket() -> Self {
-        let mut refused = Self::text(StatusCode::BAD_REQUEST, "bad WebSocket handshake");
-        let headers = refused.0.headers_mut();
+        let mut rejected = Self::text(StatusCode::BAD_REQUEST, "bad WebSocket handshake");
+        let headers = rejected.0.headers_mut();
         headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
-        refused
+        rejected
     }
 }
 
 /// The first of the client's WebSocket protocols that the server supports. Empty if the client has not offered any.
 pub fn websocket_protocol(
     offered: &[String],
-    served: &[&'static str],
-) -> Result<&'static str, Refused> {
-    if offered.is_empty() && served.contains(&"") {
+    supported: &[&'static str],
+) -> Result<&'static str, Rejection> {
+    if offered.is_empty() && supported.contains(&"") {
         return Ok("");
     }
-    let mut known = offered
-        .iter()
-        .filter_map(|name| served.iter().find(|known| **known == name));
-    let chosen = known.next().copied();
-    chosen.ok_or_else(|| Refused::text(StatusCode::FORBIDDEN, "no common WebSocket protocol"))
+    first_supported(offered, supported)
+        .ok_or_else(|| Rejection::text(StatusCode::FORBIDDEN, "no common WebSocket protocol"))
+}
+
+fn first_supported(offered: &[String], supported: &[&'static str]) -> Option<&'static str> {
+    offered.iter().find_map(|name| {
+        supported
+            .iter()
+            .copied()
+            .find(|supported| supported == name)
+    })
 }
 
 /// The first of the client's stream protocols that the server supports.
-pub fn spdy_protocol(offered: &[String], served: &[&'static str]) -> Result<&'static str, Refused> {
+pub fn spdy_protocol(
+    offered: &[String],
+    supported: &[&'static str],
+) -> Result<&'static str, Rejection> {
     if offered.is_empty() {
         let message = "unable to upgrade: X-Stream-Protocol-Version is required";
-        return Err(Refused::text(StatusCode::BAD_REQUEST, message));
+        return Err(Rejection::text(StatusCode::BAD_REQUEST, message));
     }
-    let mut known = offered
-        .iter()
-        .filter_map(|name| served.iter().find(|known| **known == name));
-    if let Some(chosen) = known.next() {
+    if let Some(chosen) = first_supported(offered, supported) {
         return Ok(chosen);
     }
     let message = format!(
         "unable to upgrade: unable to negotiate protocol: client supports [{}], server accepts [{}]",
         offered.join(" "),
-        served.join(" ")
+        supported.join(" ")
     );
-    let mut refused = Refused::text(StatusCode::FORBIDDEN, &message);
-    for name in served {
-        let headers = refused.0.headers_mut();
+    let mut rejected = Rejection::text(StatusCode::FORBIDDEN, &message);
+    for name in supported {
+        let headers = rejected.0.headers_mut();
         headers.append(ACCEPTED_PROTOCOLS, HeaderValue::from_static(name));
     }
-    Err(refused)
+    Err(rejected)
 }
 
 /// Takes the connection out of a request. Fails if the protocol cannot be switched, as with HTTP/2.
-pub fn connection(request: &mut Request) -> Result<OnUpgrade, Refused> {
+pub fn connection(request: &mut Request) -> Result<OnUpgrade, Rejection> {
     let connection = request.extensions_mut().remove::<OnUpgrade>();
-    connection.ok_or_else(required)
+    connection.ok_or_else(upgrade_required)
 }
 
-/// The switch to WebSocket.
 fn to_websocket(accept: &str, protocol: &'static str) -> Response {
     let mut response = switching("websocket");
     let headers = response.headers_mut();
@@ -206,7 +212,6 @@ fn to_websocket(accept: &str, protocol: &'static str) -> Response {
     response
 }
 
-/// The switch to SPDY/3.1.
 fn to_spdy(protocol: &'static str) -> Response {
     let mut response = switching("SPDY/3.1");
     let headers = response.headers_mut();
@@ -228,8 +233,8 @@ mod tests {
     use super::*;
 
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
-        let lines = lines.iter();
         lines
+            .iter()
             .map(|(name, value)| {
                 (
                     HeaderName::from_static(name),
@@ -240,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_websocket_is_answered_with_the_accept_of_its_key() {
+    fn websocket_handshake_computes_accept_and_selects_a_protocol() {
         // RFC 6455, 1.3.
         let sent = headers(&[
             ("connection", "keep-alive, Upgrade"),
@@ -252,8 +257,8 @@ mod tests {
                 "v5.channel.k8s.io, v4.channel.k8s.io",
             ),
         ]);
-        let Ok(Asked::WebSocket(accept, offered)) = asked(&Method::GET, &sent) else {
-            panic!("no WebSocket");
+        let Ok(UpgradeRequest::WebSocket(accept, offered)) = parse(&Method::GET, &sent) else {
+            panic!("expected a WebSocket upgrade");
         };
         assert_eq!(accept, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         assert_eq!(offered, ["v5.channel.k8s.io", "v4.channel.k8s.io"]);
@@ -263,40 +268,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_upgrade_is_refused_in_upstreams_words() {
+    fn invalid_upgrades_are_rejected_like_upstream() {
         let key = ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
-        for (method, sent, code) in [
-            (Method::GET, headers(&[]), 400),
-            (Method::GET, headers(&[("connection", "upgrade")]), 400),
-            (
-                Method::POST,
-                headers(&[("connection", "upgrade"), ("upgrade", "websocket"), key]),
-                400,
-            ),
-            (
-                Method::GET,
-                headers(&[("connection", "upgrade"), ("upgrade", "websocket"), key]),
-                400,
-            ),
-            (
-                Method::POST,
-                headers(&[("connection", "upgrade"), ("upgrade", "h2c")]),
-                400,
-            ),
+        let connection = ("connection", "upgrade");
+        let websocket = headers(&[connection, ("upgrade", "websocket"), key]);
+        for (method, sent) in [
+            (Method::GET, headers(&[])),
+            (Method::GET, headers(&[connection])),
+            (Method::POST, websocket.clone()),
+            (Method::GET, websocket),
+            (Method::POST, headers(&[connection, ("upgrade", "h2c")])),
         ] {
-            let refused = asked(&method, &sent).unwrap_err().into_response();
-            assert_eq!(refused.status().as_u16(), code);
-            assert_eq!(refused.headers()[CONNECTION], "close");
+            let rejected = parse(&method, &sent).unwrap_err().into_response();
+            assert_eq!(rejected.status().as_u16(), 400);
+            assert_eq!(rejected.headers()[CONNECTION], "close");
         }
         let spdy = headers(&[("connection", "Upgrade"), ("upgrade", "SPDY/3.1")]);
-        let Ok(Asked::Spdy(offered)) = asked(&Method::POST, &spdy) else {
-            panic!("no SPDY");
+        let Ok(UpgradeRequest::Spdy(offered)) = parse(&Method::POST, &spdy) else {
+            panic!("expected a SPDY upgrade");
         };
-        let refused = spdy_protocol(&offered, &["a"]).unwrap_err().into_response();
-        assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
-        let refused = spdy_protocol(&["b".into()], &["a"]).unwrap_err();
-        let refused = refused.into_response();
-        assert_eq!(refused.status(), StatusCode::FORBIDDEN);
-        assert_eq!(refused.headers()[ACCEPTED_PROTOCOLS], "a");
+        let rejected = spdy_protocol(&offered, &["a"]).unwrap_err().into_response();
+        assert_eq!(rejected.status(), StatusCode::BAD_REQUEST);
+        let rejected = spdy_protocol(&["b".into()], &["a"]).unwrap_err();
+        let rejected = rejected.into_response();
+        assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
+        assert_eq!(rejected.headers()[ACCEPTED_PROTOCOLS], "a");
     }
 }

@@ -8,7 +8,8 @@ use kontiki_apiserver::testing::{self, ADMIN_TOKEN, PLAIN_TOKEN};
 use serde_json::{Value, json};
 
 use super::{Client, PODS, as_admin};
-use crate::{GatewayOptions, router};
+use crate::GatewayOptions;
+use crate::handlers::router;
 
 async fn audited(rules: Value) -> (Client, Entries) {
     let (server, entries) = testing::server_audited(rules).await;
@@ -21,8 +22,8 @@ fn events(entries: &mut Entries) -> Vec<Value> {
     lines.lines().map(read).collect()
 }
 
-/// User, verb, resource, stage, code, decision.
-fn told(event: &Value) -> String {
+/// Summarizes an audit event: user, verb, resource, stage, code, decision.
+fn summarize(event: &Value) -> String {
     format!(
         "{} {} {} {} {} {}",
         event["user"]["username"].as_str().unwrap_or("nobody"),
@@ -36,23 +37,23 @@ fn told(event: &Value) -> String {
     )
 }
 
-fn by(token: &str, path: &str) -> Request<Body> {
+fn request_as(token: &str, path: &str) -> Request<Body> {
     let request = Request::get(path).header("authorization", format!("Bearer {token}"));
     request.body(Body::empty()).unwrap()
 }
 
 #[tokio::test]
-async fn requests_are_told_whether_served_or_refused() {
+async fn served_and_rejected_requests_are_audited() {
     let rules = json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]);
     let (client, mut entries) = audited(rules).await;
     client.create_pod("a").await;
-    client.send(by("wrong", PODS)).await;
-    client.send(by(PLAIN_TOKEN, PODS)).await;
-    client.send(by(ADMIN_TOKEN, "/version")).await;
+    client.send(request_as("wrong", PODS)).await;
+    client.send(request_as(PLAIN_TOKEN, PODS)).await;
+    client.send(request_as(ADMIN_TOKEN, "/version")).await;
     let path = format!("{PODS}/none");
-    client.send(by(ADMIN_TOKEN, &path)).await;
+    client.send(request_as(ADMIN_TOKEN, &path)).await;
     let events = events(&mut entries);
-    let all: Vec<String> = events.iter().map(told).collect();
+    let all: Vec<String> = events.iter().map(summarize).collect();
     assert_eq!(
         all,
         [
@@ -71,42 +72,45 @@ async fn requests_are_told_whether_served_or_refused() {
 }
 
 #[tokio::test]
-async fn an_id_that_is_sent_comes_back_and_is_recorded() {
+async fn client_audit_id_is_echoed_and_recorded() {
     let (client, mut entries) = audited(json!([{"level": "Metadata"}])).await;
     let request = as_admin("GET", PODS).header("audit-id", "mine");
-    let answer = client.send(request.body(Body::empty()).unwrap()).await;
-    assert_eq!(answer.header("audit-id"), "mine");
-    let answer = client.get(PODS, "*/*").await;
-    let own = answer.header("audit-id").to_owned();
+    let response = client.send(request.body(Body::empty()).unwrap()).await;
+    assert_eq!(response.header("audit-id"), "mine");
+    let response = client.get(PODS, "*/*").await;
+    let generated = response.header("audit-id").to_owned();
     let ids: Vec<Value> = events(&mut entries)
         .iter()
         .map(|event| event["auditID"].clone())
         .collect();
-    assert_eq!(ids, ["mine", "mine", &own, &own]);
+    assert_eq!(ids, ["mine", "mine", &generated, &generated]);
 }
 
 #[tokio::test]
-async fn who_acts_as_another_is_told_by_both_names() {
+async fn impersonation_records_both_users() {
     let rules = json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]);
     let (client, mut entries) = audited(rules).await;
     let request = as_admin("GET", PODS).header("impersonate-user", "jane");
     client.send(request.body(Body::empty()).unwrap()).await;
-    let mut refused = by(PLAIN_TOKEN, PODS);
+    let mut rejected = request_as(PLAIN_TOKEN, PODS);
     let name = http::HeaderValue::from_static("bob");
-    refused.headers_mut().insert("impersonate-user", name);
-    client.send(refused).await;
+    rejected.headers_mut().insert("impersonate-user", name);
+    client.send(rejected).await;
     let events = events(&mut entries);
     assert_eq!(
-        told(&events[0]),
+        summarize(&events[0]),
         "kubernetes-admin list pods ResponseComplete 403 forbid"
     );
     assert_eq!(events[0]["impersonatedUser"]["username"], "jane");
-    assert_eq!(told(&events[1]), "jane list pods ResponseComplete 403 -");
+    assert_eq!(
+        summarize(&events[1]),
+        "jane list pods ResponseComplete 403 -"
+    );
     assert_eq!(events[1].get("impersonatedUser"), None);
 }
 
 #[tokio::test]
-async fn bodies_are_kept_where_the_policy_says_so() {
+async fn bodies_are_recorded_according_to_the_policy() {
     let rules = json!([
         {"level": "Metadata", "resources": [{"group": "", "resources": ["secrets"]}]},
         {"level": "RequestResponse", "omitStages": ["RequestReceived"]},
@@ -153,21 +157,24 @@ async fn bodies_are_kept_where_the_policy_says_so() {
 }
 
 #[tokio::test]
-async fn a_watch_is_told_at_its_start_and_at_its_end() {
+async fn watches_are_audited_at_start_and_end() {
     let rules = json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]);
     let (client, mut entries) = audited(rules).await;
     let watch = format!("{PODS}?watch=1");
-    let response = client.response(by(ADMIN_TOKEN, &watch)).await;
+    let response = client.response(request_as(ADMIN_TOKEN, &watch)).await;
     let started = events(&mut entries);
     let expected = "kubernetes-admin watch pods ResponseStarted 200 allow";
-    assert_eq!(started.iter().map(told).collect::<Vec<_>>(), [expected]);
+    assert_eq!(
+        started.iter().map(summarize).collect::<Vec<_>>(),
+        [expected]
+    );
     drop(response);
     let ended = events(&mut entries);
     let expected = "kubernetes-admin watch pods ResponseComplete 200 allow";
-    assert_eq!(ended.iter().map(told).collect::<Vec<_>>(), [expected]);
-    // Ends by itself as well.
+    assert_eq!(ended.iter().map(summarize).collect::<Vec<_>>(), [expected]);
+    // A watch that the server ends is recorded too.
     let watch = format!("{PODS}?watch=1&timeoutSeconds=0&resourceVersion=99999999");
-    let response = client.response(by(ADMIN_TOKEN, &watch)).await;
+    let response = client.response(request_as(ADMIN_TOKEN, &watch)).await;
     drop(response.into_body().collect().await);
     assert!(!events(&mut entries).is_empty());
 }

@@ -1,4 +1,4 @@
-//! What others add to the API: admission policies and aggregated API servers, seen through REST.
+//! API extensions through REST: admission policies and aggregated API servers.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,10 +21,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
-const JSON: &str = "application/json";
-
 #[tokio::test]
-async fn a_policy_refuses_and_warns_through_rest() {
+async fn admission_policy_denies_and_warns() {
     let client = Client::new().await;
     let admission = "/apis/admissionregistration.k8s.io/v1";
     let policy = json!({
@@ -40,12 +38,7 @@ async fn a_policy_refuses_and_warns_through_rest() {
         },
     });
     let written = client
-        .write(
-            "POST",
-            &format!("{admission}/validatingadmissionpolicies"),
-            JSON,
-            policy.to_string(),
-        )
+        .post_json(&format!("{admission}/validatingadmissionpolicies"), &policy)
         .await;
     assert_eq!(written.code, 201, "{}", written.json());
     let binding = |action: &str| {
@@ -59,25 +52,19 @@ async fn a_policy_refuses_and_warns_through_rest() {
     };
     for action in ["Deny", "Warn"] {
         let path = format!("{admission}/validatingadmissionpolicybindings");
-        let written = client
-            .write("POST", &path, JSON, binding(action).to_string())
-            .await;
+        let written = client.post_json(&path, &binding(action)).await;
         assert_eq!(written.code, 201, "{}", written.json());
     }
-    let map = |how: &str| json!({"metadata": {"name": "m", "labels": {"how": how}}, "data": {"a": "", "b": ""}});
+    let map = |action_label: &str| json!({"metadata": {"name": "m", "labels": {"how": action_label}}, "data": {"a": "", "b": ""}});
     let maps = "/api/v1/namespaces/default/configmaps";
-    let refused = client
-        .write("POST", maps, JSON, map("Deny").to_string())
-        .await;
-    assert_eq!(refused.code, 422);
+    let rejected = client.post_json(maps, &map("Deny")).await;
+    assert_eq!(rejected.code, 422);
     assert_eq!(
-        refused.message(),
+        rejected.message(),
         "configmaps \"m\" is forbidden: ValidatingAdmissionPolicy 'rules' with binding 'deny' denied request: too much in m"
     );
-    assert_eq!(refused.json()["reason"], "Invalid");
-    let warned = client
-        .write("POST", maps, JSON, map("Warn").to_string())
-        .await;
+    assert_eq!(rejected.json()["reason"], "Invalid");
+    let warned = client.post_json(maps, &map("Warn")).await;
     assert_eq!(warned.code, 201);
     assert_eq!(
         warned.header("warning"),
@@ -86,7 +73,7 @@ async fn a_policy_refuses_and_warns_through_rest() {
 }
 
 #[tokio::test]
-async fn a_rule_that_does_not_compile_is_refused_at_once() {
+async fn policy_with_an_invalid_expression_is_rejected() {
     let client = Client::new().await;
     let policy = json!({
         "metadata": {"name": "rules"},
@@ -98,21 +85,21 @@ async fn a_rule_that_does_not_compile_is_refused_at_once() {
         },
     });
     let path = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
-    let refused = client.write("POST", path, JSON, policy.to_string()).await;
-    assert_eq!(refused.code, 422);
+    let rejected = client.post_json(path, &policy).await;
+    assert_eq!(rejected.code, 422);
     assert!(
-        refused
+        rejected
             .message()
             .contains("undeclared reference to 'objct'"),
         "{}",
-        refused.message()
+        rejected.message()
     );
 }
 
-/// Every address is this one.
-struct Redirected(SocketAddr);
+/// A dialer that connects to one address, whatever it is asked for.
+struct FixedDialer(SocketAddr);
 
-impl Dialer for Redirected {
+impl Dialer for FixedDialer {
     fn dial(&self, _: &Address) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {
         Direct.dial(&Address {
             ip: self.0.ip(),
@@ -123,8 +110,8 @@ impl Dialer for Redirected {
     }
 }
 
-/// A TLS server that returns the request and its user.
-async fn echo() -> SocketAddr {
+/// Starts a TLS server that echoes the method, path and user of each request.
+async fn start_echo_server() -> SocketAddr {
     let key = KeyPair::generate().unwrap();
     let names = vec!["metrics.default.svc".to_owned()];
     let certificate = CertificateParams::new(names)
@@ -150,7 +137,7 @@ async fn echo() -> SocketAddr {
                     return;
                 };
                 let _ = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service_fn(told))
+                    .serve_connection(TokioIo::new(stream), service_fn(echo_request))
                     .with_upgrades()
                     .await;
             });
@@ -159,7 +146,7 @@ async fn echo() -> SocketAddr {
     address
 }
 
-async fn told(
+async fn echo_request(
     mut request: Request<Incoming>,
 ) -> Result<http::Response<http_body_util::Full<Bytes>>, hyper::Error> {
     if let Some(protocol) = request.headers().get(UPGRADE).cloned() {
@@ -175,8 +162,11 @@ async fn told(
         response.headers_mut().insert(CONNECTION, upgrade);
         return Ok(response);
     }
-    let user = request.headers().get("x-remote-user");
-    let user = user.and_then(|user| user.to_str().ok()).unwrap_or_default();
+    let user = request
+        .headers()
+        .get("x-remote-user")
+        .and_then(|user| user.to_str().ok())
+        .unwrap_or_default();
     let body = json!({
         "kind": "APIResourceList", "method": request.method().as_str(), "path": request.uri().to_string(), "user": user,
         "resources": [{"name": "nodes", "singularName": "", "namespaced": false, "kind": "NodeMetrics", "verbs": ["get"]}],
@@ -188,9 +178,9 @@ async fn told(
     Ok(response)
 }
 
-async fn aggregating() -> (Client, ApiServer) {
+async fn server_with_api_services() -> (Client, ApiServer) {
     let outbound = OutboundOptions {
-        dialer: Arc::new(Redirected(echo().await)),
+        dialer: Arc::new(FixedDialer(start_echo_server().await)),
         allow_loopback: false,
     };
     let options = Options {
@@ -223,57 +213,46 @@ async fn aggregating() -> (Client, ApiServer) {
 }
 
 #[tokio::test]
-async fn another_server_answers_for_its_group_in_the_users_name() {
-    let (client, _) = aggregating().await;
+async fn requests_are_proxied_to_aggregated_servers_as_the_user() {
+    let (client, _) = server_with_api_services().await;
     let path = "/apis/metrics.example.com/v1beta1/nodes?limit=5";
-    let answer = client.get(path, JSON).await;
-    assert_eq!(answer.code, 200);
-    assert_eq!(answer.json()["path"], path);
-    assert_eq!(answer.json()["method"], "GET");
-    assert_eq!(answer.json()["user"], "kubernetes-admin");
-    let stranger = Request::builder()
+    let response = client.get(path, JSON).await;
+    assert_eq!(response.code, 200);
+    assert_eq!(response.json()["path"], path);
+    assert_eq!(response.json()["method"], "GET");
+    assert_eq!(response.json()["user"], "kubernetes-admin");
+    let unauthorized = Request::builder()
         .uri(path)
         .header("authorization", format!("Bearer {}", testing::PLAIN_TOKEN))
         .body(Body::empty())
         .unwrap();
-    let refused = client.send(stranger).await;
-    assert_eq!(refused.code, 403);
+    let rejected = client.send(unauthorized).await;
+    assert_eq!(rejected.code, 403);
     assert_eq!(
-        refused.message(),
+        rejected.message(),
         "nodes.metrics.example.com is forbidden: User \"jane\" cannot list resource \"nodes\" in API group \
          \"metrics.example.com\" at the cluster scope"
     );
 }
 
 #[tokio::test]
-async fn streams_reach_another_server_in_whatever_protocol() {
-    let (client, _) = aggregating().await;
+async fn upgrades_are_proxied_to_aggregated_servers() {
+    let (client, _) = server_with_api_services().await;
     for protocol in ["websocket", "SPDY/3.1"] {
-        let (near, far) = tokio::io::duplex(1024);
-        let router = client.0.clone();
-        let service = service_fn(move |request: Request<Incoming>| {
-            router.clone().oneshot(request.map(Body::new))
-        });
-        spawn(TaskKind::Connection, async move {
-            let server = hyper::server::conn::http1::Builder::new()
-                .serve_connection(TokioIo::new(far), service);
-            let _ = server.with_upgrades().await;
-        });
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(near));
-        let (mut sender, connection) = handshake.await.unwrap();
-        spawn(TaskKind::Connection, async move {
-            let _ = connection.with_upgrades().await;
-        });
+        let client_io = serve_http1(client.0.clone());
         let path = "/apis/metrics.example.com/v1beta1/nodes/n/console";
         let request = as_admin("GET", path)
             .header(UPGRADE, protocol)
             .header(CONNECTION, "Upgrade")
             .body(Body::empty())
             .unwrap();
-        let mut answer = sender.send_request(request).await.unwrap();
-        assert_eq!(answer.status(), 101, "{protocol}");
-        assert_eq!(answer.headers()[UPGRADE], protocol);
-        let mut stream = TokioIo::new(hyper::upgrade::on(&mut answer).await.unwrap());
+        let mut response =
+            crate::reverse_proxy::send_http1(client_io, request, TaskKind::Connection)
+                .await
+                .unwrap();
+        assert_eq!(response.status(), 101, "{protocol}");
+        assert_eq!(response.headers()[UPGRADE], protocol);
+        let mut stream = TokioIo::new(hyper::upgrade::on(&mut response).await.unwrap());
         stream.write_all(b"hello").await.unwrap();
         let mut echoed = [0; 5];
         stream.read_exact(&mut echoed).await.unwrap();
@@ -282,14 +261,14 @@ async fn streams_reach_another_server_in_whatever_protocol() {
 }
 
 #[tokio::test]
-async fn a_dead_server_takes_nothing_down_but_itself() {
-    let (client, _) = aggregating().await;
+async fn unavailable_aggregated_server_only_affects_its_group() {
+    let (client, _) = server_with_api_services().await;
     let dead = client
         .get("/apis/dead.example.com/v1beta1/things", JSON)
         .await;
     assert_eq!(dead.code, 503);
     assert_eq!(client.get(PODS, JSON).await.code, 200);
-    let groups = client.get("/apis", JSON).await.json();
+    let groups = client.get_json("/apis").await;
     let names: Vec<&str> = groups["groups"]
         .as_array()
         .into_iter()
@@ -303,14 +282,15 @@ async fn a_dead_server_takes_nothing_down_but_itself() {
     let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let document = client.get("/apis", aggregated).await.json();
     let items = document["items"].as_array().cloned().unwrap_or_default();
-    let of = |name: &str| {
-        let found = items.iter().find(|item| item["metadata"]["name"] == name);
-        found
+    let first_version = |name: &str| {
+        items
+            .iter()
+            .find(|item| item["metadata"]["name"] == name)
             .map(|item| item["versions"][0].clone())
             .unwrap_or_default()
     };
-    assert_eq!(of("dead.example.com")["freshness"], "Stale");
-    let live = of("metrics.example.com");
+    assert_eq!(first_version("dead.example.com")["freshness"], "Stale");
+    let live = first_version("metrics.example.com");
     assert_eq!(live["freshness"], "Current");
     assert_eq!(live["resources"][0]["resource"], "nodes");
     assert_eq!(live["resources"][0]["responseKind"]["kind"], "NodeMetrics");

@@ -1,4 +1,4 @@
-//! Protobuf over HTTP: bodies, answers, lists long and short, watch frames, failures.
+//! Protobuf over HTTP: request bodies, responses, short and long lists, watch frames and errors.
 
 use kontiki_apimachinery::protobuf;
 
@@ -7,7 +7,7 @@ use super::*;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-impl Answer {
+impl TestResponse {
     fn protobuf(&self) -> Value {
         assert_eq!(self.header("content-type"), PROTOBUF);
         protobuf::decode(&self.body, ("", "")).unwrap()
@@ -21,7 +21,7 @@ fn config_map(name: &str, text: &str) -> Value {
 }
 
 impl Client {
-    async fn post(&self, path: &str, object: &Value) -> Answer {
+    async fn post(&self, path: &str, object: &Value) -> TestResponse {
         let request = as_admin("POST", path)
             .header("content-type", PROTOBUF)
             .header(
@@ -34,7 +34,7 @@ impl Client {
 }
 
 #[tokio::test]
-async fn an_object_lives_and_dies_in_protobuf() {
+async fn object_lifecycle_in_protobuf() {
     let client = Client::new().await;
     let created = client.post(CONFIG_MAPS, &config_map("a", "b")).await;
     assert_eq!(created.code, 201, "{created:?}");
@@ -42,7 +42,7 @@ async fn an_object_lives_and_dies_in_protobuf() {
     assert_eq!(object["data"], json!({"text": "b"}));
 
     let path = format!("{CONFIG_MAPS}/a");
-    let stored = client.get(&path, "application/json").await.json();
+    let stored = client.get_json(&path).await;
     assert_eq!(client.get(&path, PROTOBUF).await.protobuf(), stored);
     object["data"]["text"] = "c".into();
     let body = protobuf::encode(&object).unwrap();
@@ -54,12 +54,12 @@ async fn an_object_lives_and_dies_in_protobuf() {
         "preconditions": {"uid": "another"}, "gracePeriodSeconds": 0,
     });
     let body = protobuf::encode(&options).unwrap();
-    let kept = client.write("DELETE", &path, PROTOBUF, body).await;
-    assert_eq!(kept.code, 409, "{}", kept.message());
+    let conflict = client.write("DELETE", &path, PROTOBUF, body).await;
+    assert_eq!(conflict.code, 409, "{}", conflict.message());
     let options = json!({"kind": "DeleteOptions", "apiVersion": "apps/v1", "dryRun": ["All"]});
     let body = protobuf::encode(&options).unwrap();
-    let tried = client.write("DELETE", &path, PROTOBUF, body.clone()).await;
-    assert_eq!(tried.code, 200, "{tried:?}");
+    let dry_run = client.write("DELETE", &path, PROTOBUF, body.clone()).await;
+    assert_eq!(dry_run.code, 200, "{dry_run:?}");
     let mut request = as_admin("DELETE", &path).header("accept", PROTOBUF);
     request = request.header("content-type", PROTOBUF);
     let gone = client.send(request.body(Body::empty()).unwrap()).await;
@@ -76,7 +76,7 @@ async fn an_object_lives_and_dies_in_protobuf() {
 }
 
 #[tokio::test]
-async fn subresources_take_protobuf() {
+async fn subresources_accept_protobuf() {
     let client = Client::new().await;
     client.create_pod("a").await;
     let eviction = json!({
@@ -94,7 +94,7 @@ async fn lists_and_metadata_in_protobuf() {
     for name in ["a", "b"] {
         client.post(CONFIG_MAPS, &config_map(name, "x")).await;
     }
-    let list = client.get(CONFIG_MAPS, "application/json").await.json();
+    let list = client.get_json(CONFIG_MAPS).await;
     assert_eq!(client.get(CONFIG_MAPS, PROTOBUF).await.protobuf(), list);
     let page = client
         .get(&format!("{CONFIG_MAPS}?limit=1"), PROTOBUF)
@@ -102,11 +102,11 @@ async fn lists_and_metadata_in_protobuf() {
         .protobuf();
     assert_eq!(page["metadata"]["remainingItemCount"], 1);
     assert!(page["metadata"]["continue"].is_string());
-    let of_meta = "application/vnd.kubernetes.protobuf;g=meta.k8s.io;v=v1";
+    let meta_accept = "application/vnd.kubernetes.protobuf;g=meta.k8s.io;v=v1";
     let partial = client
         .get(
             CONFIG_MAPS,
-            &format!("{of_meta};as=PartialObjectMetadataList"),
+            &format!("{meta_accept};as=PartialObjectMetadataList"),
         )
         .await;
     let partial = partial.protobuf();
@@ -118,22 +118,22 @@ async fn lists_and_metadata_in_protobuf() {
     let partial = client
         .get(
             &format!("{CONFIG_MAPS}/a"),
-            &format!("{of_meta};as=PartialObjectMetadata"),
+            &format!("{meta_accept};as=PartialObjectMetadata"),
         )
         .await;
     assert_eq!(partial.protobuf()["metadata"], list["items"][0]["metadata"]);
-    // A Table has no protobuf form: the next clause is served.
+    // Tables do not exist in protobuf, so the next clause is used.
     let table = "as=Table;v=v1;g=meta.k8s.io";
     let accept = format!("{PROTOBUF};{table},application/json;{table}");
     assert_eq!(
         client.get(CONFIG_MAPS, &accept).await.json()["kind"],
         "Table"
     );
-    let refused = client
+    let rejected = client
         .get(CONFIG_MAPS, &format!("{PROTOBUF};{table}"))
         .await;
     assert_eq!(
-        refused.message(),
+        rejected.message(),
         "only the following media types are accepted: application/json, application/yaml, \
          application/vnd.kubernetes.protobuf"
     );
@@ -146,22 +146,22 @@ async fn long_lists_are_measured_streamed_and_compressed() {
         let object = config_map(&format!("c{index:02}"), &"x".repeat(100_000 + index));
         assert_eq!(client.post(CONFIG_MAPS, &object).await.code, 201);
     }
-    let list = client.get(CONFIG_MAPS, "application/json").await.json();
+    let list = client.get_json(CONFIG_MAPS).await;
     let plain = client.get(CONFIG_MAPS, PROTOBUF).await;
     assert!(plain.body.len() > 1024 * 1024);
     assert_eq!(plain.protobuf(), list);
     let request = as_admin("GET", CONFIG_MAPS)
         .header("accept", PROTOBUF)
         .header("accept-encoding", "gzip");
-    let packed = client.send(request.body(Body::empty()).unwrap()).await;
-    assert_eq!(packed.header("content-encoding"), "gzip");
-    let mut unpacked = Vec::new();
-    let mut decoder = flate2::read::GzDecoder::new(&*packed.body);
-    std::io::Read::read_to_end(&mut decoder, &mut unpacked).unwrap();
-    assert_eq!(unpacked, plain.body);
+    let compressed = client.send(request.body(Body::empty()).unwrap()).await;
+    assert_eq!(compressed.header("content-encoding"), "gzip");
+    let mut decompressed = Vec::new();
+    let mut decoder = flate2::read::GzDecoder::new(&*compressed.body);
+    std::io::Read::read_to_end(&mut decoder, &mut decompressed).unwrap();
+    assert_eq!(decompressed, plain.body);
 }
 
-/// Takes the frames that are complete off the front.
+/// Removes the complete frames from the front of the buffer, and returns them.
 fn frames(bytes: &mut Vec<u8>) -> Vec<Bytes> {
     let mut frames = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
@@ -175,7 +175,7 @@ fn frames(bytes: &mut Vec<u8>) -> Vec<Bytes> {
     frames
 }
 
-/// The object in a frame whose event is of that kind.
+/// Checks the event type of a frame, and decodes its object.
 fn object_of(frame: &Bytes, kind: &str) -> Value {
     let start = frame
         .windows(4)
@@ -187,7 +187,7 @@ fn object_of(frame: &Bytes, kind: &str) -> Value {
 }
 
 #[tokio::test]
-async fn watches_send_frames_after_their_length() {
+async fn watch_frames_are_length_prefixed() {
     let client = Client::new().await;
     client.create_pod("a").await;
     let path = format!(
@@ -213,13 +213,13 @@ async fn watches_send_frames_after_their_length() {
 
     let path = format!("{PODS}?watch=1");
     let request = as_admin("GET", &path).header("accept", "application/yaml");
-    let refused = client.send(request.body(Body::empty()).unwrap()).await;
-    assert_eq!(refused.code, 406);
-    assert!(String::from_utf8_lossy(&refused.body).contains("protobuf;stream=watch"));
+    let rejected = client.send(request.body(Body::empty()).unwrap()).await;
+    assert_eq!(rejected.code, 406);
+    assert!(String::from_utf8_lossy(&rejected.body).contains("protobuf;stream=watch"));
 }
 
 #[tokio::test]
-async fn what_is_no_object_is_refused() {
+async fn malformed_protobuf_is_rejected() {
     let client = Client::new().await;
     for (body, message) in [
         (
@@ -236,32 +236,32 @@ async fn what_is_no_object_is_refused() {
             "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: unexpected EOF",
         ),
     ] {
-        let refused = client
+        let rejected = client
             .write("POST", CONFIG_MAPS, PROTOBUF, body.to_vec())
             .await;
-        assert_eq!((refused.code, &*refused.message()), (400, message));
+        assert_eq!((rejected.code, &*rejected.message()), (400, message));
     }
-    let refused = client.post(CONFIG_MAPS, &testing::pod("a")).await;
-    assert_eq!(refused.code, 400);
-    let message = refused.protobuf()["message"].to_string();
+    let rejected = client.post(CONFIG_MAPS, &testing::pod("a")).await;
+    assert_eq!(rejected.code, 400);
+    let message = rejected.protobuf()["message"].to_string();
     assert!(
         message.contains("cannot be handled as a ConfigMap"),
         "{message}"
     );
-    let refused = client
+    let rejected = client
         .write("PATCH", &format!("{CONFIG_MAPS}/a"), PROTOBUF, "")
         .await;
-    assert_eq!(refused.code, 415);
-    // Failures are written as the client asked wherever they come from.
+    assert_eq!(rejected.code, 415);
+    // Errors use the accepted format, whichever step they come from.
     let request = Request::get(CONFIG_MAPS).header("accept", PROTOBUF);
-    let stranger = client.send(request.body(Body::empty()).unwrap()).await;
+    let unauthorized = client.send(request.body(Body::empty()).unwrap()).await;
     assert_eq!(
-        (stranger.code, &stranger.protobuf()["reason"]),
+        (unauthorized.code, &unauthorized.protobuf()["reason"]),
         (401, &json!("Unauthorized"))
     );
-    let refused = client.get("/api/v1/foos", "application/yaml").await;
+    let rejected = client.get("/api/v1/foos", "application/yaml").await;
     assert_eq!(
-        (refused.code, refused.header("content-type")),
+        (rejected.code, rejected.header("content-type")),
         (404, "application/yaml")
     );
 }

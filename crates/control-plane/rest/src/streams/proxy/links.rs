@@ -4,7 +4,7 @@ use http::header::{HOST, HeaderMap};
 use http::{HeaderValue, Uri};
 use kontiki_apiserver::Target;
 
-/// The URL of a request, in parts.
+/// The parts of a proxy request's URL that are needed to rewrite links.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Links {
     /// The path up to `/proxy`, inclusive.
@@ -17,19 +17,21 @@ pub struct Links {
 
 impl Links {
     /// Splits the URL of a request for a proxy subresource.
-    pub fn of(target: &Target, uri: &Uri, headers: &HeaderMap) -> Self {
+    pub fn new(target: &Target, uri: &Uri, headers: &HeaderMap) -> Self {
         // /api/v1/[namespaces/NS/]RESOURCE/NAME/proxy
         let n_segments = if target.kind.namespaced() { 7 } else { 5 };
         let path = uri.path();
-        let end = path.match_indices('/').nth(n_segments).map(|(at, _)| at);
+        let end = path.match_indices('/').nth(n_segments).map(|(pos, _)| pos);
         let (prefix, rest) = path.split_at(end.unwrap_or(path.len()));
-        let host = headers.get(HOST).map(HeaderValue::as_bytes);
-        let host = host.map(|host| String::from_utf8_lossy(host).into_owned());
-        let of_uri = || uri.authority().map(ToString::to_string);
+        let host = headers
+            .get(HOST)
+            .map(HeaderValue::as_bytes)
+            .map(|host| String::from_utf8_lossy(host).into_owned());
+        let uri_host = || uri.authority().map(ToString::to_string);
         Self {
             prefix: prefix.to_owned(),
             rest: rest.to_owned(),
-            host: host.or_else(of_uri).unwrap_or_default(),
+            host: host.or_else(uri_host).unwrap_or_default(),
         }
     }
 
@@ -40,19 +42,15 @@ impl Links {
 
     /// Rewrites a link. Relative links and links to other hosts do not change.
     pub fn rewrite(&self, link: &str) -> String {
-        let (host, path) = match split(link) {
-            Some(parts) => parts,
-            None => return link.to_owned(),
+        let Some((host, path)) = split(link) else {
+            return link.to_owned();
         };
-        let is_elsewhere = host.is_some_and(|host| host != self.host);
-        if is_elsewhere || !path.starts_with('/') {
+        let is_external = host.is_some_and(|host| host != self.host);
+        if is_external || !path.starts_with('/') || path.starts_with(&self.prefix) {
             return link.to_owned();
         }
-        if path.starts_with(&self.prefix) {
-            return link.to_owned();
-        }
-        let before = &link[..link.len() - path.len()];
-        format!("{before}{}{path}", self.prefix)
+        let origin = &link[..link.len() - path.len()];
+        format!("{origin}{}{path}", self.prefix)
     }
 }
 
@@ -94,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn links_lead_through_the_proxy_and_nowhere_else() {
+    fn only_absolute_links_to_the_same_host_are_rewritten() {
         let prefix = links().prefix;
         for (link, expected) in [
             ("/", format!("{prefix}/")),

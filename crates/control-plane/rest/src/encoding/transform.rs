@@ -1,0 +1,207 @@
+//! Transforms objects into the form that the client requested: the object itself, only its metadata, or a row of a Table.
+//!
+//! Where possible, the stored bytes are copied without decoding them.
+
+use kontiki_apiserver::shown_item;
+use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
+use kontiki_scheme::table::{IncludeObject, column_definitions};
+use kontiki_state::{Object, find_member};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::encoding::accept;
+use crate::routing::query::Query;
+
+/// Writes objects of one kind in the representation that the client requested.
+#[derive(Clone)]
+pub struct Transformer {
+    pub kind: Kind,
+    pub transform: accept::Transform,
+    /// The `apiVersion` of Table and PartialObjectMetadata that the client requested.
+    pub meta_version: &'static str,
+    include: IncludeObject,
+    now_unix_ms: u64,
+}
+
+#[derive(Deserialize)]
+struct MetadataOnly<'a> {
+    #[serde(borrow)]
+    metadata: Option<&'a RawValue>,
+}
+
+impl Transformer {
+    pub fn new(
+        kind: Kind,
+        negotiated: accept::Negotiated,
+        query: &Query,
+        now_unix_ms: u64,
+    ) -> Result<Self, Status> {
+        let accept::Negotiated {
+            transform,
+            meta_version,
+            ..
+        } = negotiated;
+        let include_param = query.get("includeObject").unwrap_or("");
+        let include = match IncludeObject::parse(include_param) {
+            None if transform == accept::Transform::Table => {
+                return Err(Status::bad_request(format!(
+                    "unrecognized includeObject value: {include_param:?}"
+                )));
+            }
+            parsed => parsed.unwrap_or(IncludeObject::Metadata),
+        };
+        Ok(Self {
+            kind,
+            transform,
+            meta_version,
+            include,
+            now_unix_ms,
+        })
+    }
+
+    /// Appends a single object, for a response or a watch event.
+    pub fn write(&self, object: &Object, out: &mut Vec<u8>) {
+        if self.transform == accept::Transform::Object {
+            return object.write_json(out);
+        }
+        self.write_json(&object.json(), &object.revision.to_string(), out);
+    }
+
+    /// Like `write`, for JSON that already contains its `resourceVersion`.
+    pub fn write_json(&self, json: &[u8], revision: &str, out: &mut Vec<u8>) {
+        match self.transform {
+            accept::Transform::Object => out.extend_from_slice(json),
+            accept::Transform::PartialMetadata | accept::Transform::PartialMetadataList => {
+                write_partial_metadata(json, self.meta_version, out);
+            }
+            accept::Transform::Table => {
+                self.write_table_head(&json!({"resourceVersion": revision}), out);
+                self.write_row(json, out);
+                out.extend_from_slice(b"]}");
+            }
+        }
+    }
+
+    /// Appends one item of a list.
+    pub fn write_item(&self, object: &Object, out: &mut Vec<u8>) {
+        let shown = shown_item(&self.kind, object);
+        let object = shown.as_deref().unwrap_or(object);
+        match self.transform {
+            accept::Transform::Object => {
+                let start = out.len();
+                object.write_json(out);
+                // Upstream only omits the type of built-in kinds.
+                if self.kind.definition().is_none() {
+                    strip_type(out, start, &self.kind);
+                }
+            }
+            accept::Transform::PartialMetadata | accept::Transform::PartialMetadataList => {
+                write_partial_metadata(&object.json(), self.meta_version, out);
+            }
+            accept::Transform::Table => self.write_row(&object.json(), out),
+        }
+    }
+
+    /// The `apiVersion`, the kind of an item, and the kind of the list.
+    pub fn types(&self) -> (&str, String, String) {
+        match self.transform {
+            accept::Transform::Object => (
+                self.kind.api_version(),
+                self.kind.kind().to_owned(),
+                self.kind.list_kind(),
+            ),
+            accept::Transform::Table => {
+                (self.meta_version, "TableRow".to_owned(), "Table".to_owned())
+            }
+            accept::Transform::PartialMetadata | accept::Transform::PartialMetadataList => (
+                self.meta_version,
+                "PartialObjectMetadata".to_owned(),
+                "PartialObjectMetadataList".to_owned(),
+            ),
+        }
+    }
+
+    /// Appends the part of a list that precedes its items.
+    pub fn write_list_head(&self, metadata: &Value, out: &mut Vec<u8>) {
+        if self.transform == accept::Transform::Table {
+            return self.write_table_head(metadata, out);
+        }
+        let (api_version, _, kind) = self.types();
+        let head = format!(
+            "{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":["
+        );
+        out.extend_from_slice(head.as_bytes());
+    }
+
+    fn write_table_head(&self, metadata: &Value, out: &mut Vec<u8>) {
+        let head = format!(
+            "{{\"kind\":\"Table\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\
+             \"columnDefinitions\":{},\"rows\":[",
+            self.meta_version,
+            column_definitions(&self.kind)
+        );
+        out.extend_from_slice(head.as_bytes());
+    }
+
+    fn write_row(&self, json: &[u8], out: &mut Vec<u8>) {
+        let object: Value = serde_json::from_slice(json).unwrap_or_else(|error| {
+        tracing::error!(%error, "failed to parse a stored object as JSON; its table row is empty");
+        Value::Null
+        });
+        let cells = Value::from(self.kind.row(&object, self.now_unix_ms));
+        out.extend_from_slice(format!("{{\"cells\":{cells},\"object\":").as_bytes());
+        match self.include {
+            IncludeObject::None => out.extend_from_slice(b"null"),
+            IncludeObject::Metadata => write_partial_metadata(json, self.meta_version, out),
+            IncludeObject::Object => out.extend_from_slice(json),
+        }
+        out.push(b'}');
+    }
+}
+
+/// Appends an object as `PartialObjectMetadata`.
+fn write_partial_metadata(json: &[u8], meta_version: &str, out: &mut Vec<u8>) {
+    let metadata = serde_json::from_slice::<MetadataOnly<'_>>(json)
+        .inspect_err(
+            |error| tracing::error!(%error, "failed to parse the metadata of a stored object"),
+        )
+        .ok()
+        .and_then(|object| object.metadata)
+        .map_or("{}", RawValue::get);
+    let head = format!(
+        "{{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"{meta_version}\",\"metadata\":"
+    );
+    out.extend_from_slice(head.as_bytes());
+    out.extend_from_slice(metadata.as_bytes());
+    out.push(b'}');
+}
+
+/// Removes `apiVersion` and `kind` from the object that begins at `start`, because upstream's lists omit them in their items.
+fn strip_type(out: &mut Vec<u8>, start: usize, kind: &Kind) {
+    for member in [
+        format!("\"apiVersion\":\"{}\",", kind.api_version()),
+        format!("\"kind\":\"{}\",", kind.kind()),
+    ] {
+        if let Some(offset) = find_member(&out[start..], 1, member.as_bytes()) {
+            out.drain(start + offset..start + offset + member.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_metadata_is_copied_verbatim() {
+        let mut out = Vec::new();
+        write_partial_metadata(
+            br#"{"kind":"Pod","metadata":{"name":"a","labels":{"b":"c"}},"spec":{}}"#,
+            "meta.k8s.io/v1",
+            &mut out,
+        );
+        assert!(out.ends_with(br#""metadata":{"name":"a","labels":{"b":"c"}}}"#));
+    }
+}

@@ -1,0 +1,155 @@
+//! Dispatches a parsed request to its handler.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use http::{HeaderMap, Method, StatusCode, Uri};
+use kontiki_apiserver::Context;
+use kontiki_base::metrics::METRICS;
+use kontiki_base::status::{Reason, Status};
+
+use crate::discovery::{aggregated, openapi, openid, version};
+use crate::encoding::respond::{self, Response};
+use crate::handlers::{aggregation, resource};
+use crate::routing::query::Query;
+use crate::routing::route::{ParsedRequest, Route};
+use crate::routing::{path, request_info};
+use crate::state::AppState;
+use crate::{discovery, health};
+
+/// Handles a request that has passed authentication and flow control.
+pub(crate) async fn handle(
+    state: &Arc<AppState>,
+    parsed: &ParsedRequest,
+    context: Context,
+    request: Request,
+) -> Response {
+    let line = (request.method().clone(), request.uri().clone());
+    let reparsed = match reparse_with_leader_kinds(state, parsed, &context, line).await {
+        Ok(reparsed) => reparsed,
+        Err(status) => return respond::status(&status),
+    };
+    let parsed = reparsed.as_ref().unwrap_or(parsed);
+    dispatch(state, parsed, context, request)
+        .await
+        .unwrap_or_else(|status| respond::status(&status))
+}
+
+/// An unknown path may belong to a CRD that was just created and that this replica has not applied yet. In that case, catches up
+/// with the leader and parses the request again. Returns `None` if that changes nothing.
+async fn reparse_with_leader_kinds(
+    state: &AppState,
+    parsed: &ParsedRequest,
+    context: &Context,
+    (method, uri): (Method, Uri),
+) -> Result<Option<ParsedRequest>, Status> {
+    let is_custom = uri.path().starts_with("/apis/");
+    let is_not_found = match &parsed.route {
+        Route::Unknown => true,
+        Route::Invalid(status) => status.reason == Reason::NotFound,
+        _ => false,
+    };
+    if !is_custom || !is_not_found {
+        return Ok(None);
+    }
+    let before = state.api.kinds();
+    let kinds = state.api.kinds_of_leader(context).await?;
+    Ok((!kinds.is_same(&before)).then(|| ParsedRequest::new(&kinds, &method, &uri)))
+}
+
+async fn dispatch(
+    state: &Arc<AppState>,
+    parsed: &ParsedRequest,
+    context: Context,
+    mut request: Request,
+) -> Result<Response, Status> {
+    match &parsed.route {
+        Route::Resource(resource) => {
+            return resource::serve(state, resource, parsed, context, request).await;
+        }
+        Route::Unknown => {
+            if let Some(result) = aggregation::serve(state, &context, parsed, &mut request).await {
+                return result;
+            }
+        }
+        // Malformed requests are rejected for everyone. Whether a resource exists is only revealed to users who would be allowed
+        // to read it.
+        Route::Invalid(status) if status.reason != Reason::NotFound => return Err(status.clone()),
+        _ => {}
+    }
+    if !parsed.is_health() {
+        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        request_info::authorize(state, &context, &parsed.query, &method, &path).await?;
+    }
+    match &parsed.route {
+        Route::Invalid(status) => Err(status.clone()),
+        Route::Unknown => aggregated_document(state, parsed, &request),
+        _ if !matches!(*request.method(), Method::GET | Method::HEAD) => {
+            Err(path::method_not_allowed())
+        }
+        route => {
+            let headers = request.headers();
+            document(state, route, &parsed.query, headers).await
+        }
+    }
+}
+
+fn not_found() -> Result<Response, Status> {
+    Ok(respond::text(StatusCode::NOT_FOUND, "404 page not found\n"))
+}
+
+/// Documents about aggregated API servers: the OpenAPI document of a version, or the discovery document of a group.
+fn aggregated_document(
+    state: &AppState,
+    parsed: &ParsedRequest,
+    request: &Request,
+) -> Result<Response, Status> {
+    let (path, headers) = (request.uri().path(), request.headers());
+    if let Some(document) = aggregated::openapi_spec(&state.api, path) {
+        return Ok(openapi::serve_aggregated(&document, headers, &parsed.query));
+    }
+    match aggregated::group(&state.api, path) {
+        Some(group) => discovery::serve_document(&group, headers),
+        None if path::is_in_built_in_group(path) => Err(path::resource_not_found()),
+        None => not_found(),
+    }
+}
+
+/// Serves the non-resource endpoints: health checks, metrics, discovery, OpenAPI, OpenID.
+async fn document(
+    state: &AppState,
+    route: &Route,
+    query: &Query,
+    headers: &HeaderMap,
+) -> Result<Response, Status> {
+    let kinds = state.api.kinds();
+    match route {
+        Route::Health(path) => Ok(health::serve(&state.checks, path, query).await),
+        Route::Paths => discovery::paths(&state.api, &kinds, headers),
+        Route::Version => version::serve(state.build, headers, query),
+        Route::Metrics => Ok(respond::with_body(
+            StatusCode::OK,
+            "text/plain; version=0.0.4; charset=utf-8",
+            METRICS.render().into(),
+        )),
+        Route::CoreVersions => state.discovery.core_versions(headers),
+        Route::Groups => state.discovery.groups(&state.api, &kinds, headers),
+        Route::Group(group) => discovery::group(&kinds, group, headers),
+        Route::Resources(group, version) => discovery::resources(&kinds, group, version, headers),
+        Route::Jwks => Ok(openid::jwks(&state.api)),
+        Route::OpenIdConfiguration => Ok(openid::configuration(&state.api)),
+        Route::OpenApiV2 => {
+            let aggregated_specs = state.api.descriptions();
+            Ok(state.openapi_v2.serve(&kinds, &aggregated_specs, headers))
+        }
+        Route::OpenApiIndex => state
+            .openapi
+            .index(&kinds, &state.api.descriptions(), headers),
+        Route::OpenApi(group, version) => {
+            state
+                .openapi
+                .document(&kinds, (group, version), headers, query)
+        }
+        Route::Resource(_) | Route::Invalid(_) | Route::Unknown => not_found(),
+    }
+}

@@ -1,0 +1,57 @@
+//! The state that all REST handlers share.
+
+use std::sync::Arc;
+
+use http::HeaderValue;
+use kontiki_apiserver::ApiServer;
+
+use crate::discovery::Discovery;
+use crate::discovery::openapi::OpenApi;
+use crate::discovery::openapi_v2::OpenApiV2;
+use crate::discovery::version::Build;
+use crate::encoding::watch::FrameCache;
+use crate::health::Check;
+
+#[derive(Default)]
+#[deprecated = "GatewayOptions=>RestOptions later 7008"]
+pub struct GatewayOptions {
+    /// The `host:port` that discovery reports as the server's address.
+    pub advertise: String,
+    /// Reported by `/version`.
+    pub build: Build,
+    /// The checks behind `/livez` and `/readyz`, in addition to `ping`.
+    pub checks: Vec<Check>,
+}
+
+pub struct AppState {
+    pub api: ApiServer,
+    pub build: Build,
+    pub checks: Vec<Check>,
+    pub discovery: Discovery,
+    pub openapi: OpenApi,
+    pub openapi_v2: OpenApiV2,
+    pub frame_cache: Arc<FrameCache>,
+}
+
+impl AppState {
+    pub fn new(api: ApiServer, options: GatewayOptions) -> Self {
+        Self {
+            api,
+            build: options.build,
+            checks: options.checks,
+            discovery: Discovery::new(&options.advertise),
+            openapi: OpenApi::default(),
+            openapi_v2: OpenApiV2::default(),
+            frame_cache: Arc::default(),
+        }
+    }
+
+    pub fn new_audit_id(&self) -> HeaderValue {
+        let id = self.api.options().random.uuid();
+        HeaderValue::try_from(id).expect("a UUID is a valid header value")
+    }
+
+    pub fn now_unix_ms(&self) -> u64 {
+        self.api.options().clock.unix_ms()
+    }
+}

@@ -1,0 +1,17 @@
+//! The server side of Kubernetes' streaming protocols: exec, attach and port-forward over WebSocket and SPDY/3.1, and read-only
+//! WebSockets for watches and logs. Each protocol runs on a connection that has already been upgraded.
+//!
+//! Deliberately absent: HTTP and the upgrade handshake (`kontiki-rest`), authorization (`kontiki-apiserver`), and running
+//! processes (the agent).
+
+pub mod port_forward;
+pub mod read_only;
+pub mod remote_command;
+mod resize;
+mod spdy;
+pub mod websocket;
+
+use std::time::Duration;
+
+/// How long a client has to read the last message and close the connection.
+const LINGER: Duration = Duration::from_secs(5);

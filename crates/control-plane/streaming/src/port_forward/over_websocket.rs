@@ -1,0 +1,144 @@
+//! Port-forward over the channels of a WebSocket: the n-th port uses channel 2n for data and 2n+1 for errors. The first message
+//! of each channel contains the port's number.
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use kontiki_apiserver::{Frame, Tunnel};
+use kontiki_base::limits::TUNNEL_CHUNKS;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+
+use super::Dial;
+use crate::websocket::channels::{self, ChannelEvent};
+use crate::websocket::{ChannelReader, ControlFrame, Reader, Writer, code, run_duplex};
+
+/// A channel number and the data to send on it.
+type ChannelMessage = (u8, Bytes);
+
+/// Serves a client until it disconnects, or until the connections to all ports have ended.
+pub async fn run<D: Dial>(
+    io: impl AsyncRead + AsyncWrite + Send + Unpin,
+    buffered: &[u8],
+    is_base64: bool,
+    ports: &[u16],
+    pod: D,
+) {
+    let (read, write) = tokio::io::split(io);
+    let (control_tx, control_rx) = mpsc::channel(1);
+    let (message_tx, message_rx) = mpsc::channel(TUNNEL_CHUNKS);
+    let mut queues = Vec::new();
+    let mut connections = Vec::new();
+    for (idx, port) in ports.iter().enumerate() {
+        let (queue, from_client) = mpsc::channel(TUNNEL_CHUNKS);
+        queues.push(queue);
+        // There are fewer ports than half the channels.
+        let data = 2 * idx as u8;
+        connections.push(connection(
+            pod.clone(),
+            *port,
+            data,
+            message_tx.clone(),
+            from_client,
+        ));
+    }
+    drop(message_tx);
+    let incoming = ChannelReader::new(Reader::new(read, buffered), is_base64);
+    let inbound = from_client(incoming, queues, control_tx);
+    let outbound = to_client(Writer::new(write), is_base64, message_rx, control_rx);
+    let connections = futures::future::join_all(connections);
+    tokio::join!(run_duplex(inbound, outbound), connections);
+}
+
+async fn from_client<R: AsyncRead + Unpin>(
+    mut incoming: ChannelReader<R>,
+    queues: Vec<mpsc::Sender<Frame>>,
+    control_tx: mpsc::Sender<ControlFrame>,
+) {
+    let close = loop {
+        match incoming.next(&control_tx).await {
+            Ok(ChannelEvent::Data(channel, data)) if channel % 2 == 0 => {
+                if let Some(queue) = queues.get(usize::from(channel / 2)) {
+                    // If this fails, the connection to the port has ended.
+                    let _ = queue.send(Frame::data(0, data)).await;
+                }
+            }
+            Ok(_) => {}
+            Err(code) => break code,
+        }
+    };
+    drop(queues);
+    let _ = control_tx.send(ControlFrame::Close(close)).await;
+}
+
+async fn to_client<W: AsyncWrite + Unpin>(
+    mut writer: Writer<W>,
+    is_base64: bool,
+    mut message_rx: mpsc::Receiver<ChannelMessage>,
+    mut control_rx: mpsc::Receiver<ControlFrame>,
+) {
+    loop {
+        let is_open = tokio::select! {
+            biased;
+            control = control_rx.recv() => writer.send_control(control).await,
+            message = message_rx.recv() => match message {
+                Some((channel, data)) => {
+                    let written = channels::write(&mut writer, is_base64, channel, &data).await;
+                    written.map(|()| true)
+                }
+                None => writer.close(code::NORMAL).await.map(|()| false),
+            },
+        };
+        if !matches!(is_open, Ok(true)) {
+            break;
+        }
+    }
+    writer.shutdown().await;
+}
+
+/// Serves one port until the pod closes the connection or the client disconnects.
+async fn connection(
+    pod: impl Dial,
+    port: u16,
+    data: u8,
+    message_tx: mpsc::Sender<ChannelMessage>,
+    mut from_client: mpsc::Receiver<Frame>,
+) {
+    let error = data + 1;
+    for channel in [data, error] {
+        let port_bytes = Bytes::copy_from_slice(&port.to_le_bytes());
+        if message_tx.send((channel, port_bytes)).await.is_err() {
+            return;
+        }
+    }
+    let Tunnel {
+        to_node,
+        mut from_node,
+    } = match pod.dial(port).await {
+        Ok(tunnel) => tunnel,
+        Err(status) => {
+            let _ = message_tx.send((error, status.message.into())).await;
+            return;
+        }
+    };
+    let inbound = async {
+        while let Some(frame) = from_client.recv().await {
+            let _ = to_node.send(frame).await;
+        }
+    };
+    let outbound = async {
+        while let Some(frame) = from_node.next().await {
+            let message = match frame {
+                Ok(frame) if frame.data.is_empty() => continue,
+                Ok(frame) => (data, frame.data),
+                Err(status) => (error, status.message.into()),
+            };
+            if message_tx.send(message).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = inbound => {}
+        () = outbound => {}
+    }
+}

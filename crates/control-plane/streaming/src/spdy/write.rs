@@ -1,0 +1,206 @@
+//! Writes frames to a client. All tasks of a connection put their messages into one queue, and one task writes them.
+//!
+//! Ping replies have their own queue, so that they do not wait behind data that the client does not read.
+
+use bytes::{Buf as _, Bytes};
+use kontiki_base::limits::TUNNEL_CHUNKS;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::StreamId;
+use super::frame::{FLAG_FIN, FrameHeader, kind};
+use super::headers::Encoder;
+use crate::LINGER;
+
+#[derive(Debug)]
+enum Message {
+    Reply(StreamId),
+    Data(StreamId, Bytes, bool),
+    Reset(StreamId, u32),
+    GoAway(StreamId),
+}
+
+/// The client has disconnected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Disconnected;
+
+/// The sending end of the queue. Sending waits while the client does not read.
+#[derive(Clone)]
+pub struct Sender {
+    messages: mpsc::Sender<Message>,
+    pongs: mpsc::Sender<u32>,
+}
+
+/// The receiving end of the queue.
+pub struct Queue {
+    messages: mpsc::Receiver<Message>,
+    pongs: mpsc::Receiver<u32>,
+}
+
+/// Creates a queue for one client.
+pub fn channel() -> (Sender, Queue) {
+    let (messages, message_rx) = mpsc::channel(TUNNEL_CHUNKS);
+    let (pongs, pong_rx) = mpsc::channel(1);
+    let queue = Queue {
+        messages: message_rx,
+        pongs: pong_rx,
+    };
+    (Sender { messages, pongs }, queue)
+}
+
+impl Sender {
+    async fn send(&self, message: Message) -> Result<(), Disconnected> {
+        self.messages.send(message).await.map_err(|_| Disconnected)
+    }
+
+    /// Accepts a stream.
+    pub async fn reply(&self, stream: StreamId) -> Result<(), Disconnected> {
+        self.send(Message::Reply(stream)).await
+    }
+
+    /// Sends data of a stream, at most `limits::TUNNEL_CHUNK_BYTES`.
+    pub async fn data(&self, stream: StreamId, data: Bytes) -> Result<(), Disconnected> {
+        self.send(Message::Data(stream, data, false)).await
+    }
+
+    /// Half-closes a stream.
+    pub async fn finish(&self, stream: StreamId) -> Result<(), Disconnected> {
+        self.send(Message::Data(stream, Bytes::new(), true)).await
+    }
+
+    /// Aborts a stream.
+    pub async fn reset(&self, stream: StreamId, reason: u32) -> Result<(), Disconnected> {
+        self.send(Message::Reset(stream, reason)).await
+    }
+
+    /// Announces that no streams after `last_stream` are accepted.
+    pub async fn go_away(&self, last_stream: StreamId) -> Result<(), Disconnected> {
+        self.send(Message::GoAway(last_stream)).await
+    }
+
+    /// Replies to a ping, unless an earlier reply is still queued. One reply is enough to show that the connection works.
+    pub fn pong(&self, id: u32) {
+        let _ = self.pongs.try_send(id);
+    }
+}
+
+impl Queue {
+    /// Writes the messages of a session, including those that are still in the queue when it ends.
+    pub async fn write_during<W: AsyncWrite + Unpin>(
+        self,
+        io: W,
+        session: impl Future<Output = ()>,
+    ) {
+        let writing = self.write_to(io);
+        tokio::pin!(writing);
+        tokio::select! {
+            _ = &mut writing => return,
+            () = session => {}
+        }
+        let _ = timeout(LINGER, writing).await;
+    }
+
+    /// Writes until all senders are dropped, then closes the connection.
+    async fn write_to<W: AsyncWrite + Unpin>(mut self, mut io: W) -> std::io::Result<()> {
+        let mut encoder = Encoder::default();
+        let mut frame = Vec::new();
+        loop {
+            frame.clear();
+            let mut data = Bytes::new();
+            tokio::select! {
+                biased;
+                Some(id) = self.pongs.recv() => {
+                    control(&mut frame, kind::PING, 0, &[&id.to_be_bytes()]);
+                }
+                message = self.messages.recv() => match message {
+                    Some(message) => data = encode_message(&mut frame, &mut encoder, message),
+                    None => break,
+                },
+            }
+            io.write_all_buf(&mut frame.as_slice().chain(data)).await?;
+            io.flush().await?;
+        }
+        io.shutdown().await
+    }
+}
+
+/// Encodes a frame, except for the data of a stream. The data is returned, so that it can be written without copying it.
+fn encode_message(frame: &mut Vec<u8>, encoder: &mut Encoder, message: Message) -> Bytes {
+    match message {
+        Message::Reply(stream) => {
+            let block = encoder.encode(&[]);
+            control(frame, kind::SYN_REPLY, 0, &[&stream.to_be_bytes(), &block]);
+        }
+        Message::Data(stream, data, is_last) => {
+            let header = FrameHeader::Data {
+                stream,
+                is_last,
+                length: data.len(),
+            };
+            frame.extend_from_slice(&header.encode());
+            return data;
+        }
+        Message::Reset(stream, reason) => {
+            let body = [stream.to_be_bytes(), reason.to_be_bytes()].concat();
+            control(frame, kind::RST_STREAM, 0, &[&body]);
+        }
+        Message::GoAway(last_stream) => {
+            let body = [last_stream.to_be_bytes(), [0; 4]].concat();
+            control(frame, kind::GOAWAY, 0, &[&body]);
+        }
+    }
+    Bytes::new()
+}
+
+fn control(frame: &mut Vec<u8>, kind: u16, flags: u8, parts: &[&[u8]]) {
+    debug_assert!(flags & !FLAG_FIN == 0);
+    let length = parts.iter().map(|part| part.len()).sum();
+    let header = FrameHeader::Control {
+        kind,
+        flags,
+        length,
+    };
+    frame.extend_from_slice(&header.encode());
+    for part in parts {
+        frame.extend_from_slice(part);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Event, Reader};
+    use super::*;
+
+    #[tokio::test]
+    async fn written_frames_round_trip_through_the_reader() {
+        let (sender, queue) = channel();
+        let mut written = Vec::new();
+        sender.pong(9);
+        sender.reply(1).await.unwrap();
+        sender.data(1, Bytes::from_static(b"bytes")).await.unwrap();
+        sender.finish(1).await.unwrap();
+        sender.reset(3, 5).await.unwrap();
+        sender.go_away(3).await.unwrap();
+        drop(sender);
+        queue.write_to(&mut written).await.unwrap();
+        let mut reader = Reader::new(&written[..], b"");
+        let mut events = Vec::new();
+        while let Some(event) = reader.next().await.unwrap() {
+            events.push(event);
+        }
+        let data = |data: &'static [u8], is_last| Event::Data {
+            stream: 1,
+            data: Bytes::from_static(data),
+            is_last,
+        };
+        let expected = [
+            Event::Ping(9),
+            data(b"bytes", false),
+            data(b"", true),
+            Event::Reset(3),
+            Event::GoAway,
+        ];
+        assert_eq!(events, expected);
+    }
+}
