@@ -10,10 +10,10 @@ fn main() {
     compile(&root.join("../sample/src/main.rs"), "sample");
 }
 
-/// Modules beside `source` are found by rustc itself; a change of any file there compiles it again.
+/// rustc finds the modules beside `source` itself. Any change in that directory triggers a rebuild.
 fn compile(source: &Path, name: &str) {
-    let folder = source.parent().expect("a file has a folder");
-    println!("cargo::rerun-if-changed={}", folder.display());
+    let dir = source.parent().expect("a file has a folder");
+    println!("cargo::rerun-if-changed={}", dir.display());
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let out = PathBuf::from(std::env::var("OUT_DIR").expect("cargo sets it")).join(name);
     let status = Command::new(rustc)

@@ -14,61 +14,49 @@ use tokio::sync::watch;
 
 use crate::hollow;
 
-/// Everything that an agent needs to know.
 #[derive(Clone)]
 pub struct AgentConfig {
-    /// Node name; the certificate must say `system:node:NAME`.
+    /// The certificate's common name must be `system:node:NAME`.
     pub node_name: String,
-    /// Chooses the replica for each session.
     pub replicas: Arc<ReplicaPicker>,
-    /// Identity and trust.
     pub tls: Identity,
-    /// The container engine.
     pub runtime: Arc<dyn Runtime>,
-    /// How pods are connected.
     pub network: NetworkConfig,
-    /// Where volumes and the cluster's id are kept.
+    /// Holds volumes and the cluster id.
     pub data_dir: PathBuf,
     /// The node's address; detected if absent.
     pub node_ip: Option<Ipv4Addr>,
     /// The node's IPv6 address, for clusters with both families; detected if absent.
+    #[deprecated = "node_second_ip=>node_ipv6 later 1"]
     pub node_second_ip: Option<Ipv6Addr>,
-    /// Further labels of the node.
     pub labels: BTreeMap<String, String>,
-    /// What the node has; read from the machine when absent.
+    /// Total resources of the node; read from the machine if absent.
     pub capacity: Option<Capacity>,
-    /// What of it is kept for the system.
     pub reserved: Capacity,
-    /// Folder of manifests of pods that run whatever the control plane does.
     pub static_pods: Option<PathBuf>,
-    /// What pods get to end when the machine halts, in seconds; 0 for nothing.
+    /// How long pods get to terminate when the machine shuts down. 0 disables graceful node shutdown.
     pub shutdown_grace_s: u64,
-    /// How little memory and disk is too little.
     pub thresholds: Thresholds,
-    /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches any suffix.
+    /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
-    /// Where requests of Ingresses and Gateways are taken; none to take none.
+    /// Ports of the proxy for Ingresses and Gateways. `None` disables the proxy.
     pub ingress: Option<IngressPorts>,
-    /// Version shown in the node's status.
     pub version: String,
-    /// The process of many hollow nodes, when this is one of them.
+    /// State shared by the hollow nodes of this process. `None` for a real node.
     pub host: Option<Arc<hollow::Host>>,
 }
 
-/// PEM texts of the agent's TLS identity.
 #[derive(Clone)]
 pub struct TlsConfig {
-    /// Certificates that servers must be signed by.
+    /// The CA bundle that server certificates are verified against.
     pub ca_pem: Bytes,
-    /// This node's certificate.
     pub cert_pem: Bytes,
-    /// Its key.
     pub key_pem: Bytes,
-    /// Name that the servers' certificates carry, such as `kubernetes`.
+    /// The name to verify in server certificates, such as `kubernetes`.
     pub server_name: String,
 }
 
-/// The agent's TLS identity, which may be renewed while it runs: for connections from then on.
+/// The agent's TLS identity. It can be renewed at run time, which affects new connections only.
 #[derive(Clone)]
 pub struct Identity(Arc<Shared>);
 
@@ -87,69 +75,62 @@ impl From<TlsConfig> for Identity {
 }
 
 impl Identity {
-    /// As it is now.
     pub fn tls(&self) -> Arc<TlsConfig> {
         self.0.tls.read().clone()
     }
 
-    /// Takes a renewed one into use.
     pub fn renew(&self, tls: TlsConfig) {
         *self.0.tls.write() = Arc::new(tls);
     }
 
-    /// SHA-256 of the authorities that the cluster wants to be trusted, in hex; empty while it says nothing of them.
+    /// The hex SHA-256 of the CA bundle that the cluster has published; empty until it is known.
     pub fn published(&self) -> watch::Receiver<String> {
         self.0.published.subscribe()
     }
 
     pub(crate) fn publish(&self, ca_digest: &str) {
-        self.0.published.send_if_modified(|known| {
-            let changed = known != ca_digest;
+        self.0.published.send_if_modified(|existing| {
+            let changed = existing != ca_digest;
             if changed {
-                ca_digest.clone_into(known);
+                ca_digest.clone_into(existing);
             }
             changed
         });
     }
 }
 
-/// How pods are connected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkConfig {
     /// Bridge, routes and nftables of this machine.
     Linux {
-        /// Largest packet.
         mtu: u32,
-        /// Plugins that connect pods in place of bridge and routes.
+        /// CNI plugins to use instead of the built-in bridge and routes.
         plugins: Option<Cni>,
         /// Whether the ports of Services are open at 127.0.0.1 too.
         localhost: bool,
     },
-    /// Addresses only: hollow nodes and tests.
+    /// Only allocates addresses, for hollow nodes and tests.
     Hollow,
 }
 
-/// Ports of the node for Ingresses and Gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IngressPorts {
-    /// For HTTP: what objects call port 80.
+    /// Serves what Ingresses and Gateways declare for port 80.
     pub http: u16,
-    /// For HTTPS: what objects call port 443.
+    /// Serves what they declare for port 443.
     pub https: u16,
 }
 
-/// A part of something.
+/// An eviction threshold: a quantity or a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[deprecated = "Part=>Threshold later 2"]
 pub enum Part {
-    /// An absolute number of bytes.
     Bytes(u64),
-    /// A percentage of the total.
     Percent(u64),
 }
 
 impl Part {
-    /// In bytes, of a whole of `size` bytes.
-    pub fn of(self, size: u64) -> u64 {
+    pub fn resolve(self, size: u64) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Percent(percent) => size / 100 * percent,
@@ -157,7 +138,7 @@ impl Part {
     }
 }
 
-/// From where on the node is short of something, and ends pods (kubelet's `evictionHard`).
+/// The node evicts pods when less than this is available (kubelet's `evictionHard`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Thresholds {
     /// Free memory (`memory.available`).
@@ -167,7 +148,7 @@ pub struct Thresholds {
 }
 
 impl Default for Thresholds {
-    /// Kubelet's, but for 5% of the disk in place of 10%: small machines.
+    /// The kubelet's defaults, except for 5% of the disk instead of 10%, to suit small machines.
     fn default() -> Self {
         Self {
             memory: Part::Bytes(100 << 20),
@@ -176,18 +157,15 @@ impl Default for Thresholds {
     }
 }
 
-/// What a node offers.
+/// An amount of each resource of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Capacity {
-    /// Thousandths of a CPU.
     pub cpu_milli: u64,
-    /// Memory.
     pub memory_bytes: u64,
     /// Disk for images, logs and `emptyDir`.
     pub ephemeral_storage_bytes: u64,
-    /// Pods.
     pub pods: u32,
 }
 
-/// Pods that a node takes by default (kubelet's `maxPods`).
+/// The default of the kubelet's `maxPods`.
 pub const DEFAULT_PODS: u32 = 110;

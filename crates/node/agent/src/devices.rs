@@ -1,10 +1,10 @@
-//! Devices that a pod gets through ResourceClaims. Their drivers prepare them before the first container starts, and release
-//! them before the pod is reported as finished (upstream `pkg/kubelet/cm/dra`).
+//! Dynamic resource allocation (DRA): drivers prepare the devices of a pod's ResourceClaims before its first container starts,
+//! and unprepare them before the pod is reported as terminated (upstream `pkg/kubelet/cm/dra`).
 //!
-//! What was prepared is noted in the pod's folder, where an agent that restarts finds it. Containers get their devices by
-//! the names of the Container Device Interface.
+//! Prepared devices are recorded in the pod's directory, so that they survive a restart of the agent. Containers get them by
+//! their Container Device Interface (CDI) names.
 //!
-//! Deliberately absent: devices' health, and removing the ResourceSlices of a driver that went away.
+//! Not supported: device health, and removing the ResourceSlices of a driver that is gone.
 
 mod drivers;
 #[cfg(test)]
@@ -14,46 +14,49 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-pub use drivers::Drivers;
+pub use drivers::DraDrivers;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kontiki_kinds::resource::devices::{Behind, CLAIMS, behind, entries, is_reserved_for};
 use serde::{Deserialize, Serialize};
 
-use crate::node::Node;
+use crate::cache::ObjectCache;
+use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
-/// What was prepared, in a pod's folder.
-const NOTE: &str = "devices.json";
+/// The file in a pod's directory that records its prepared claims.
+const RECORD_FILE: &str = "devices.json";
 
-/// A claim of a pod at one driver.
+/// The part of a pod's ResourceClaim that one driver serves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Share {
+struct PreparedClaim {
     /// The pod's name for the claim.
     entry: String,
     driver: String,
     namespace: String,
     name: String,
     uid: String,
-    /// Empty until the driver has said.
-    devices: Vec<Prepared>,
+    /// Empty until the driver has prepared them.
+    devices: Vec<PreparedDevice>,
 }
 
-/// A device that is ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Prepared {
-    /// Requests of the claim that it is for; none for all.
+struct PreparedDevice {
+    /// The requests of the claim that the device satisfies; empty means all.
     requests: Vec<String>,
-    /// What a container gets of it.
     ids: Vec<String>,
 }
 
-/// Has a pod's devices prepared; an error in words.
-pub async fn prepare(node: &Node, pod: &Pod) -> Result<(), String> {
+pub async fn prepare(
+    node: &NodeInfo,
+    cache: &ObjectCache,
+    devices: &DraDrivers,
+    pod: &Pod,
+) -> Result<(), String> {
     if entries(pod).is_empty() || !node.writes_files {
         return Ok(());
     }
-    let mut shares = Vec::new();
+    let mut prepared = Vec::new();
     for entry in entries(pod) {
         let name = match behind(pod, entry) {
             Behind::Claim(name) => name,
@@ -62,21 +65,24 @@ pub async fn prepare(node: &Node, pod: &Pod) -> Result<(), String> {
                 return Err(format!("resource claim {:?} not created yet", entry.name));
             }
         };
-        let claim: Option<ResourceClaim> = node.mirror.get(CLAIMS, pod.namespace(), name);
+        let claim: Option<ResourceClaim> = cache.get(CLAIMS, pod.namespace(), name);
         let claim = claim.ok_or_else(|| format!("resourceclaim {name:?} not found"))?;
-        shares.extend(shares_of(pod, &entry.name, &claim)?);
+        prepared.extend(split_by_driver(pod, &entry.name, &claim)?);
     }
-    let _turn = node.devices.turn().await;
+    let _guard = devices.lock().await;
     // Recorded before the drivers are called, so that a preparation that was interrupted is reverted too.
-    write(node, pod.uid(), &shares)?;
-    for share in &mut shares {
-        share.devices = node.devices.prepare(share).await?;
+    write(node, pod.uid(), &prepared)?;
+    for claim_part in &mut prepared {
+        claim_part.devices = devices.prepare(claim_part).await?;
     }
-    write(node, pod.uid(), &shares)
+    write(node, pod.uid(), &prepared)
 }
 
-/// A claim by the drivers that have devices for it.
-fn shares_of(pod: &Pod, entry: &str, claim: &ResourceClaim) -> Result<Vec<Share>, String> {
+fn split_by_driver(
+    pod: &Pod,
+    entry: &str,
+    claim: &ResourceClaim,
+) -> Result<Vec<PreparedClaim>, String> {
     let metadata = &claim.metadata;
     let name = metadata.name.clone().unwrap_or_default();
     if !is_reserved_for(claim, pod.uid()) {
@@ -86,12 +92,13 @@ fn shares_of(pod: &Pod, entry: &str, claim: &ResourceClaim) -> Result<Vec<Share>
         ));
     }
     let status = claim.status.as_ref();
-    let allocation = status.and_then(|status| status.allocation.as_ref());
-    let allocation = allocation.ok_or_else(|| format!("resource claim {name} is not allocated"))?;
+    let allocation = status
+        .and_then(|status| status.allocation.as_ref())
+        .ok_or_else(|| format!("resource claim {name} is not allocated"))?;
     let devices = allocation.devices.iter();
     let results = devices.flat_map(|devices| devices.results.iter().flatten());
     let drivers: BTreeSet<&String> = results.map(|result| &result.driver).collect();
-    let share = |driver: &String| Share {
+    let claim_part = |driver: &String| PreparedClaim {
         entry: entry.to_owned(),
         driver: driver.clone(),
         namespace: metadata.namespace.clone().unwrap_or_default(),
@@ -99,22 +106,23 @@ fn shares_of(pod: &Pod, entry: &str, claim: &ResourceClaim) -> Result<Vec<Share>
         uid: metadata.uid.clone().unwrap_or_default(),
         devices: Vec::new(),
     };
-    Ok(drivers.into_iter().map(share).collect())
+    Ok(drivers.into_iter().map(claim_part).collect())
 }
 
-/// What a container gets of its pod's devices.
-pub fn ids(node: &Node, pod: &Pod, container: &Container) -> Vec<String> {
+pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
     let resources = container.resources.as_ref();
     let claims = resources.and_then(|resources| resources.claims.as_deref());
     let Some(claims) = claims.filter(|_| node.writes_files) else {
         return Vec::new();
     };
-    let shares = read(node, pod.uid());
+    let prepared = read(node, pod.uid());
     let mut ids = BTreeSet::new();
     for claim in claims {
-        let own = shares.iter().filter(|share| share.entry == claim.name);
-        let devices = own.flat_map(|share| &share.devices);
-        let fits = |device: &&Prepared| match &claim.request {
+        let own = prepared
+            .iter()
+            .filter(|claim_part| claim_part.entry == claim.name);
+        let devices = own.flat_map(|claim_part| &claim_part.devices);
+        let fits = |device: &&PreparedDevice| match &claim.request {
             Some(request) => device.is_for(request),
             None => true,
         };
@@ -123,57 +131,61 @@ pub fn ids(node: &Node, pod: &Pod, container: &Container) -> Vec<String> {
     ids.into_iter().collect()
 }
 
-impl Prepared {
+impl PreparedDevice {
     fn is_for(&self, request: &str) -> bool {
-        // One of several alternatives is called `REQUEST/ALTERNATIVE`.
+        // A subrequest is named `REQUEST/SUBREQUEST`.
         let base = |named: &String| named.split('/').next() == Some(request);
         self.requests.is_empty() || self.requests.iter().any(base)
     }
 }
 
-/// Takes back what was prepared for a pod.
-pub async fn take_back(node: &Node, pod_uid: &str) -> Result<(), String> {
-    let note = note(node, pod_uid);
-    if !node.writes_files || !note.exists() {
+/// Unprepares those claims of a pod that no other pod uses.
+pub async fn unprepare(node: &NodeInfo, devices: &DraDrivers, pod_uid: &str) -> Result<(), String> {
+    let path = record_path(node, pod_uid);
+    if !node.writes_files || !path.exists() {
         return Ok(());
     }
-    let _turn = node.devices.turn().await;
+    let _guard = devices.lock().await;
     let others = others(node, pod_uid);
-    for share in read(node, pod_uid) {
-        let is_same = |other: &Share| (&other.uid, &other.driver) == (&share.uid, &share.driver);
+    for claim_part in read(node, pod_uid) {
+        let is_same = |other: &PreparedClaim| {
+            (&other.uid, &other.driver) == (&claim_part.uid, &claim_part.driver)
+        };
         if !others.iter().any(is_same) {
-            node.devices.take_back(&share).await?;
+            devices.unprepare(&claim_part).await?;
         }
     }
-    fs::remove_file(&note).map_err(|error| format!("{}: {error}", note.display()))
+    fs::remove_file(&path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Uids of the pods that have devices.
-pub fn pods(node: &Node) -> BTreeSet<String> {
-    let pods = fs::read_dir(node.data_dir.join("pods"));
-    let pods = pods.into_iter().flatten().flatten();
-    let uids = pods.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    uids.filter(|uid| note(node, uid).exists()).collect()
+pub fn pods(node: &NodeInfo) -> BTreeSet<String> {
+    let pods = fs::read_dir(node.data_dir.join("pods"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    pods.map(|entry| entry.file_name().to_string_lossy().into_owned())
+        .filter(|uid| record_path(node, uid).exists())
+        .collect()
 }
 
-/// What the other pods of this machine have.
-fn others(node: &Node, but_pod: &str) -> Vec<Share> {
-    let others = pods(node).into_iter().filter(|uid| uid != but_pod);
+/// The prepared claims of all other pods on this machine.
+fn others(node: &NodeInfo, except_pod: &str) -> Vec<PreparedClaim> {
+    let others = pods(node).into_iter().filter(|uid| uid != except_pod);
     others.flat_map(|uid| read(node, &uid)).collect()
 }
 
-fn note(node: &Node, pod_uid: &str) -> PathBuf {
-    node.pod_dir(pod_uid).join(NOTE)
+fn record_path(node: &NodeInfo, pod_uid: &str) -> PathBuf {
+    node.pod_dir(pod_uid).join(RECORD_FILE)
 }
 
-fn read(node: &Node, pod_uid: &str) -> Vec<Share> {
-    let text = fs::read(note(node, pod_uid)).unwrap_or_default();
+fn read(node: &NodeInfo, pod_uid: &str) -> Vec<PreparedClaim> {
+    let text = fs::read(record_path(node, pod_uid)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-fn write(node: &Node, pod_uid: &str, shares: &[Share]) -> Result<(), String> {
-    let note = note(node, pod_uid);
-    let text = serde_json::to_vec(shares).unwrap_or_default();
-    let written = fs::create_dir_all(node.pod_dir(pod_uid)).and_then(|()| fs::write(&note, text));
-    written.map_err(|error| format!("{}: {error}", note.display()))
+fn write(node: &NodeInfo, pod_uid: &str, prepared: &[PreparedClaim]) -> Result<(), String> {
+    let path = record_path(node, pod_uid);
+    let text = serde_json::to_vec(prepared).unwrap_or_default();
+    let written = fs::create_dir_all(node.pod_dir(pod_uid)).and_then(|()| fs::write(&path, text));
+    written.map_err(|error| format!("{}: {error}", path.display()))
 }

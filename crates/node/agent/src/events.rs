@@ -1,7 +1,7 @@
 //! Records Events about pods and the node.
 //!
-//! An event that repeats within ten minutes is sent with a growing count at most at doubling counts, so that a
-//! crash loop does not fill the store.
+//! An event that repeats within ten minutes is only sent when its count reaches a power of two, so that a crash loop does not
+//! fill the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,30 +13,28 @@ use kontiki_base::clock::SharedClock;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::outbox::Outbox;
+use crate::session::outbox::Outbox;
 
-/// Different events remembered for counting.
-const REMEMBERED: usize = 1024;
+/// The maximum number of distinct events that are counted.
+const MAX_TRACKED: usize = 1024;
 /// After this time, a repeated event is recorded as a new one.
 const FORGET_MS: u64 = 600_000;
 
-/// Writes events to the outbox.
-pub struct Recorder {
+pub struct EventRecorder {
     node_name: String,
     clock: SharedClock,
     outbox: Arc<Outbox>,
-    seen: Mutex<BTreeMap<(String, String, String), Seen>>,
+    seen: Mutex<BTreeMap<(String, String, String), EventCount>>,
 }
 
 #[derive(Clone, Copy)]
-struct Seen {
+struct EventCount {
     first_ms: u64,
     last_ms: u64,
     count: u64,
 }
 
-impl Recorder {
-    /// A recorder for a node.
+impl EventRecorder {
     pub fn new(node_name: String, clock: SharedClock, outbox: Arc<Outbox>) -> Self {
         Self {
             node_name,
@@ -46,19 +44,16 @@ impl Recorder {
         }
     }
 
-    /// `Normal` about a pod, or one of its containers.
     pub fn normal(&self, pod: &Pod, container: Option<&str>, reason: &str, message: &str) {
         self.record(pod, container, "Normal", reason, message);
     }
 
-    /// `Warning` about a pod, or one of its containers.
     pub fn warning(&self, pod: &Pod, container: Option<&str>, reason: &str, message: &str) {
         self.record(pod, container, "Warning", reason, message);
     }
 
-    /// `Warning` about the node itself.
-    pub fn of_node(&self, reason: &str, message: &str) {
-        // As a kubelet does, which knows no other uid of its node.
+    pub fn node_warning(&self, reason: &str, message: &str) {
+        // Like the kubelet, use the node's name as its uid.
         let object = json!({
             "kind": "Node",
             "apiVersion": "v1",
@@ -112,15 +107,15 @@ impl Recorder {
     }
 
     /// Counts an event; `None` when this occurrence is not worth sending.
-    fn count(&self, key: (String, String, String), now_ms: u64) -> Option<Seen> {
+    fn count(&self, key: (String, String, String), now_ms: u64) -> Option<EventCount> {
         let mut all = self.seen.lock();
-        if all.len() >= REMEMBERED {
+        if all.len() >= MAX_TRACKED {
             all.retain(|_, seen| now_ms.saturating_sub(seen.last_ms) < FORGET_MS);
         }
-        if all.len() >= REMEMBERED {
+        if all.len() >= MAX_TRACKED {
             all.clear();
         }
-        let fresh = Seen {
+        let fresh = EventCount {
             first_ms: now_ms,
             last_ms: now_ms,
             count: 0,
@@ -135,7 +130,7 @@ impl Recorder {
     }
 }
 
-/// `spec.containers{web}`, as upstream writes it; `None` for a name that is no container's, as that of an image volume.
+/// The `fieldPath` of a container, such as `spec.containers{web}`. `None` for other names, such as that of an image volume.
 fn field_path(pod: &Pod, container: &str) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let mut inits = spec.init_containers.iter().flatten();
@@ -162,7 +157,7 @@ mod tests {
     fn repeated_events_are_sent_at_doubling_counts() {
         let outbox = Arc::new(Outbox::default());
         let clock = ManualClock::at(1_000_000);
-        let recorder = Recorder::new("n".into(), clock, Arc::clone(&outbox));
+        let recorder = EventRecorder::new("n".into(), clock, Arc::clone(&outbox));
         for _ in 0..9 {
             recorder.warning(&Pod::default(), None, "BackOff", "again");
         }
@@ -179,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_names_the_list_of_its_container() {
+    fn field_path_names_the_container_list() {
         let pod = json!({"metadata": {}, "spec": {
             "containers": [{"name": "web"}],
             "initContainers": [{"name": "setup"}],

@@ -12,44 +12,43 @@ use std::time::Duration;
 use kontiki_base::clock::SystemClock;
 use kontiki_failover::ReplicaPicker;
 use kontiki_network::Cidr;
-use kontiki_runtime::fake::{Fake, Pace, once_ends};
+use kontiki_runtime::fake::{Fake, Latency, once_ends};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 pub use unconnected::Unconnected;
 
 use crate::config::{AgentConfig, Capacity, DEFAULT_PODS, NetworkConfig, Thresholds, TlsConfig};
 
-/// Sessions that share a connection; a server takes 256 streams on each, and tokens need some too.
+/// A server accepts 256 streams per connection, and token requests need some of them.
 pub const SESSIONS_PER_CONNECTION: usize = 200;
 
-/// Hollow nodes have numbers of so many bits: as many as there are networks for their pods.
+/// The width of a hollow node's number, which is limited by the number of available pod CIDRs.
 const NODE_BITS: u32 = 20;
 const NODES_MASK: u32 = (1 << NODE_BITS) - 1;
 
-/// What hollow nodes of one process share.
+/// State shared by the hollow nodes of one process.
 #[derive(Default)]
 pub struct Host {
     cluster_id: String,
     name: String,
     step: Duration,
-    connections: Mutex<BTreeMap<String, Vec<Shared>>>,
+    connections: Mutex<BTreeMap<String, Vec<SharedConnection>>>,
 }
 
-struct Shared {
+struct SharedConnection {
     channel: Channel,
     n_sessions: usize,
 }
 
-/// A session's part in a connection; dropping it makes room for another one.
-pub struct Seat {
+/// A session's slot on a shared connection. Dropping it frees the slot.
+pub struct SessionSlot {
     host: Arc<Host>,
     server: String,
     idx: usize,
 }
 
 impl Host {
-    /// Nodes of a cluster, which are named after their process and numbered. Their containers take `step` on average to start or
-    /// to end.
+    /// Nodes are named `NAME-INDEX`. Their containers take `step` on average to start or stop.
     pub fn new(cluster_id: String, name: String, step: Duration) -> Arc<Self> {
         Arc::new(Self {
             cluster_id,
@@ -59,7 +58,6 @@ impl Host {
         })
     }
 
-    /// The cluster of all of them.
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
@@ -70,14 +68,14 @@ impl Host {
         self: &Arc<Self>,
         server: &str,
         connect: impl FnOnce() -> Result<Channel, E>,
-    ) -> Result<(Channel, Seat), E> {
+    ) -> Result<(Channel, SessionSlot), E> {
         let mut connections = self.connections.lock();
         let open = connections.entry(server.to_owned()).or_default();
-        let has_room = |shared: &Shared| shared.n_sessions < SESSIONS_PER_CONNECTION;
+        let has_room = |shared: &SharedConnection| shared.n_sessions < SESSIONS_PER_CONNECTION;
         let idx = match open.iter().position(has_room) {
             Some(idx) => idx,
             None => {
-                open.push(Shared {
+                open.push(SharedConnection {
                     channel: connect()?,
                     n_sessions: 0,
                 });
@@ -85,16 +83,16 @@ impl Host {
             }
         };
         open[idx].n_sessions += 1;
-        let seat = Seat {
+        let slot = SessionSlot {
             host: Arc::clone(self),
             server: server.to_owned(),
             idx,
         };
-        Ok((open[idx].channel.clone(), seat))
+        Ok((open[idx].channel.clone(), slot))
     }
 }
 
-impl Drop for Seat {
+impl Drop for SessionSlot {
     fn drop(&mut self) {
         let mut connections = self.host.connections.lock();
         let open = connections.get_mut(&self.server);
@@ -104,7 +102,6 @@ impl Drop for Seat {
     }
 }
 
-/// The configuration of a hollow node, by its number.
 pub fn config(
     idx: u32,
     replicas: Arc<ReplicaPicker>,
@@ -119,12 +116,12 @@ pub fn config(
         runtime: Arc::new(Fake::with_pace(
             SystemClock::shared(),
             once_ends,
-            Pace::new(host.step, u64::from(idx)),
+            Latency::new(host.step, u64::from(idx)),
         )),
         network: NetworkConfig::Hollow,
         data_dir: PathBuf::new(),
         node_ip: Some(address(&host.name, idx)),
-        node_second_ip: Some(second_address(address(&host.name, idx))),
+        node_second_ip: Some(ipv6_address(address(&host.name, idx))),
         labels: BTreeMap::from([("kontiki.io/hollow".to_owned(), "true".to_owned())]),
         ingress: None,
         capacity: Some(Capacity {
@@ -143,8 +140,8 @@ pub fn config(
     }
 }
 
-/// The address of a node out of 100.64.0.0/10. The nodes of a process have consecutive ones, from a place that its name chooses.
-/// Names that only differ in their last digit are tens of thousands of nodes apart.
+/// A node's address in 100.64.0.0/10. The nodes of a process get consecutive addresses, starting at a hash of its name. Names
+/// that differ only in their last digit end up tens of thousands of addresses apart.
 fn address(host_name: &str, idx: u32) -> Ipv4Addr {
     // Multiplying by 2^32 divided by the golden ratio spreads neighbouring values evenly over the upper bits.
     let mix =
@@ -154,14 +151,14 @@ fn address(host_name: &str, idx: u32) -> Ipv4Addr {
     Ipv4Addr::from(0x6440_0000 | number)
 }
 
-/// The IPv6 address that goes with it.
-fn second_address(address: Ipv4Addr) -> Ipv6Addr {
+/// The IPv6 address that corresponds to a node's IPv4 address.
+fn ipv6_address(address: Ipv4Addr) -> Ipv6Addr {
     let [a, b, c, d] = address.octets().map(u16::from);
     Ipv6Addr::new(0xfd00, 0x6440, 0, 0, 0, 0, a << 8 | b, c << 8 | d)
 }
 
-/// The addresses of the pods of the hollow node with an address: 256 out of 240.0.0.0/4, which is not used by any machine. The
-/// cluster's own network is reserved for real nodes; the usual 10.244.0.0/16 has only space for 256 of them.
+/// The pod CIDR of a hollow node: a /24 in the unused range 240.0.0.0/4. The cluster CIDR is left to real nodes, because the
+/// usual 10.244.0.0/16 has room for only 256 nodes.
 pub fn pods(node_ip: Ipv4Addr) -> Cidr {
     let network = 0xf000_0000 | (u32::from(node_ip) & NODES_MASK) << 8;
     Cidr::new(Ipv4Addr::from(network), 24)
@@ -174,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_nodes_of_neighbouring_processes_share_an_address() {
+    fn hollow_node_addresses_are_unique_across_processes() {
         let nodes = |host: u32| (0..20_000).map(move |idx| address(&format!("hollow-{host}"), idx));
         let all: BTreeSet<Ipv4Addr> = (0..10).flat_map(nodes).collect();
         assert_eq!(all.len(), 200_000);

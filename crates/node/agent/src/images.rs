@@ -1,7 +1,7 @@
 //! Provides the images of containers: pull policy, credentials, back-off, and a single pull per image at a time.
 
 pub mod credentials;
-pub mod garbage;
+pub mod gc;
 pub mod pulled;
 
 use std::collections::BTreeMap;
@@ -12,31 +12,165 @@ use kontiki_apimachinery::pod::image::Reference;
 use kontiki_runtime::{Error as RuntimeError, Image, Runtime};
 use parking_lot::Mutex;
 
-use self::credentials::{Identity, PullSecret};
-use crate::node::Node;
+use self::credentials::{PullSecret, RegistryAuth};
+use crate::cache::ObjectCache;
+use crate::events::EventRecorder;
+use crate::images::pulled::PullRecords;
+use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
-/// First wait after a failed pull.
-const FIRST_MS: u64 = 10_000;
-/// Longest wait between pulls.
-const CAP_MS: u64 = 300_000;
-/// The interval at which the agent checks whether somebody has built or loaded a missing image, while pulls have to wait.
-const LOOK_MS: u64 = 10_000;
+const INITIAL_BACKOFF_MS: u64 = 10_000;
+const MAX_BACKOFF_MS: u64 = 300_000;
+/// During a pull back-off, the agent checks at this interval whether the image has been built or loaded locally.
+const RECHECK_MS: u64 = 10_000;
 
-/// Why a container has no image yet.
+/// Pulls images, and decides which pods may use them.
+pub struct ImageManager {
+    pub node: Arc<NodeInfo>,
+    pub runtime: Arc<dyn Runtime>,
+    pub cache: Arc<ObjectCache>,
+    pub events: Arc<EventRecorder>,
+    pub pulls: PullTracker,
+    pub pulled: PullRecords,
+}
+
+impl ImageManager {
+    /// Returns the image of a container, pulling it as its pull policy requires.
+    pub async fn ensure(&self, pod: &Pod, container: &Container) -> Result<Image, ImageError> {
+        let reference = container.image.as_deref().unwrap_or_default();
+        let Some(parts) = Reference::parse(reference) else {
+            let message = format!(
+                "Failed to apply default image tag \"{reference}\": couldn't parse image name \
+             \"{reference}\": invalid reference format"
+            );
+            self.events
+                .warning(pod, Some(&container.name), "InspectFailed", &message);
+            return Err(ImageError {
+                reason: "InvalidImageName",
+                message,
+                retry_ms: None,
+            });
+        };
+        let request = ImageRequest {
+            images: self,
+            pod,
+            container,
+            reference,
+            parts,
+        };
+        let policy = container
+            .image_pull_policy
+            .as_deref()
+            .unwrap_or("IfNotPresent");
+        let local = self
+            .runtime
+            .image(reference)
+            .await
+            .map_err(|error| self.inspect_error(&error))?;
+        if let Some(image) = &local {
+            self.pulled.used(&self.node, reference, image);
+        }
+        let may_use = |image: &Image| {
+            let (auths, _) = credentials::for_image(&self.node, &self.cache, pod, &request.parts);
+            self.pulled.may_use(&self.node, reference, image, &auths)
+        };
+        match (policy, local) {
+            ("IfNotPresent" | "Never", Some(image)) if may_use(&image) => {
+                let message = format!(
+                    "Container image \"{reference}\" already present on machine and can be accessed by the pod"
+                );
+                request.normal("Pulled", &message);
+                Ok(image)
+            }
+            ("Never", local) => {
+                let cause = match local {
+                    Some(_) => {
+                        "is present with pull policy of Never but does not have the proper credentials to \
+                     access the image"
+                    }
+                    None => "is not present with pull policy of Never",
+                };
+                let message = format!("Container image \"{reference}\" {cause}");
+                request.warning("ErrImageNeverPull", &message);
+                let retry_ms = Some(self.node.now_ms() + INITIAL_BACKOFF_MS);
+                Err(ImageError {
+                    reason: "ErrImageNeverPull",
+                    message,
+                    retry_ms,
+                })
+            }
+            (_, local) => {
+                let preloaded =
+                    local.filter(|image| self.pulled.is_preloaded(&self.node, reference, image));
+                request.pull_or_use(preloaded).await
+            }
+        }
+    }
+
+    /// Pulls an image, one pull per image at a time. With `accepts_cached`, a pod that had to wait uses the result of the
+    /// previous pull if its own credentials allow that. Also returns the duration of the pull in milliseconds.
+    async fn pull_serialized(
+        &self,
+        reference: &str,
+        auths: &[RegistryAuth],
+        accepts_cached: bool,
+    ) -> Result<(Image, u64), RuntimeError> {
+        let lock = self.pulls.pull_lock(reference);
+        let _guard = lock.lock().await;
+        if accepts_cached
+            && let Some(image) = self.runtime.image(reference).await?
+            && self.pulled.may_use(&self.node, reference, &image, auths)
+        {
+            return Ok((image, 0));
+        }
+        let started_ms = self.node.now_ms();
+        let (image, by) = self.pull_with_any(reference, auths).await?;
+        self.pulled.pulled(&self.node, reference, &image, by);
+        Ok((image, self.node.now_ms().saturating_sub(started_ms)))
+    }
+
+    /// Tries each of the credentials in turn, or pulls anonymously if there are none. Also returns the secret that worked.
+    async fn pull_with_any<'a>(
+        &self,
+        reference: &str,
+        auths: &'a [RegistryAuth],
+    ) -> Result<(Image, Option<&'a PullSecret>), RuntimeError> {
+        let Some((last, others)) = auths.split_last() else {
+            return Ok((self.runtime.pull(reference, None).await?, None));
+        };
+        let pull = |by: &'a RegistryAuth| async move {
+            let image = self.runtime.pull(reference, Some(&by.credentials)).await?;
+            Ok::<_, RuntimeError>((image, by.secret.as_ref()))
+        };
+        for identity in others {
+            if let Ok(pulled) = pull(identity).await {
+                return Ok(pulled);
+            }
+        }
+        pull(last).await
+    }
+
+    fn inspect_error(&self, error: &RuntimeError) -> ImageError {
+        let retry_ms = Some(self.node.now_ms() + 1000);
+        ImageError {
+            reason: "ImageInspectError",
+            message: error.to_string(),
+            retry_ms,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoImage {
-    /// Reason of the waiting state.
+pub struct ImageError {
     pub reason: &'static str,
-    /// Its message.
     pub message: String,
     /// When to try again, in Unix milliseconds. `None` if only a change of the pod can help.
     pub retry_ms: Option<u64>,
 }
 
-/// Failed pulls by pod uid and image, and pulls under way.
+/// Failed pulls by pod uid and image, and pulls in progress.
 #[derive(Default)]
-pub struct Pulls {
+pub struct PullTracker {
     failed: Mutex<BTreeMap<(String, String), Failure>>,
     running: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -45,7 +179,7 @@ pub struct Pulls {
 struct Failure {
     delay_ms: u64,
     at_ms: u64,
-    why: String,
+    reason: String,
 }
 
 impl Failure {
@@ -54,22 +188,23 @@ impl Failure {
     }
 }
 
-impl Pulls {
-    /// Forgets a pod's failures.
+impl PullTracker {
     pub fn forget(&self, pod_uid: &str) {
         self.failed.lock().retain(|(uid, _), _| uid != pod_uid);
     }
 
     /// Records a failure. Each one doubles the time until the next attempt.
-    fn failed(&self, pod_uid: &str, reference: &str, now_ms: u64, why: &str) {
+    fn failed(&self, pod_uid: &str, reference: &str, now_ms: u64, reason: &str) {
         let mut failed = self.failed.lock();
         let key = (pod_uid.to_owned(), reference.to_owned());
         let last = failed.get(&key);
-        let delay_ms = last.map_or(FIRST_MS, |last| (last.delay_ms * 2).min(CAP_MS));
+        let delay_ms = last.map_or(INITIAL_BACKOFF_MS, |last| {
+            (last.delay_ms * 2).min(MAX_BACKOFF_MS)
+        });
         let failure = Failure {
             delay_ms,
             at_ms: now_ms,
-            why: why.to_owned(),
+            reason: reason.to_owned(),
         };
         failed.insert(key, failure);
     }
@@ -87,158 +222,86 @@ impl Pulls {
     }
 
     /// The lock that is held while an image is pulled. Unused locks are removed.
-    fn turn(&self, reference: &str) -> Arc<tokio::sync::Mutex<()>> {
+    fn pull_lock(&self, reference: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut running = self.running.lock();
-        running.retain(|_, turn| Arc::strong_count(turn) > 1);
+        running.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(running.entry(reference.to_owned()).or_default())
     }
 }
 
-/// The image of a container, by its pull policy.
-pub async fn ensure(node: &Node, pod: &Pod, container: &Container) -> Result<Image, NoImage> {
-    let reference = container.image.as_deref().unwrap_or_default();
-    let Some(parts) = Reference::parse(reference) else {
-        let message = format!(
-            "Failed to apply default image tag \"{reference}\": couldn't parse image name \
-             \"{reference}\": invalid reference format"
-        );
-        node.events
-            .warning(pod, Some(&container.name), "InspectFailed", &message);
-        return Err(NoImage {
-            reason: "InvalidImageName",
-            message,
-            retry_ms: None,
-        });
-    };
-    let wanted = Wanted {
-        node,
-        pod,
-        container,
-        reference,
-        parts,
-    };
-    let policy = container
-        .image_pull_policy
-        .as_deref()
-        .unwrap_or("IfNotPresent");
-    let local = node
-        .runtime
-        .image(reference)
-        .await
-        .map_err(|error| unreachable(node, &error))?;
-    if let Some(image) = &local {
-        node.pulled.used(node, reference, image);
-    }
-    let may_use = |image: &Image| {
-        let (identities, _) = credentials::of(node, pod, &wanted.parts);
-        node.pulled.admits(node, reference, image, &identities)
-    };
-    match (policy, local) {
-        ("IfNotPresent" | "Never", Some(image)) if may_use(&image) => {
-            let message = format!(
-                "Container image \"{reference}\" already present on machine and can be accessed by the pod"
-            );
-            wanted.normal("Pulled", &message);
-            Ok(image)
-        }
-        ("Never", local) => {
-            let why = match local {
-                Some(_) => {
-                    "is present with pull policy of Never but does not have the proper credentials to \
-                     access the image"
-                }
-                None => "is not present with pull policy of Never",
-            };
-            let message = format!("Container image \"{reference}\" {why}");
-            wanted.warning("ErrImageNeverPull", &message);
-            let retry_ms = Some(node.now_ms() + FIRST_MS);
-            Err(NoImage {
-                reason: "ErrImageNeverPull",
-                message,
-                retry_ms,
-            })
-        }
-        (_, local) => {
-            let own = local.filter(|image| node.pulled.is_preloaded(node, reference, image));
-            wanted.pull_or_use(own).await
-        }
-    }
-}
-
-/// A container whose image is to be provided.
-struct Wanted<'a> {
-    node: &'a Node,
+struct ImageRequest<'a> {
+    images: &'a ImageManager,
     pod: &'a Pod,
     container: &'a Container,
-    /// The image, as the container names it.
     reference: &'a str,
     parts: Reference<'a>,
 }
 
-impl Wanted<'_> {
+impl ImageRequest<'_> {
     fn normal(&self, reason: &str, message: &str) {
         let container = Some(self.container.name.as_str());
-        self.node
+        self.images
             .events
             .normal(self.pod, container, reason, message);
     }
 
     fn warning(&self, reason: &str, message: &str) {
         let container = Some(self.container.name.as_str());
-        self.node
+        self.images
             .events
             .warning(self.pod, container, reason, message);
     }
 
-    /// Pulls the image. If that is not possible now, an image that the machine's users have built or loaded themselves (`own`)
-    /// is used, because it may not be in any registry, and images without a tag have the pull policy `Always` by default.
-    async fn pull_or_use(&self, own: Option<Image>) -> Result<Image, NoImage> {
-        let Wanted {
-            node,
-            pod,
-            reference,
-            ..
-        } = self;
-        if let Some(failure) = node.pulls.back_off(pod.uid(), reference, node.now_ms()) {
-            let own = self.use_own(own, &failure.why);
-            return own.ok_or_else(|| self.backing_off(&failure));
+    /// Pulls the image. If that fails, falls back to a `preloaded` image: one that was built or loaded locally may not be in any
+    /// registry, and an image without a tag has the pull policy `Always` by default.
+    async fn pull_or_use(&self, preloaded: Option<Image>) -> Result<Image, ImageError> {
+        let (images, pod, reference) = (self.images, self.pod, self.reference);
+        if let Some(failure) = images
+            .pulls
+            .back_off(pod.uid(), reference, images.node.now_ms())
+        {
+            let preloaded = self.use_preloaded(preloaded, &failure.reason);
+            return preloaded.ok_or_else(|| self.backing_off(&failure));
         }
         match self.pull().await {
             Ok(image) => Ok(image),
             Err(error) => {
-                let why = format!("failed to pull image \"{reference}\": {error}");
-                let own = self.use_own(own, &why);
-                own.ok_or_else(|| self.failed(&error, why))
+                let reason = format!("failed to pull image \"{reference}\": {error}");
+                self.use_preloaded(preloaded, &reason)
+                    .ok_or_else(|| self.failed(&error, reason))
             }
         }
     }
 
-    fn use_own(&self, own: Option<Image>, why: &str) -> Option<Image> {
-        let own = own?;
+    fn use_preloaded(&self, preloaded: Option<Image>, reason: &str) -> Option<Image> {
+        let preloaded = preloaded?;
         let reference = self.reference;
-        let message = format!("Container image \"{reference}\" already present on machine; {why}");
+        let message =
+            format!("Container image \"{reference}\" already present on machine; {reason}");
         self.normal("Pulled", &message);
-        Some(own)
+        Some(preloaded)
     }
 
-    /// Pulls the image now.
     async fn pull(&self) -> Result<Image, RuntimeError> {
-        let (node, reference) = (self.node, self.reference);
+        let (images, reference) = (self.images, self.reference);
         self.normal("Pulling", &format!("Pulling image \"{reference}\""));
-        let (identities, missing) = credentials::of(node, self.pod, &self.parts);
+        let (auths, missing) =
+            credentials::for_image(&images.node, &images.cache, self.pod, &self.parts);
         if !missing.is_empty() {
             let message = format!(
                 "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
                 missing.join(", ")
             );
             let reason = "FailedToRetrieveImagePullSecret";
-            node.events.warning(self.pod, None, reason, &message);
+            images.events.warning(self.pod, None, reason, &message);
         }
-        let asked_ms = node.now_ms();
-        let is_any_good = self.container.image_pull_policy.as_deref() != Some("Always");
-        let (image, took_ms) = pull_alone(node, reference, &identities, is_any_good).await?;
-        node.pulls.succeeded(self.pod.uid(), reference);
-        let all_ms = node.now_ms().saturating_sub(asked_ms);
+        let requested_ms = images.node.now_ms();
+        let accepts_cached = self.container.image_pull_policy.as_deref() != Some("Always");
+        let (image, took_ms) = images
+            .pull_serialized(reference, &auths, accepts_cached)
+            .await?;
+        images.pulls.succeeded(self.pod.uid(), reference);
+        let all_ms = images.node.now_ms().saturating_sub(requested_ms);
         let message = format!(
             "Successfully pulled image \"{reference}\" in {} ({} including waiting). Image size: {} bytes.",
             duration(took_ms),
@@ -250,34 +313,36 @@ impl Wanted<'_> {
     }
 
     /// Reports a failed pull, and delays the next one.
-    fn failed(&self, error: &RuntimeError, why: String) -> NoImage {
-        let (node, reference) = (self.node, self.reference);
-        let said = format!("Failed to pull image \"{reference}\": {error}");
-        self.warning("Failed", &said);
+    fn failed(&self, error: &RuntimeError, cause: String) -> ImageError {
+        let (images, reference) = (self.images, self.reference);
+        let message = format!("Failed to pull image \"{reference}\": {error}");
+        self.warning("Failed", &message);
         self.warning("Failed", "Error: ErrImagePull");
-        let now_ms = node.now_ms();
-        node.pulls.failed(self.pod.uid(), reference, now_ms, &why);
-        NoImage {
+        let now_ms = images.node.now_ms();
+        images
+            .pulls
+            .failed(self.pod.uid(), reference, now_ms, &cause);
+        ImageError {
             reason: "ErrImagePull",
-            message: why,
+            message: cause,
             // Soon, so that the status changes to `ImagePullBackOff` like a kubelet's.
             retry_ms: Some(now_ms + 1000),
         }
     }
 
-    fn backing_off(&self, failure: &Failure) -> NoImage {
+    fn backing_off(&self, failure: &Failure) -> ImageError {
         let message = format!("Back-off pulling image \"{}\"", self.reference);
         self.normal("BackOff", &message);
-        let look_ms = self.node.now_ms() + LOOK_MS;
-        NoImage {
+        let recheck_ms = self.images.node.now_ms() + RECHECK_MS;
+        ImageError {
             reason: "ImagePullBackOff",
-            message: format!("{message}: ErrImagePull: {}", failure.why),
-            retry_ms: Some(failure.retry_ms().min(look_ms)),
+            message: format!("{message}: ErrImagePull: {}", failure.reason),
+            retry_ms: Some(failure.retry_ms().min(recheck_ms)),
         }
     }
 }
 
-/// As Go writes short durations.
+/// Formats a short duration as Go does.
 fn duration(ms: u64) -> String {
     match ms {
         0..1000 => format!("{ms}ms"),
@@ -285,59 +350,6 @@ fn duration(ms: u64) -> String {
     }
 }
 
-/// Pulls an image, one pull per image at a time. If any version `is_any_good`, a pod that had to wait uses the image of the
-/// pull before, provided that its own credentials are good for that. Also returns the duration of the pull in milliseconds.
-async fn pull_alone(
-    node: &Node,
-    reference: &str,
-    identities: &[Identity],
-    is_any_good: bool,
-) -> Result<(Image, u64), RuntimeError> {
-    let turn = node.pulls.turn(reference);
-    let _held = turn.lock().await;
-    if is_any_good
-        && let Some(image) = node.runtime.image(reference).await?
-        && node.pulled.admits(node, reference, &image, identities)
-    {
-        return Ok((image, 0));
-    }
-    let started_ms = node.now_ms();
-    let (image, by) = pull_as_any(node, reference, identities).await?;
-    node.pulled.pulled(node, reference, &image, by);
-    Ok((image, node.now_ms().saturating_sub(started_ms)))
-}
-
-/// Tries all credentials one after the other, or none if there are none. Also returns the secret that was good.
-async fn pull_as_any<'a>(
-    node: &Node,
-    reference: &str,
-    identities: &'a [Identity],
-) -> Result<(Image, Option<&'a PullSecret>), RuntimeError> {
-    let Some((last, others)) = identities.split_last() else {
-        return Ok((node.runtime.pull(reference, None).await?, None));
-    };
-    let pull = |by: &'a Identity| async move {
-        let image = node.runtime.pull(reference, Some(&by.credentials)).await?;
-        Ok::<_, RuntimeError>((image, by.secret.as_ref()))
-    };
-    for identity in others {
-        if let Ok(pulled) = pull(identity).await {
-            return Ok(pulled);
-        }
-    }
-    pull(last).await
-}
-
-fn unreachable(node: &Node, error: &RuntimeError) -> NoImage {
-    let retry_ms = Some(node.now_ms() + 1000);
-    NoImage {
-        reason: "ImageInspectError",
-        message: error.to_string(),
-        retry_ms,
-    }
-}
-
-/// Creates the pause image if the engine does not have it.
 pub async fn ensure_pause(runtime: &dyn Runtime) -> Result<(), RuntimeError> {
     use kontiki_runtime::images::{PAUSE_IMAGE, build_pause, whole};
     if runtime.image(PAUSE_IMAGE).await?.is_none() {

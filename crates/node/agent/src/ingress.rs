@@ -23,48 +23,43 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use self::endpoints::Slices;
+use crate::cache::{ObjectCache, parse};
 use crate::config::IngressPorts;
-use crate::mirror::parse;
-use crate::node::Node;
-use crate::session::stopped;
+use crate::task::stopped;
 
-/// Changes that come together are applied together.
-const GATHER: Duration = Duration::from_millis(20);
-/// Pause before a port is tried again that was taken.
+/// Changes that arrive within this time are applied together.
+const DEBOUNCE: Duration = Duration::from_millis(20);
+/// Pause before binding a port again that was in use.
 const RETRY: Duration = Duration::from_secs(2);
-/// Connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// What the rest of the agent knows of its proxy.
+/// Connects the proxy's task with the rest of the agent.
 #[derive(Default)]
 pub struct Ingress {
-    /// Routes, certificates, Services or endpoints changed.
+    /// Notified when routes, certificates, Services or endpoints change.
     pub changed: Notify,
-    /// What `serving` says changed.
+    /// Notified when the proxy's condition changes.
     pub reported: Notify,
-    serving: Mutex<Option<Serving>>,
+    serving: Mutex<Option<IngressCondition>>,
 }
 
-/// Whether requests are taken, as the node's condition says it.
+/// The node condition that reports whether the proxy accepts requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Serving {
-    /// They are.
-    pub holds: bool,
-    /// One word.
+pub struct IngressCondition {
+    pub is_true: bool,
     pub reason: &'static str,
-    /// A sentence.
     pub message: String,
 }
 
 impl Ingress {
-    /// Whether requests are taken; `None` where they never are.
-    pub fn serving(&self) -> Option<Serving> {
+    /// `None` if the proxy is disabled.
+    pub fn condition(&self) -> Option<IngressCondition> {
         self.serving.lock().clone()
     }
 
-    fn report(&self, holds: bool, reason: &'static str, message: String) {
-        let serving = Serving {
-            holds,
+    fn report(&self, is_true: bool, reason: &'static str, message: String) {
+        let serving = IngressCondition {
+            is_true,
             reason,
             message,
         };
@@ -76,28 +71,27 @@ impl Ingress {
     }
 }
 
-type Texts = BTreeMap<(String, String), Bytes>;
+type JsonObjects = BTreeMap<(String, String), Bytes>;
 
-/// The latest configuration of the proxy.
 #[derive(Default)]
-struct Told {
-    routes: Texts,
-    certificates: Texts,
+struct ProxyConfig {
+    routes: JsonObjects,
+    certificates: JsonObjects,
     backends: Vec<Backend>,
     slices: Slices,
 }
 
-/// A port, and who serves it.
 struct Port {
     number: u16,
     secure: bool,
     server: Option<JoinHandle<()>>,
 }
 
-impl Node {
+impl Ingress {
     /// Serves Ingresses until `shutdown`, then lets open requests end.
-    pub(crate) async fn follow_ingress(
+    pub(crate) async fn run(
         self: Arc<Self>,
+        cache: Arc<ObjectCache>,
         ports: Option<IngressPorts>,
         mut shutdown: watch::Receiver<bool>,
     ) {
@@ -108,13 +102,13 @@ impl Node {
             (
                 false,
                 "NothingToServe",
-                "no Ingress or route is there".to_owned(),
+                "there are no Ingresses or routes".to_owned(),
             )
         };
-        let (holds, reason, message) = nothing();
-        self.ingress.report(holds, reason, message);
+        let (is_true, reason, message) = nothing();
+        self.report(is_true, reason, message);
         let proxy = Proxy::default();
-        let mut told = Told::default();
+        let mut config = ProxyConfig::default();
         let mut ports = [(ports.http, false), (ports.https, true)].map(|(number, secure)| Port {
             number,
             secure,
@@ -131,12 +125,12 @@ impl Node {
                 }
             };
             tokio::select! {
-                () = self.ingress.changed.notified() => tokio::time::sleep(GATHER).await,
+                () = self.changed.notified() => tokio::time::sleep(DEBOUNCE).await,
                 () = retry => {}
                 () = stopped(&mut shutdown) => break,
             }
-            told.pass_on(&self, &proxy);
-            let (holds, reason, message) = if told.routes.is_empty() {
+            config.update_proxy(&cache, &proxy);
+            let (is_true, reason, message) = if config.routes.is_empty() {
                 if ports.iter().any(|port| port.server.is_some()) {
                     (stop, stopping) = watch::channel(());
                     ports.iter_mut().for_each(|port| port.server = None);
@@ -146,7 +140,7 @@ impl Node {
                 open(&proxy, &mut ports, &stopping)
             };
             is_waiting = reason == PORT_TAKEN;
-            self.ingress.report(holds, reason, message);
+            self.report(is_true, reason, message);
         }
         drop(stop);
         for server in ports.into_iter().filter_map(|port| port.server) {
@@ -157,7 +151,7 @@ impl Node {
 
 const PORT_TAKEN: &str = "PortTaken";
 
-/// Opens what is not open yet, and says how that went.
+/// Binds the ports that are not open yet, and returns the resulting condition.
 fn open(
     proxy: &Proxy,
     ports: &mut [Port],
@@ -179,15 +173,15 @@ fn open(
         return (false, PORT_TAKEN, failures.join("; "));
     }
     let numbers: Vec<String> = ports.iter().map(|port| port.number.to_string()).collect();
-    let message = format!("requests are taken on ports {}", numbers.join(" and "));
+    let message = format!("listening on ports {}", numbers.join(" and "));
     (true, "Listening", message)
 }
 
-/// All addresses of the machine, of both families where there are two.
+/// Listens on all addresses, dual-stack if the machine supports IPv6.
 fn listen(port: u16) -> io::Result<TcpListener> {
     let on = |socket: TcpSocket, address: SocketAddr| {
         socket.set_reuseaddr(true)?;
-        // Accepted connections inherit it: peers that vanished are noticed in the end.
+        // Accepted connections inherit keepalive, which eventually detects dead peers.
         socket.set_keepalive(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
@@ -198,10 +192,9 @@ fn listen(port: u16) -> io::Result<TcpListener> {
     }
 }
 
-impl Told {
-    /// Tells the proxy what is new in the mirror.
-    fn pass_on(&mut self, node: &Node, proxy: &Proxy) {
-        let certificates = node.mirror.texts(CERTIFICATES);
+impl ProxyConfig {
+    fn update_proxy(&mut self, cache: &ObjectCache, proxy: &Proxy) {
+        let certificates = cache.list_json(CERTIFICATES);
         if certificates != self.certificates {
             let named = certificates.iter().filter_map(|((namespace, name), json)| {
                 Some((format!("{namespace}/{name}"), parse::<Certificate>(json)?))
@@ -209,7 +202,7 @@ impl Told {
             proxy.set_certificates(named.collect());
             self.certificates = certificates;
         }
-        let routes = node.mirror.texts(ROUTES);
+        let routes = cache.list_json(ROUTES);
         let new_table = (routes != self.routes).then(|| {
             let named = routes.iter().filter_map(|((namespace, name), json)| {
                 Some((format!("{namespace}/{name}"), parse::<Routes>(json)?))
@@ -220,9 +213,9 @@ impl Told {
             self.routes = routes;
             Table::new(named.iter().map(|(name, routes)| (name.as_str(), routes)))
         });
-        // Endpoints first: no request is sent by a new route to where nobody is known yet.
+        // Update endpoints first, so that a new route never points to a backend without endpoints.
         if !self.backends.is_empty() || new_table.is_some() {
-            proxy.set_backends(self.slices.backends(node, &self.backends));
+            proxy.set_backends(self.slices.backends(cache, &self.backends));
         }
         if let Some(table) = new_table {
             proxy.set_routes(table);

@@ -7,12 +7,10 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 
 use crate::config::{Capacity, DEFAULT_PODS};
 
-/// The kernel's id of this boot.
 pub fn boot_id() -> String {
     read("/proc/sys/kernel/random/boot_id")
 }
 
-/// The machine's id.
 pub fn machine_id() -> String {
     let id = read("/etc/machine-id");
     if id.is_empty() {
@@ -22,12 +20,6 @@ pub fn machine_id() -> String {
     }
 }
 
-/// `amd64`, `arm64`: Go's words, as nodes are labelled.
-pub const fn architecture() -> &'static str {
-    kontiki_runtime::images::architecture()
-}
-
-/// CPUs, memory and disk of this machine.
 pub fn capacity(data_dir: &Path) -> Capacity {
     let n_cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
     Capacity {
@@ -52,9 +44,9 @@ pub fn memory_bytes(name: &str) -> u64 {
         * 1024
 }
 
-/// Processor time that the machine has used since its start, in nanoseconds.
+/// The CPU time that the machine has used since it booted.
 pub fn cpu_ns() -> u64 {
-    /// The kernel counts in hundredths of a second, whatever it is built with (`USER_HZ`).
+    /// `/proc/stat` counts in hundredths of a second on all kernels (`USER_HZ`).
     const TICK_NS: u64 = 10_000_000;
     let text = read("/proc/stat");
     let first = text.lines().next().unwrap_or_default();
@@ -63,7 +55,7 @@ pub fn cpu_ns() -> u64 {
         .skip(1)
         .filter_map(|ticks| ticks.parse().ok())
         .collect();
-    // user nice system idle iowait irq softirq steal; what guests use is in the first two.
+    // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in the first two.
     let busy = [0, 1, 2, 5, 6].iter().filter_map(|idx| ticks.get(*idx));
     busy.sum::<u64>().saturating_mul(TICK_NS)
 }
@@ -81,8 +73,8 @@ pub fn may_protect_processes() -> bool {
         let may = held.is_some_and(|held| held & (1 << SYS_RESOURCE) != 0);
         if !may {
             tracing::warn!(
-                "this machine lets nobody protect processes when memory runs out (CAP_SYS_RESOURCE): \
-                 guaranteed pods are ended like others"
+                "OOM scores cannot be lowered without CAP_SYS_RESOURCE: \
+                 Guaranteed pods are not protected from the OOM killer"
             );
         }
         may
@@ -90,14 +82,13 @@ pub fn may_protect_processes() -> bool {
     *MAY
 }
 
-/// Whether the kernel has AppArmor in use.
 pub fn has_apparmor() -> bool {
     read("/sys/module/apparmor/parameters/enabled") == "Y"
 }
 
 /// Size and free space of the disk that holds a path, in bytes.
 pub fn disk(path: &Path) -> (u64, u64) {
-    look_at_disk(path).map_or((0, 0), |stat| {
+    stat_file_system(path).map_or((0, 0), |stat| {
         let block = stat.fragment_size();
         (stat.blocks() * block, stat.blocks_available() * block)
     })
@@ -105,12 +96,12 @@ pub fn disk(path: &Path) -> (u64, u64) {
 
 /// The total and the free number of files (inodes) of the file system with this path; 0 if it has no limit.
 pub fn files(path: &Path) -> (u64, u64) {
-    look_at_disk(path).map_or((0, 0), |stat| (stat.files(), stat.files_available()))
+    stat_file_system(path).map_or((0, 0), |stat| (stat.files(), stat.files_available()))
 }
 
-fn look_at_disk(path: &Path) -> Option<Statvfs> {
-    let mut folders = path.ancestors();
-    let existing = folders.find(|folder| folder.exists());
+fn stat_file_system(path: &Path) -> Option<Statvfs> {
+    let mut dirs = path.ancestors();
+    let existing = dirs.find(|dir| dir.exists());
     statvfs(existing.unwrap_or(Path::new("/"))).ok()
 }
 

@@ -1,155 +1,225 @@
 //! Keeps the node's routes, Services and NetworkPolicies in line with what the control plane has assigned.
 //!
-//! Where to: `kontiki-network`. How objects are read: `services`.
+//! `services` translates the objects, and `kontiki-network` programs the kernel.
+
+pub(crate) mod services;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_network::{Error, NodeNetwork, Result};
-use tokio::sync::Notify;
+use kontiki_network::{DualStackCidr, Error, NodeNetwork, PodNetwork, Result};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::mirror::News;
-use crate::node::Node;
-use crate::services::{self, Slices};
+use crate::cache::{NetworkDelta, ObjectCache};
+use crate::network::services::Slices;
+use crate::node::{ClusterSettings, NodeInfo};
 
 /// Changes that arrive within this time are applied together.
-const GATHER: Duration = Duration::from_millis(20);
-/// Pause after a failure.
+const DEBOUNCE: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_secs(5);
-/// How often the whole configuration is checked. Others may have removed our rules: reloading a firewall does.
-const CHECK: Duration = Duration::from_secs(60);
+/// Interval at which the whole configuration is reapplied, because a firewall reload removes our rules.
+const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 
-struct Follower {
-    node: Arc<Node>,
+/// Connects the pod network to the assigned objects and to the settings of the cluster.
+pub struct NetworkManager {
+    pub node: Arc<NodeInfo>,
+    pub cache: Arc<ObjectCache>,
+    pub pod_network: Arc<dyn PodNetwork>,
+    /// Why pods cannot be connected to the network; `None` if they can, or if that is unknown.
+    pub error: watch::Sender<Option<String>>,
+    settings: Mutex<ClusterSettings>,
+    /// Held while NetworkPolicies are evaluated and applied, so that an older result never overwrites a newer one.
+    policy_lock: tokio::sync::Mutex<()>,
+}
+
+impl NetworkManager {
+    pub fn new(
+        node: Arc<NodeInfo>,
+        cache: Arc<ObjectCache>,
+        pod_network: Arc<dyn PodNetwork>,
+    ) -> Self {
+        Self {
+            node,
+            cache,
+            pod_network,
+            error: watch::Sender::new(None),
+            settings: Mutex::default(),
+            policy_lock: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub fn settings(&self) -> ClusterSettings {
+        self.settings.lock().clone()
+    }
+
+    pub fn set_settings(&self, settings: ClusterSettings) {
+        *self.settings.lock() = settings;
+    }
+
+    pub fn is_dual_stack(&self) -> bool {
+        self.settings
+            .lock()
+            .cluster_cidr
+            .is_some_and(DualStackCidr::is_dual_stack)
+    }
+
+    /// The node's IPv6 address, if the cluster is dual-stack.
+    pub fn node_ipv6(&self) -> Option<Ipv6Addr> {
+        self.node.ipv6.filter(|_| self.is_dual_stack())
+    }
+
+    pub async fn apply_policies(&self) -> Result<()> {
+        let _guard = self.policy_lock.lock().await;
+        self.pod_network
+            .apply_policies(services::policies(&self.cache))
+            .await
+    }
+
+    /// Records whether pods can be connected, for the node's `Ready` condition.
+    fn set_error(&self, error: Option<&Error>) {
+        let message = error.map(|error| {
+            let prefix = "container runtime network not ready: NetworkReady=false";
+            format!("{prefix} reason:NetworkPluginNotReady message:{error}")
+        });
+        self.error.send_if_modified(|current| {
+            let has_changed = *current != message;
+            *current = message;
+            has_changed
+        });
+    }
+}
+
+struct NetworkSyncer {
+    network: Arc<NetworkManager>,
     changed: Arc<Notify>,
-    /// What the network was last configured with.
     configured: Option<NodeNetwork>,
     slices: Slices<Ipv4Addr>,
-    second_slices: Slices<Ipv6Addr>,
-    /// Everything that was tried has succeeded.
-    in_step: bool,
-    /// When the first complete assignment came.
+    ipv6_slices: Slices<Ipv6Addr>,
+    /// Whether the last update succeeded.
+    is_synced: bool,
+    /// When the first complete assignment arrived.
     assigned: Option<Instant>,
     checked: Instant,
 }
 
-/// Applies changes each time that `changed` is notified, for ever.
-pub async fn follow(node: Arc<Node>, changed: Arc<Notify>) {
-    let mut follower = Follower {
-        node,
+/// Applies changes whenever `changed` is notified, until the agent stops.
+pub async fn follow(network: Arc<NetworkManager>, changed: Arc<Notify>) {
+    let mut syncer = NetworkSyncer {
+        network,
         changed,
         configured: None,
         slices: Slices::default(),
-        second_slices: Slices::default(),
-        in_step: true,
+        ipv6_slices: Slices::default(),
+        is_synced: true,
         assigned: None,
         checked: Instant::now(),
     };
     loop {
-        follower.turn().await;
+        syncer.sync().await;
     }
 }
 
-impl Follower {
-    async fn turn(&mut self) {
-        let patience = match self.without_addresses() {
+impl NetworkSyncer {
+    async fn sync(&mut self) {
+        let wait_time = match self.without_addresses() {
             Some(since) => {
                 // A new node's addresses arrive right after its first assignment, so their absence is only reported if it lasts.
-                if since.elapsed() >= RETRY && self.node.network_trouble.borrow().is_none() {
-                    self.node.note_network(Some(&Error::NotConfigured));
+                if since.elapsed() >= RETRY && self.network.error.borrow().is_none() {
+                    self.network.set_error(Some(&Error::NotConfigured));
                 }
                 RETRY
             }
-            None => CHECK.saturating_sub(self.checked.elapsed()),
+            None => RESYNC_PERIOD.saturating_sub(self.checked.elapsed()),
         };
-        let has_changed = timeout(patience, self.changed.notified()).await.is_ok();
-        // Also while changes keep coming: without a missing link or rule they would all fail.
+        let has_changed = timeout(wait_time, self.changed.notified()).await.is_ok();
+        // Check even while changes keep arriving, because they would all fail if a link or rule is missing.
         self.check().await;
         if !has_changed {
             return;
         }
-        sleep(GATHER).await;
+        sleep(DEBOUNCE).await;
         let applied = self.apply().await;
-        self.in_step = applied.is_ok();
+        self.is_synced = applied.is_ok();
         if let Err(error) = applied {
-            tracing::warn!(%error, "the node's network cannot be updated; trying again");
+            tracing::warn!(%error, "failed to update the node's network; retrying");
             sleep(RETRY).await;
             self.changed.notify_one();
         }
     }
 
-    /// Since when the node has been assigned pods without knowing its own addresses for them.
+    /// The time of the first assignment, as long as the node has no pod CIDR.
     fn without_addresses(&self) -> Option<Instant> {
-        let is_missing = self.configured.is_none() && self.node.writes_files;
+        let is_missing = self.configured.is_none() && self.network.node.writes_files;
         self.assigned.filter(|_| is_missing)
     }
 
     /// Restores what others have removed, if a check is due.
     async fn check(&mut self) {
-        if self.checked.elapsed() < CHECK {
+        if self.checked.elapsed() < RESYNC_PERIOD {
             return;
         }
         self.checked = Instant::now();
         if let Some(same) = self.configured.clone()
-            && let Err(error) = self.node.network.configure(same).await
+            && let Err(error) = self.network.pod_network.configure(same).await
         {
-            tracing::warn!(%error, "the node's network cannot be updated");
+            tracing::warn!(%error, "failed to restore the node's network");
         }
     }
 
-    /// Applies all that is new, and all over again after a failure. One part that fails does not keep the others from being tried.
+    /// Applies pending changes, and retries what failed before. A failure of one part does not stop the others.
     async fn apply(&mut self) -> Result<()> {
-        let news = self.node.mirror.take_news();
-        if news.complete && self.assigned.is_none() {
+        let delta = self.network.cache.take_network_delta();
+        if delta.complete && self.assigned.is_none() {
             self.assigned = Some(Instant::now());
         }
-        let configured = if news.nodes || !self.in_step {
+        let configured = if delta.nodes || !self.is_synced {
             self.configure().await
         } else {
             Ok(())
         };
         // The network remembers policies that it cannot apply yet, and applies them with the next ones.
-        let isolated = if news.isolation {
-            self.node.isolate().await
+        let isolated = if delta.isolation {
+            self.network.apply_policies().await
         } else {
             Ok(())
         };
-        let served = self.apply_services(news).await;
+        let served = self.apply_services(delta).await;
         served.and(isolated).and(configured)
     }
 
     async fn configure(&mut self) -> Result<()> {
-        let Some(wanted) = services::network(&self.node) else {
+        let Some(desired) = services::network(&self.network) else {
             return Ok(());
         };
-        if self.configured.as_ref() == Some(&wanted) {
+        if self.configured.as_ref() == Some(&desired) {
             return Ok(());
         }
-        let outcome = self.node.network.configure(wanted.clone()).await;
+        let outcome = self.network.pod_network.configure(desired.clone()).await;
         // A node whose pods are connected remains ready even if a later change fails.
         if outcome.is_ok() || self.configured.is_none() {
-            self.node.note_network(outcome.as_ref().err());
+            self.network.set_error(outcome.as_ref().err());
         }
         outcome?;
-        self.configured = Some(wanted);
+        self.configured = Some(desired);
         Ok(())
     }
 
-    async fn apply_services(&mut self, news: News) -> Result<()> {
-        let (mirror, name) = (&self.node.mirror, &self.node.name);
-        let complete = news.complete;
-        let second = if self.node.has_both_families() {
-            self.second_slices.follow(news.clone(), mirror, name)
+    async fn apply_services(&mut self, delta: NetworkDelta) -> Result<()> {
+        let (cache, name) = (&self.network.cache, &self.network.node.name);
+        let complete = delta.complete;
+        let ipv6 = if self.network.is_dual_stack() {
+            self.ipv6_slices.follow(delta.clone(), cache, name)
         } else {
             Vec::new()
         };
-        let changes = self.slices.follow(news, mirror, name);
-        if !complete && changes.is_empty() && self.in_step {
+        let changes = self.slices.follow(delta, cache, name);
+        if !complete && changes.is_empty() && self.is_synced {
             return Ok(());
         }
-        let network = &self.node.network;
-        network.apply_services(complete, changes, second).await
+        let network = &self.network.pod_network;
+        network.apply_services(complete, changes, ipv6).await
     }
 }

@@ -1,24 +1,4 @@
-//! Translates a pod's spec for the container runtime, and creates the files of its volumes.
-
-mod atomic_writer;
-pub mod claims;
-pub mod container;
-pub mod empty_dir;
-pub mod env;
-pub mod fields;
-pub mod files;
-pub mod folder;
-mod host_path;
-pub mod image_volume;
-mod mounts;
-pub mod nfs;
-pub mod ownership;
-mod projected;
-pub mod recursion;
-pub mod security;
-pub mod share;
-pub mod sub_path;
-pub mod volumes;
+//! Accessors and predicates for pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,34 +7,26 @@ pub use kontiki_apimachinery::pod::sidecars::is_sidecar;
 
 /// Convenient access to the fields of a pod, all of which are optional in Kubernetes' types.
 pub trait PodExt {
-    /// Uid.
     fn uid(&self) -> &str;
-    /// Name.
     fn name(&self) -> &str;
-    /// Namespace.
     fn namespace(&self) -> &str;
-    /// Spec; an empty one when absent.
+    /// The spec, or an empty one.
     fn spec(&self) -> &PodSpec;
-    /// Containers that run before all others, in order.
-    fn inits(&self) -> &[Container];
-    /// Containers that were added for debugging, as if they were others.
-    fn ephemerals(&self) -> Vec<Container>;
+    fn init_containers(&self) -> &[Container];
+    fn ephemeral_containers(&self) -> Vec<Container>;
     /// The target container of an ephemeral container, whose processes it can see.
-    fn debugged_by(&self, name: &str) -> Option<&str>;
-    /// A container or init container by name.
+    fn target_container(&self, name: &str) -> Option<&str>;
     fn container(&self, name: &str) -> Option<&Container>;
     /// Like `container`, but also finds ephemeral containers.
     fn any_container(&self, name: &str) -> Option<Container>;
     /// The volumes that a container mounts. Nothing is prepared for the others, and nothing waits for them (upstream
     /// `GetPodVolumeNames`).
     fn used_volumes(&self) -> Vec<&Volume>;
-    /// Whether the pod uses the machine's network.
     fn on_host_network(&self) -> bool;
-    /// The group that volumes belong to, if the pod names one.
     fn fs_group(&self) -> Option<i64>;
     /// `Always`, `OnFailure` or `Never`.
     fn restart_policy(&self) -> &str;
-    /// Seconds between SIGTERM and SIGKILL: those of its deletion, or of its spec.
+    /// Seconds between SIGTERM and SIGKILL: the grace period of the deletion, or else that of the spec.
     fn grace_seconds(&self) -> u64;
 }
 
@@ -77,20 +49,19 @@ impl PodExt for Pod {
         self.spec.as_ref().unwrap_or(&EMPTY)
     }
 
-    fn inits(&self) -> &[Container] {
+    fn init_containers(&self) -> &[Container] {
         self.spec().init_containers.as_deref().unwrap_or_default()
     }
 
-    fn ephemerals(&self) -> Vec<Container> {
+    fn ephemeral_containers(&self) -> Vec<Container> {
         let all = self.spec().ephemeral_containers.iter().flatten();
-        // The two types differ by the target alone.
-        let plain = all.filter_map(|it| serde_json::to_value(it).ok());
-        plain
+        // The two types differ only in `targetContainerName`.
+        all.filter_map(|it| serde_json::to_value(it).ok())
             .filter_map(|it| serde_json::from_value(it).ok())
             .collect()
     }
 
-    fn debugged_by(&self, name: &str) -> Option<&str> {
+    fn target_container(&self, name: &str) -> Option<&str> {
         let mut all = self.spec().ephemeral_containers.iter().flatten();
         let found = all.find(|it| it.name == name)?;
         found
@@ -100,28 +71,38 @@ impl PodExt for Pod {
     }
 
     fn container(&self, name: &str) -> Option<&Container> {
-        let all = self.inits().iter().chain(&self.spec().containers);
+        let all = self.init_containers().iter().chain(&self.spec().containers);
         all.into_iter().find(|container| container.name == name)
     }
 
     fn any_container(&self, name: &str) -> Option<Container> {
-        let own = self.container(name).cloned();
-        own.or_else(|| self.ephemerals().into_iter().find(|it| it.name == name))
+        self.container(name).cloned().or_else(|| {
+            self.ephemeral_containers()
+                .into_iter()
+                .find(|it| it.name == name)
+        })
     }
 
     fn used_volumes(&self) -> Vec<&Volume> {
         let spec = self.spec();
-        let lasting = self.inits().iter().chain(&spec.containers);
-        let lasting = lasting.map(|it| (&it.volume_mounts, &it.volume_devices));
-        let ephemerals = spec.ephemeral_containers.iter().flatten();
-        let ephemerals = ephemerals.map(|it| (&it.volume_mounts, &it.volume_devices));
+        let lasting = self
+            .init_containers()
+            .iter()
+            .chain(&spec.containers)
+            .map(|it| (&it.volume_mounts, &it.volume_devices));
+        let ephemerals = spec
+            .ephemeral_containers
+            .iter()
+            .flatten()
+            .map(|it| (&it.volume_mounts, &it.volume_devices));
         let mut used = BTreeSet::new();
         for (mounts, devices) in lasting.chain(ephemerals) {
             used.extend(mounts.iter().flatten().map(|mount| &mount.name));
             used.extend(devices.iter().flatten().map(|device| &device.name));
         }
-        let volumes = spec.volumes.iter().flatten();
-        volumes
+        spec.volumes
+            .iter()
+            .flatten()
             .filter(|volume| used.contains(&volume.name))
             .collect()
     }
@@ -150,7 +131,55 @@ pub fn qos_class(pod: &Pod) -> &'static str {
     kontiki_kinds::core::pod::qos_class(pod.spec())
 }
 
-/// A map of optional strings, made total.
-pub(crate) fn total<V>(map: Option<&BTreeMap<String, V>>) -> impl Iterator<Item = (&String, &V)> {
+/// Iterates over an optional map.
+pub(crate) fn entries<V>(map: Option<&BTreeMap<String, V>>) -> impl Iterator<Item = (&String, &V)> {
     map.into_iter().flatten()
+}
+
+/// The annotation that names where a pod comes from; `file` for a static pod.
+pub const SOURCE: &str = "kubernetes.io/config.source";
+/// The annotation of a mirror pod with the uid of its static pod.
+pub const MIRROR: &str = "kubernetes.io/config.mirror";
+/// Upstream's `SystemCriticalPriority`.
+const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+
+fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+    pod.metadata
+        .annotations
+        .as_ref()?
+        .get(name)
+        .map(String::as_str)
+}
+
+/// The uid of the static pod that a mirror pod represents.
+pub fn static_pod_uid(pod: &Pod) -> Option<&str> {
+    annotation(pod, MIRROR)
+}
+
+pub fn is_static(pod: &Pod) -> bool {
+    annotation(pod, SOURCE).is_some_and(|source| source != "api") && static_pod_uid(pod).is_none()
+}
+
+/// Upstream's `IsCriticalPodBasedOnPriority`.
+pub fn has_critical_priority(pod: &Pod) -> bool {
+    pod.spec().priority.unwrap_or(0) >= CRITICAL_PRIORITY
+}
+
+/// Whether a pod is exempt from eviction (upstream `IsCriticalPod`). Static pods are, because nothing would recreate them.
+pub fn is_critical(pod: &Pod) -> bool {
+    has_critical_priority(pod) || is_static(pod)
+}
+
+/// Whether a volume is read-only for containers: those whose files the agent writes, and claims that are marked as such.
+pub fn is_read_only_volume(volume: &Volume) -> bool {
+    match &volume.persistent_volume_claim {
+        Some(claim) => claim.read_only == Some(true),
+        None => {
+            volume.empty_dir.is_none()
+                && volume.host_path.is_none()
+                && volume.ephemeral.is_none()
+                && volume.csi.is_none()
+                && volume.nfs.is_none()
+        }
+    }
 }

@@ -1,6 +1,12 @@
 //! Manages the pods of the node: runs a worker for each assigned pod, stops pods that are no longer assigned, and removes
 //! containers that belong to no pod.
 
+pub(crate) mod admission;
+pub(crate) mod eviction;
+pub(crate) mod shutdown;
+pub(crate) mod static_pods;
+pub(crate) mod worker;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +14,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::time;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
@@ -15,38 +22,35 @@ use kontiki_runtime::{Error as RuntimeError, labels};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::admission::{Refusal, is_new, victims};
-use crate::mirror::Touched;
-use crate::node::Node;
-use crate::pod::{PodExt as _, claims, folder as pod_folder};
-use crate::pressure::stays;
-use crate::static_pods::{is_static, mirrored};
-use crate::worker::Worker;
-use crate::worker::mailbox::{Eviction, Mailbox};
+use crate::cache::ChangedResources;
+use crate::pod::{PodExt as _, is_critical, is_static, static_pod_uid};
+use crate::pods::admission::{Rejection, is_new, pods_to_preempt};
+use crate::pods::worker::mailbox::{Eviction, Mailbox};
+use crate::pods::worker::{Worker, WorkerDeps};
+use crate::volumes::{claims, dirs as pod_folder};
 use crate::{csi, devices};
 
-/// Everything is listed again so often, should the engine's events have been lost.
-const RELIST: Duration = Duration::from_secs(60);
-/// Wait before the engine's events are asked for again.
-const RECONNECT: Duration = Duration::from_secs(1);
+/// Interval at which all containers are listed, in case engine events were lost.
+const RELIST_PERIOD: Duration = Duration::from_secs(60);
+/// Pause before subscribing to engine events again.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// The workers of a node.
-pub struct Pods {
-    node: Arc<Node>,
-    workers: Mutex<BTreeMap<String, Entry>>,
+pub struct PodManager {
+    deps: Arc<WorkerDeps>,
+    workers: Mutex<BTreeMap<String, WorkerHandle>>,
 }
 
-struct Entry {
-    /// The pod was not assigned any more.
+struct WorkerHandle {
+    /// The pod is no longer assigned to this node.
     was_removed: bool,
-    /// The node cannot keep it.
+    /// The pod is being evicted or preempted.
     is_evicted: bool,
     mailbox: Arc<Mailbox>,
     pod: Arc<Pod>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Pods {
+impl Drop for PodManager {
     fn drop(&mut self) {
         // The agent stops, but containers continue to run.
         self.workers
@@ -56,58 +60,57 @@ impl Drop for Pods {
     }
 }
 
-impl Pods {
-    /// No workers yet.
-    pub fn new(node: Arc<Node>) -> Arc<Self> {
+impl PodManager {
+    pub fn new(deps: Arc<WorkerDeps>) -> Arc<Self> {
         Arc::new(Self {
-            node,
+            deps,
             workers: Mutex::default(),
         })
     }
 
-    /// Brings the workers in line with what is assigned.
-    pub fn assigned(&self, touched: Touched) {
+    /// Starts, updates and stops workers after an assignment.
+    pub fn assigned(&self, touched: ChangedResources) {
         let mut workers = self.workers.lock();
         if touched.pods {
-            let wanted = self.node.pods();
+            let desired = self.deps.cache.desired_pods();
             for (uid, entry) in workers.iter_mut() {
-                if !wanted.contains_key(uid) {
+                if !desired.contains_key(uid) {
                     entry.was_removed = true;
                     entry.mailbox.removed();
                 }
             }
-            // A worker that is done stays until its pod leaves the assignment: the pod must not start again.
-            workers.retain(|uid, entry| wanted.contains_key(uid) || !entry.task.is_finished());
+            // A finished worker is kept while its pod is assigned, so that the pod does not start again.
+            workers.retain(|uid, entry| desired.contains_key(uid) || !entry.task.is_finished());
             // If there is not enough capacity for all pods, older ones have precedence.
-            let mut wanted: Vec<_> = wanted.into_iter().collect();
-            wanted.sort_by_cached_key(|(uid, pod)| {
+            let mut desired: Vec<_> = desired.into_iter().collect();
+            desired.sort_by_cached_key(|(uid, pod)| {
                 let created = pod.metadata.creation_timestamp.as_ref();
                 (created.map(time::unix_ms), uid.clone())
             });
-            for (uid, pod) in wanted {
+            for (uid, pod) in desired {
                 self.assign(&mut workers, uid, pod);
             }
-            for shown in self.node.mirror.pods().into_values() {
+            for mirror_pod in self.deps.cache.pods().into_values() {
                 // The mirror pod of a static pod may have been created just now, or may have an outdated status.
-                let entry = mirrored(&shown).and_then(|uid| workers.get(uid));
+                let entry = static_pod_uid(&mirror_pod).and_then(|uid| workers.get(uid));
                 if let Some(entry) = entry {
-                    entry.mailbox.shown(Arc::clone(&shown));
+                    entry.mailbox.mirror_pod(Arc::clone(&mirror_pod));
                 }
             }
             METRICS.agent_pods.set(workers.len() as u64);
         }
         if touched.volumes {
-            let gone = self.node.mirror.take_gone();
+            let gone = self.deps.cache.take_deleted_volumes();
             gone.iter()
-                .for_each(|volume| claims::remove(&self.node, volume));
+                .for_each(|volume| claims::remove(&self.deps.node, volume));
         }
         if touched.config {
             workers.values().for_each(|entry| entry.mailbox.config());
         }
     }
 
-    fn assign(&self, workers: &mut BTreeMap<String, Entry>, uid: String, pod: Arc<Pod>) {
-        // A manifest that was away and is back is the same pod, which runs again once its end is complete.
+    fn assign(&self, workers: &mut BTreeMap<String, WorkerHandle>, uid: String, pod: Arc<Pod>) {
+        // A static pod whose manifest was removed and restored has the same uid. It starts again after it has terminated.
         if workers
             .get(&uid)
             .is_some_and(|entry| entry.was_removed && entry.task.is_finished())
@@ -121,39 +124,46 @@ impl Pods {
             }
             return;
         }
-        // Of one manifest one pod runs at a time. Its folder is looked at again every few seconds.
-        let is_before = |entry: &Entry| {
+        // Only one pod per manifest runs at a time. The next scan of the directory tries again.
+        let is_predecessor = |entry: &WorkerHandle| {
             let (old, new) = (&entry.pod, &pod);
             !entry.task.is_finished()
                 && (old.namespace(), old.name()) == (new.namespace(), new.name())
         };
-        if is_static(&pod) && workers.values().any(is_before) {
+        if is_static(&pod) && workers.values().any(is_predecessor) {
             return;
         }
-        let is_over = phase(&pod).is_some_and(|phase| matches!(phase, "Succeeded" | "Failed"));
-        let refusal = if is_over {
+        let is_terminal = pod.phase().is_terminal();
+        let rejection = if is_terminal {
             None
         } else {
-            self.make_room(workers, &pod);
-            self.node.ledger.admit(&self.node, &pod).err()
+            self.preempt_for(workers, &pod);
+            self.deps.admitter.admit(&pod).err()
         };
-        let entry = self.employ(pod, refusal);
+        let entry = self.spawn_worker(pod, rejection);
         workers.insert(uid, entry);
     }
 
-    /// Ends other pods if that is all that a critical one needs (upstream `CriticalPodAdmissionHandler`).
-    fn make_room(&self, workers: &mut BTreeMap<String, Entry>, pod: &Pod) {
-        let lacks = self.node.ledger.lacks_of_critical(&self.node, pod);
-        if lacks.is_empty() {
+    /// Preempts other pods if a critical pod lacks only resources (upstream `CriticalPodAdmissionHandler`).
+    fn preempt_for(&self, workers: &mut BTreeMap<String, WorkerHandle>, pod: &Pod) {
+        let shortfalls = self.deps.admitter.insufficient_for_critical(pod);
+        if shortfalls.is_empty() {
             return;
         }
-        let has_place = |entry: &&Entry| self.node.ledger.has(entry.pod.metadata.uid.as_deref());
-        let others = workers.values().filter(|entry| !entry.is_evicted);
-        let others = others.filter(has_place).map(|entry| Arc::clone(&entry.pod));
-        let others: Vec<Arc<Pod>> = others.collect();
-        for victim in victims(pod, &others, &lacks).unwrap_or_default() {
+        let others: Vec<Arc<Pod>> = workers
+            .values()
+            .filter(|entry| {
+                !entry.is_evicted
+                    && self
+                        .deps
+                        .admitter
+                        .is_admitted(entry.pod.metadata.uid.as_deref())
+            })
+            .map(|entry| Arc::clone(&entry.pod))
+            .collect();
+        for victim in pods_to_preempt(pod, &others, &shortfalls).unwrap_or_default() {
             let message = "Preempted in order to admit critical pod";
-            let events = &self.node.events;
+            let events = &self.deps.events;
             events.warning(&victim, None, "Preempting", message);
             if let Some(entry) = workers.get_mut(victim.uid()) {
                 let eviction = Eviction {
@@ -161,44 +171,44 @@ impl Pods {
                     message: message.to_owned(),
                     grace_s: victim.grace_seconds(),
                 };
-                self.end_early(entry, eviction);
+                self.evict_worker(entry, eviction);
             }
         }
     }
 
-    fn end_early(&self, entry: &mut Entry, eviction: Eviction) {
-        self.node.ledger.leaves(entry.pod.uid());
+    fn evict_worker(&self, entry: &mut WorkerHandle, eviction: Eviction) {
+        self.deps.admitter.mark_evicted(entry.pod.uid());
         entry.is_evicted = true;
         entry.mailbox.evict(eviction);
     }
 
-    fn employ(&self, pod: Arc<Pod>, refusal: Option<Refusal>) -> Entry {
+    fn spawn_worker(&self, pod: Arc<Pod>, rejection: Option<Rejection>) -> WorkerHandle {
         let mailbox = Arc::new(Mailbox::default());
         let mut worker = Box::new(Worker::new(
-            Arc::clone(&self.node),
+            Arc::clone(&self.deps),
             Arc::clone(&mailbox),
             Arc::clone(&pod),
         ));
-        // A critical pod may have got the room of pods that are still ending.
-        let waits = refusal.is_none() && stays(&pod) && is_new(&pod);
-        if let Some(refusal) = refusal {
-            worker.refuse(refusal);
+        // A critical pod may have been admitted with the resources of pods that are still terminating.
+        let must_wait = rejection.is_none() && is_critical(&pod) && is_new(&pod);
+        if let Some(rejection) = rejection {
+            worker.reject(rejection);
         }
-        let (node, own, assigned) = (
-            Arc::clone(&self.node),
+        let (deps, worker_mailbox, assigned) = (
+            Arc::clone(&self.deps),
             Arc::clone(&mailbox),
             Arc::clone(&pod),
         );
         let task = spawn(TaskKind::PodWorker, async move {
-            if waits {
+            if must_wait {
                 tokio::select! {
-                    () = node.ledger.wait_for_room(&node, &assigned) => {}
-                    () = own.wait_for_end() => {}
+                    () = deps.admitter.wait_for_room(&assigned) => {}
+                    () = worker_mailbox.wait_for_end() => {}
                 }
             }
             worker.run().await;
         });
-        Entry {
+        WorkerHandle {
             was_removed: false,
             is_evicted: false,
             mailbox,
@@ -207,63 +217,69 @@ impl Pods {
         }
     }
 
-    /// Pods that have a worker which is not done.
     pub fn running_uids(&self) -> Vec<String> {
         let workers = self.workers.lock();
-        let busy = workers
+        workers
             .iter()
-            .filter(|(_, entry)| !entry.task.is_finished());
-        busy.map(|(uid, _)| uid.clone()).collect()
+            .filter(|(_, entry)| !entry.task.is_finished())
+            .map(|(uid, _)| uid.clone())
+            .collect()
     }
 
-    /// Pods that are not over.
+    /// The admitted pods that have not terminated.
     pub fn active(&self) -> Vec<Arc<Pod>> {
         let workers = self.workers.lock();
         let active = workers.values().filter(|entry| {
-            !entry.task.is_finished() && self.node.ledger.has(entry.pod.metadata.uid.as_deref())
+            !entry.task.is_finished()
+                && self
+                    .deps
+                    .admitter
+                    .is_admitted(entry.pod.metadata.uid.as_deref())
         });
         active.map(|entry| Arc::clone(&entry.pod)).collect()
     }
 
-    /// Whether a pod that the node cannot keep is still ending, or its files are still being removed.
+    /// Whether an evicted pod is still terminating, or its files are still being removed.
     pub fn is_evicting(&self) -> bool {
         let workers = self.workers.lock();
         let mut evicted = workers.values().filter(|entry| entry.is_evicted);
         evicted.any(|entry| !entry.task.is_finished() && !entry.mailbox.is_settled())
     }
 
-    /// Ends a pod that the node cannot keep.
     pub fn evict(&self, pod_uid: &str, eviction: Eviction) {
         if let Some(entry) = self.workers.lock().get_mut(pod_uid) {
-            self.end_early(entry, eviction);
+            self.evict_worker(entry, eviction);
         }
     }
 
-    /// Ends the containers of this node that belong to no assigned pod, and nothing else. To be called only after a
-    /// complete assignment.
+    /// Removes this node's containers that belong to no assigned pod. Must only be called after a complete assignment.
     pub async fn sweep(&self) -> Result<(), RuntimeError> {
-        let found = self.node.runtime.list(self.node.own_labels()).await?;
-        for line in found {
-            if let Some(uid) = line.labels.get(labels::POD_UID) {
-                self.end_stray(uid, &line.labels);
+        let found = self
+            .deps
+            .runtime
+            .list(self.deps.node.label_selector())
+            .await?;
+        for container in found {
+            if let Some(uid) = container.labels.get(labels::POD_UID) {
+                self.remove_orphan(uid, &container.labels);
             }
         }
-        if self.node.writes_files {
+        if self.deps.node.writes_files {
             // Pods without containers are included, because volumes and devices may be the only remains of a pod whose
             // termination was interrupted.
-            let pods = csi::pods(&self.node).into_iter();
-            for uid in pods.chain(devices::pods(&self.node)) {
-                self.end_stray(&uid, &BTreeMap::new());
+            let pods = csi::pods(&self.deps.node, &self.deps.volumes.csi).into_iter();
+            for uid in pods.chain(devices::pods(&self.deps.node)) {
+                self.remove_orphan(&uid, &BTreeMap::new());
             }
         }
-        self.release_strays();
-        self.remove_stale_folders();
-        self.node.log_links.sweep();
+        self.release_orphan_networks();
+        self.remove_stale_dirs();
+        self.deps.log_links.sweep();
         Ok(())
     }
 
     /// Cleans up the remains of a pod, unless it has a worker.
-    fn end_stray(&self, uid: &str, labels: &BTreeMap<String, String>) {
+    fn remove_orphan(&self, uid: &str, labels: &BTreeMap<String, String>) {
         let mut workers = self.workers.lock();
         if workers.contains_key(uid) {
             return;
@@ -272,47 +288,52 @@ impl Pods {
             pod = uid,
             "removing the remains of a pod that is not assigned to this node"
         );
-        let entry = self.employ(Arc::new(remains(uid, labels)), None);
+        let entry = self.spawn_worker(Arc::new(pod_from_labels(uid, labels)), None);
         entry.mailbox.removed();
         workers.insert(uid.to_owned(), entry);
     }
 
-    /// Gives back what plugins gave to pods that are gone: one may have failed, or the agent have ended meanwhile.
-    fn release_strays(&self) {
+    /// Releases the CNI resources of pods that are gone, in case a plugin failed or the agent stopped during their teardown.
+    fn release_orphan_networks(&self) {
         let workers = self.workers.lock();
-        for uid in self.node.network.held() {
+        for uid in self.deps.network.pod_network.held() {
             if workers
                 .get(&uid)
                 .is_none_or(|entry| entry.task.is_finished())
             {
-                self.node.network.release(&uid);
+                self.deps.network.pod_network.release(&uid);
             }
         }
     }
 
-    /// Folders of pods that nobody works on.
-    fn remove_stale_folders(&self) {
-        if !self.node.writes_files {
+    /// Removes the directories of pods that have no worker.
+    fn remove_stale_dirs(&self) {
+        if !self.deps.node.writes_files {
             return;
         }
         let workers = self.workers.lock();
-        let entries = std::fs::read_dir(self.node.data_dir.join("pods"));
+        let entries = std::fs::read_dir(self.deps.node.data_dir.join("pods"));
         for entry in entries.into_iter().flatten().flatten() {
             let uid = entry.file_name().to_string_lossy().into_owned();
             if !workers.contains_key(&uid)
                 && let Err(error) = pod_folder::remove(&entry.path())
             {
-                tracing::warn!(%error, pod = uid, "the directory of a pod cannot be removed");
+                tracing::warn!(%error, pod = uid, "failed to remove a pod's directory");
             }
         }
     }
 
-    /// Brings the engine's events to the workers, for ever.
-    pub async fn watch_engine(self: Arc<Self>) {
+    /// Forwards the engine's events to the workers until the agent stops.
+    pub async fn forward_engine_events(self: Arc<Self>) {
         loop {
-            match self.node.runtime.events(self.node.own_labels()).await {
+            match self
+                .deps
+                .runtime
+                .events(self.deps.node.label_selector())
+                .await
+            {
                 Ok(mut events) => {
-                    // What happened before the stream was open is found by listing.
+                    // Catch up on what happened before the stream was open.
                     self.relist();
                     while let Some(event) = events.next().await {
                         let workers = self.workers.lock();
@@ -324,22 +345,24 @@ impl Pods {
                         "the stream of the container engine's events has ended; listing containers"
                     );
                 }
-                Err(error) => tracing::debug!(%error, "no events from the container engine"),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to subscribe to the container engine's events")
+                }
             }
-            tokio::time::sleep(RECONNECT).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
     /// Lists containers periodically, in case an event was missed. There is one list for all pods, and only workers whose
     /// containers differ are notified.
-    pub async fn relist_slowly(self: Arc<Self>) {
-        let mut strays = BTreeSet::new();
+    pub async fn relist_periodically(self: Arc<Self>) {
+        let mut orphans = BTreeSet::new();
         loop {
-            tokio::time::sleep(RELIST).await;
+            tokio::time::sleep(RELIST_PERIOD).await;
             self.relist();
-            strays = claims::sweep(&self.node, &strays);
+            orphans = claims::sweep(&self.deps.node, &self.deps.cache, &orphans);
             if let Err(error) = self.sweep().await {
-                tracing::debug!(%error, "no sweep");
+                tracing::debug!(%error, "failed to remove orphaned pods");
             }
         }
     }
@@ -355,13 +378,9 @@ impl Pods {
     }
 }
 
-fn phase(pod: &Pod) -> Option<&str> {
-    pod.status.as_ref()?.phase.as_deref()
-}
-
-/// What can be known of a pod from a container's labels: enough to end it decently.
-fn remains(uid: &str, labels_found: &BTreeMap<String, String>) -> Pod {
-    let label = |name: &str| labels_found.get(name).cloned();
+/// Reconstructs enough of a pod from a container's labels to terminate it gracefully.
+fn pod_from_labels(uid: &str, container_labels: &BTreeMap<String, String>) -> Pod {
+    let label = |name: &str| container_labels.get(name).cloned();
     Pod {
         metadata: ObjectMeta {
             uid: Some(uid.to_owned()),
@@ -374,20 +393,21 @@ fn remains(uid: &str, labels_found: &BTreeMap<String, String>) -> Pod {
     }
 }
 
-/// Removes every container of a node, and its pods' folders; for a node that is taken down for good.
-pub async fn remove_everything(node: &Node) -> Result<(), RuntimeError> {
-    for line in node.runtime.list(node.own_labels()).await? {
-        node.runtime.remove(&line.id).await?;
-        node.log_links.remove(&line.id, &line.labels);
-        if let Some(uid) = line.labels.get(labels::POD_UID) {
-            node.network.release(uid);
+/// Removes all containers and pod directories of a node that is removed for good.
+pub async fn remove_everything(deps: &WorkerDeps) -> Result<(), RuntimeError> {
+    for container in deps.runtime.list(deps.node.label_selector()).await? {
+        deps.runtime.remove(&container.id).await?;
+        deps.log_links.remove(&container.id, &container.labels);
+        if let Some(uid) = container.labels.get(labels::POD_UID) {
+            deps.network.pod_network.release(uid);
         }
     }
-    node.log_links.clean();
-    let folder = node.data_dir.join("pods");
-    if node.writes_files {
-        csi::forget_all(node).map_err(|error| RuntimeError::Refused(error.to_string()))?;
-        let removed = pod_folder::remove(&folder);
+    deps.log_links.clean();
+    let dir = deps.node.data_dir.join("pods");
+    if deps.node.writes_files {
+        csi::forget_all(&deps.node, &deps.volumes.csi)
+            .map_err(|error| RuntimeError::Refused(error.to_string()))?;
+        let removed = pod_folder::remove(&dir);
         removed.map_err(|error| RuntimeError::Refused(error.to_string()))?;
     }
     Ok(())

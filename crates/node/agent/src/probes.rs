@@ -13,109 +13,98 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
-use tokio::task::JoinHandle;
+use kontiki_runtime::Runtime;
 
-use crate::node::Node;
-use crate::worker::mailbox::Mailbox;
+use crate::events::EventRecorder;
+use crate::node::NodeInfo;
+use crate::pods::worker::mailbox::Mailbox;
+use crate::task::AbortOnDrop;
 
-/// A container that starts is looked at this often, however long the period of its probe.
-const EARLY: Duration = Duration::from_secs(1);
+/// A starting container is probed at least this often, whatever the probe's period.
+const STARTUP_PERIOD: Duration = Duration::from_secs(1);
 
 /// The time that a process gets to open its port before the first readiness probe.
-const SETTLE: Duration = Duration::from_millis(100);
+const READINESS_DELAY: Duration = Duration::from_millis(100);
 
-/// What a probe decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// Whether the container has come up; the others wait for it.
+pub enum ProbeKind {
+    /// Whether the container has started. The other probes wait for it.
     Startup,
-    /// Whether it takes traffic.
+    /// Whether the container can take traffic.
     Readiness,
-    /// Whether it lives.
+    /// Whether the container is alive, or has to be restarted.
     Liveness,
 }
 
-impl Kind {
-    /// All kinds.
-    pub const ALL: [Kind; 3] = [Kind::Startup, Kind::Readiness, Kind::Liveness];
+impl ProbeKind {
+    pub const ALL: [ProbeKind; 3] = [
+        ProbeKind::Startup,
+        ProbeKind::Readiness,
+        ProbeKind::Liveness,
+    ];
 
-    /// The word in events.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
-            Kind::Startup => "Startup",
-            Kind::Readiness => "Readiness",
-            Kind::Liveness => "Liveness",
+            ProbeKind::Startup => "Startup",
+            ProbeKind::Readiness => "Readiness",
+            ProbeKind::Liveness => "Liveness",
         }
     }
 
-    /// The probe of a container.
-    pub fn of(self, container: &Container) -> Option<&Probe> {
+    pub fn probe(self, container: &Container) -> Option<&Probe> {
         match self {
-            Kind::Startup => container.startup_probe.as_ref(),
-            Kind::Readiness => container.readiness_probe.as_ref(),
-            Kind::Liveness => container.liveness_probe.as_ref(),
+            ProbeKind::Startup => container.startup_probe.as_ref(),
+            ProbeKind::Readiness => container.readiness_probe.as_ref(),
+            ProbeKind::Liveness => container.liveness_probe.as_ref(),
         }
     }
 }
 
-/// A verdict that changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
-    /// Container (engine's id).
+pub struct ProbeResult {
     pub container_id: String,
-    /// Which probe.
-    pub kind: Kind,
-    /// Good or bad.
-    pub good: bool,
+    pub kind: ProbeKind,
+    pub is_success: bool,
 }
 
-/// What is probed.
-pub struct Subject {
-    /// The node.
-    pub node: Arc<Node>,
-    /// The pod.
+pub struct ProbeTarget {
+    pub node: Arc<NodeInfo>,
+    pub runtime: Arc<dyn Runtime>,
+    pub events: Arc<EventRecorder>,
     pub pod: Arc<Pod>,
-    /// The container.
     pub container: Container,
-    /// Its id.
     pub container_id: String,
-    /// When it started.
+    /// In Unix milliseconds.
     pub started_ms: u64,
-    /// The pod's address.
     pub pod_ip: String,
-    /// Whether it was found ready before (an agent that restarts takes nobody out of service).
-    pub was_good: bool,
+    /// Whether the container was ready before the agent restarted, so that the restart does not take it out of service.
+    pub was_ready: bool,
 }
 
-/// A running probe; dropping it ends it.
-pub struct Running(JoinHandle<()>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+pub fn start(
+    target: ProbeTarget,
+    kind: ProbeKind,
+    probe: Probe,
+    mailbox: Arc<Mailbox>,
+) -> AbortOnDrop {
+    AbortOnDrop(spawn(TaskKind::Probe, run(target, kind, probe, mailbox)))
 }
 
-/// Starts a probe that reports to `mailbox`.
-pub fn start(subject: Subject, kind: Kind, probe: Probe, mailbox: Arc<Mailbox>) -> Running {
-    Running(spawn(TaskKind::Probe, run(subject, kind, probe, mailbox)))
-}
-
-async fn run(subject: Subject, kind: Kind, probe: Probe, mailbox: Arc<Mailbox>) {
+async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Mailbox>) {
     let count = |value: Option<i32>, default: i32| value.filter(|it| *it > 0).unwrap_or(default);
     let seconds = |value, default| Duration::from_secs(count(value, default) as u64);
     let period = seconds(probe.period_seconds, 10);
     let timeout = seconds(probe.timeout_seconds, 1);
     let failures = count(probe.failure_threshold, 3);
     let successes = count(probe.success_threshold, 1);
-    let age = || Duration::from_millis(subject.node.now_ms().saturating_sub(subject.started_ms));
+    let age = || Duration::from_millis(target.node.now_ms().saturating_sub(target.started_ms));
     let delay = first_check(kind, seconds(probe.initial_delay_seconds, 0), period);
     tokio::time::sleep(delay.saturating_sub(age())).await;
 
-    let mut good = if subject.was_good { Some(true) } else { None };
-    let (mut in_a_row, mut last) = (0, None);
+    let mut is_success = if target.was_ready { Some(true) } else { None };
+    let (mut n_consecutive, mut last) = (0, None);
     loop {
-        let result = tokio::time::timeout(timeout, check::once(&subject, &probe)).await;
+        let result = tokio::time::timeout(timeout, check::probe_once(&target, &probe)).await;
         let outcome = result.unwrap_or_else(|_| {
             Err(format!(
                 "command timed out or no answer after {}s",
@@ -123,30 +112,38 @@ async fn run(subject: Subject, kind: Kind, probe: Probe, mailbox: Arc<Mailbox>) 
             ))
         });
         let ok = outcome.is_ok();
-        in_a_row = if last == Some(ok) { in_a_row + 1 } else { 1 };
+        n_consecutive = if last == Some(ok) {
+            n_consecutive + 1
+        } else {
+            1
+        };
         last = Some(ok);
-        report(&subject, kind, outcome);
-        if in_a_row >= if ok { successes } else { failures } && good != Some(ok) {
-            good = Some(ok);
-            let container_id = subject.container_id.clone();
-            mailbox.verdict(Verdict {
+        report(&target, kind, outcome);
+        if n_consecutive >= if ok { successes } else { failures } && is_success != Some(ok) {
+            is_success = Some(ok);
+            let container_id = target.container_id.clone();
+            mailbox.verdict(ProbeResult {
                 container_id,
                 kind,
-                good: ok,
+                is_success: ok,
             });
-            // These have said all that they have to say.
-            if kind == Kind::Startup || (kind == Kind::Liveness && !ok) {
+            // A startup probe has only one result, and so has a liveness probe that fails.
+            if kind == ProbeKind::Startup || (kind == ProbeKind::Liveness && !ok) {
                 return;
             }
         }
-        let starting = kind == Kind::Readiness && good.is_none() && age() < period;
-        let pause = if starting { EARLY.min(period) } else { period };
+        let starting = kind == ProbeKind::Readiness && is_success.is_none() && age() < period;
+        let pause = if starting {
+            STARTUP_PERIOD.min(period)
+        } else {
+            period
+        };
         tokio::time::sleep(pause).await;
     }
 }
 
 /// Records an Event if a probe has failed or returned a warning.
-fn report(subject: &Subject, kind: Kind, outcome: Result<Option<String>, String>) {
+fn report(target: &ProbeTarget, kind: ProbeKind, outcome: Result<Option<String>, String>) {
     let (reason, what, message) = match outcome {
         Ok(None) => return,
         Ok(Some(warning)) => ("ProbeWarning", "probe warning", warning),
@@ -155,21 +152,21 @@ fn report(subject: &Subject, kind: Kind, outcome: Result<Option<String>, String>
             ("Unhealthy", "probe failed", message)
         }
     };
-    let text = format!("{} {what}: {message}", kind.word());
-    let name = Some(subject.container.name.as_str());
-    let events = &subject.node.events;
-    events.warning(&subject.pod, name, reason, &text);
+    let text = format!("{} {what}: {message}", kind.as_str());
+    let name = Some(target.container.name.as_str());
+    let events = &target.events;
+    events.warning(&target.pod, name, reason, &text);
 }
 
-/// How long after its start a container is checked first.
+/// The time between the start of a container and its first probe.
 ///
-/// Upstream's probes tick from the moment the pod is added, long before its process runs: what may kill is asked at the
-/// first tick thereafter, only readiness at once (and again with each look at the pod while it starts).
-fn first_check(kind: Kind, delay: Duration, period: Duration) -> Duration {
+/// Upstream's probes tick from the moment the pod is added, long before its process runs. So probes that can kill a container
+/// first run at the next tick, and only readiness is probed at once, and again on each sync while the pod starts.
+fn first_check(kind: ProbeKind, delay: Duration, period: Duration) -> Duration {
     match kind {
-        Kind::Liveness => delay.max(period),
-        Kind::Startup => delay.max(period.min(EARLY)),
-        Kind::Readiness => delay.max(SETTLE),
+        ProbeKind::Liveness => delay.max(period),
+        ProbeKind::Startup => delay.max(period.min(STARTUP_PERIOD)),
+        ProbeKind::Readiness => delay.max(READINESS_DELAY),
     }
 }
 
@@ -178,12 +175,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_probe_that_kills_runs_before_its_first_tick() {
+    fn first_probe_waits_for_its_initial_delay_or_period() {
         let s = Duration::from_secs;
-        assert_eq!(first_check(Kind::Liveness, s(0), s(10)), s(10));
-        assert_eq!(first_check(Kind::Liveness, s(30), s(10)), s(30));
-        assert_eq!(first_check(Kind::Startup, s(0), s(10)), s(1));
-        assert_eq!(first_check(Kind::Readiness, s(0), s(10)), SETTLE);
-        assert_eq!(first_check(Kind::Readiness, s(3), s(10)), s(3));
+        assert_eq!(first_check(ProbeKind::Liveness, s(0), s(10)), s(10));
+        assert_eq!(first_check(ProbeKind::Liveness, s(30), s(10)), s(30));
+        assert_eq!(first_check(ProbeKind::Startup, s(0), s(10)), s(1));
+        assert_eq!(
+            first_check(ProbeKind::Readiness, s(0), s(10)),
+            READINESS_DELAY
+        );
+        assert_eq!(first_check(ProbeKind::Readiness, s(3), s(10)), s(3));
     }
 }

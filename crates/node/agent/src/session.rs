@@ -8,8 +8,10 @@
 //!
 //! A broken session changes nothing on the node.
 
+pub(crate) mod api_client;
 pub(crate) mod assignments;
 pub(crate) mod link;
+pub(crate) mod outbox;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,42 +20,51 @@ use std::time::Duration;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_proto::node::{Welcome, session_response};
+use kontiki_proto::node::session_response;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
-use self::assignments::{Assignments, News};
-use self::link::{End, Link, Server};
+use self::assignments::{AssignmentUpdate, Assignments};
+use self::link::{Link, Server, SessionEnd};
+use crate::cache::{ChangedResources, ObjectCache};
 use crate::config::AgentConfig;
-use crate::node::{ClusterSettings, Node};
-use crate::pods::Pods;
-use crate::{Error, Loop, node_status, services, tokens, tunnel};
+use crate::error::Error;
+use crate::ingress::Ingress;
+use crate::network::{NetworkManager, services};
+use crate::node::{ClusterSettings, NodeInfo};
+use crate::node_status::StatusReporter;
+use crate::pods::PodManager;
+use crate::session::api_client::ApiClient;
+use crate::session::outbox::Outbox;
+use crate::streams::StreamServer;
+use crate::task::{AbortOnDrop, stopped};
+use crate::volumes::tokens::TokenManager;
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// Statuses and events that arrive within this time are sent together. A pod's status does not wait if no other was sent for so
-/// long: users are waiting for it.
+/// Statuses and events that arrive within this time are sent together. A pod's status is sent at once if no other was sent
+/// within this time, because users are waiting for it.
 const COALESCE: Duration = Duration::from_millis(75);
-/// Longest wait for the welcome of a server that has accepted the stream. It may have thousands of agents in line, and one that
-/// cannot serve them says so much sooner.
-const WELCOME: Duration = Duration::from_secs(180);
+/// Timeout for the `Welcome` of a server that has accepted the stream. It is long because thousands of agents may be queued; a
+/// server that cannot serve them says so much sooner.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Asks a server for the cluster's id. Returns `None` if the agent is stopped before that succeeds.
-pub async fn introduce(
+pub async fn fetch_cluster_id(
     config: &AgentConfig,
+    status: &StatusReporter,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<Option<String>, Error> {
-    let node = crate::build_node(config, String::new()).await?;
     let mut backoff = RECONNECT;
     loop {
         let attempt = async {
-            let health = health(&node).await;
+            let health = status.initial_health().await;
             let server = Server::connect(config).await?;
             let channel = server.channel.clone();
             let welcome = async {
-                let mut link = Link::open(config, channel, &node, &health, Vec::new()).await?;
-                let welcome = tokio::time::timeout(WELCOME, link.welcome()).await;
-                welcome.unwrap_or(Err(End::Silent))
+                let mut link = Link::open(config, channel, status, &health, Vec::new()).await?;
+                let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
+                welcome.unwrap_or(Err(SessionEnd::TimedOut))
             };
             server.while_serving(config, welcome).await
         };
@@ -63,8 +74,8 @@ pub async fn introduce(
         };
         match outcome {
             Ok(welcome) => return Ok(Some(welcome.cluster_id)),
-            Err(End::Fatal(error)) => return Err(error),
-            Err(end) => tracing::warn!("no session: {end}"),
+            Err(SessionEnd::Fatal(error)) => return Err(error),
+            Err(end) => tracing::warn!("failed to open a session: {end}"),
         }
         tokio::select! {
             () = sleep(backoff.next_delay(&SystemRandom)) => {}
@@ -76,16 +87,16 @@ pub async fn introduce(
 /// Keeps a session open. Returns only on errors that a retry cannot fix.
 pub async fn run(
     config: &AgentConfig,
-    node: &Arc<Node>,
-    pods: &Arc<Pods>,
+    deps: SessionDeps,
+    pods: &Arc<PodManager>,
     network_changed: Arc<Notify>,
 ) -> Result<(), Error> {
-    let mut work = Work {
+    let mut runner = SessionRunner {
         config,
-        node: Arc::clone(node),
+        deps,
         pods: Arc::clone(pods),
         network_changed,
-        loops: Vec::new(),
+        tasks: Vec::new(),
         assignments: Assignments::default(),
         heartbeat_period: Duration::ZERO,
         backoff: RECONNECT,
@@ -95,114 +106,117 @@ pub async fn run(
             Ok(server) => {
                 let (endpoint, channel) = (server.endpoint.clone(), server.channel.clone());
                 // Pinned here, because `while_serving` would hold the future twice.
-                let session = std::pin::pin!(work.session(&endpoint, channel));
+                let session = std::pin::pin!(runner.session(&endpoint, channel));
                 match server.while_serving(config, session).await {
-                    Err(End::Fatal(error)) => return Err(error),
+                    Err(SessionEnd::Fatal(error)) => return Err(error),
                     Err(end) => tracing::warn!(server = endpoint, "session ended: {end}"),
                 }
             }
-            Err(End::Fatal(error)) => return Err(error),
-            Err(end) => tracing::warn!("no session: {end}"),
+            Err(SessionEnd::Fatal(error)) => return Err(error),
+            Err(end) => tracing::warn!("failed to open a session: {end}"),
         }
-        work.node.tokens.disconnected();
-        work.node.objects.disconnected();
-        sleep(work.backoff.next_delay(&SystemRandom)).await;
+        runner.deps.tokens.disconnected();
+        runner.deps.api_client.disconnected();
+        sleep(runner.backoff.next_delay(&SystemRandom)).await;
     }
 }
 
-/// Waits until the agent is asked to stop.
-pub(crate) async fn stopped(shutdown: &mut watch::Receiver<bool>) {
-    // Without a sender there will never be a signal to stop.
-    if shutdown.wait_for(|stop| *stop).await.is_err() {
-        std::future::pending::<()>().await;
-    }
+/// The components that a session feeds with the messages of the server.
+pub struct SessionDeps {
+    pub node: Arc<NodeInfo>,
+    pub cache: Arc<ObjectCache>,
+    pub outbox: Arc<Outbox>,
+    pub tokens: Arc<TokenManager>,
+    pub api_client: Arc<ApiClient>,
+    pub network: Arc<NetworkManager>,
+    pub ingress: Arc<Ingress>,
+    pub status: Arc<StatusReporter>,
+    pub streams: Arc<StreamServer>,
 }
 
-pub(crate) async fn health(node: &Node) -> node_status::Health {
-    node_status::health(node, Default::default(), None).await
-}
-
-/// What the agent does with the messages of its sessions.
-struct Work<'a> {
+struct SessionRunner<'a> {
     config: &'a AgentConfig,
-    node: Arc<Node>,
-    pods: Arc<Pods>,
+    deps: SessionDeps,
+    pods: Arc<PodManager>,
     network_changed: Arc<Notify>,
-    /// Loops that begin with the first complete assignment.
-    loops: Vec<Loop>,
-    /// Those of this session.
+    /// Background tasks that start with the first complete assignment.
+    tasks: Vec<AbortOnDrop>,
     assignments: Assignments,
     /// The interval that the server asks for.
     heartbeat_period: Duration,
-    /// The pause before the next attempt.
     backoff: Backoff,
 }
 
-fn heartbeat_period(wanted_ms: u32) -> Duration {
-    Duration::from_millis(u64::from(wanted_ms.max(100)))
+fn heartbeat_period(period_ms: u32) -> Duration {
+    Duration::from_millis(u64::from(period_ms.max(100)))
 }
 
-impl Work<'_> {
-    /// Opens a session with a server and keeps it until it ends.
-    async fn session(&mut self, server: &str, channel: Channel) -> Result<Infallible, End> {
-        let health = health(&self.node).await;
+impl SessionRunner<'_> {
+    async fn session(&mut self, server: &str, channel: Channel) -> Result<Infallible, SessionEnd> {
+        let health = self.deps.status.initial_health().await;
         let running = self.pods.running_uids();
-        let mut link = Link::open(self.config, channel, &self.node, &health, running).await?;
-        let welcome = tokio::time::timeout(WELCOME, link.welcome()).await;
-        let welcome = welcome.unwrap_or(Err(End::Silent))?;
-        let node = Arc::clone(&self.node);
-        if welcome.cluster_id != node.cluster_id {
-            let own = node.cluster_id.clone();
-            return Err(End::Fatal(Error::OtherCluster {
-                own,
-                theirs: welcome.cluster_id,
+        let mut link =
+            Link::open(self.config, channel, &self.deps.status, &health, running).await?;
+        let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
+        let welcome = welcome.unwrap_or(Err(SessionEnd::TimedOut))?;
+        let deps = &self.deps;
+        if welcome.cluster_id != deps.node.cluster_id {
+            let node_cluster = deps.node.cluster_id.clone();
+            return Err(SessionEnd::Fatal(Error::OtherCluster {
+                node_cluster,
+                server_cluster: welcome.cluster_id,
             }));
         }
         self.config.replicas.learn(&welcome.server_endpoints);
         self.backoff.reset();
-        self.take_settings(&welcome);
+        self.heartbeat_period = heartbeat_period(welcome.heartbeat_period_ms);
+        deps.network
+            .set_settings(ClusterSettings::from_welcome(&welcome));
         self.assignments = Assignments::default();
         tracing::info!(server, "session open");
-        node.outbox.restart();
-        node.tokens.connected(link.client());
-        node.objects.connected(link.channel());
-        let _health = Loop(spawn(
+        deps.outbox.restart();
+        deps.tokens.connected(link.client());
+        deps.api_client.connected(link.channel());
+        let _health = AbortOnDrop(spawn(
             TaskKind::Agent,
-            node_status::watch(self.config.clone(), Arc::clone(&node), health),
+            Arc::clone(&deps.status).run(self.config.clone(), health),
         ));
         self.exchange(link).await
     }
 
     /// Handles the server's messages, and sends heartbeats and statuses, until the session ends.
-    async fn exchange(&mut self, mut link: Link) -> Result<Infallible, End> {
-        let node = Arc::clone(&self.node);
-        let mut next_heartbeat = link::jittered(self.heartbeat_period, node.random.as_ref());
+    async fn exchange(&mut self, mut link: Link) -> Result<Infallible, SessionEnd> {
+        let (outbox, random) = (
+            Arc::clone(&self.deps.outbox),
+            Arc::clone(&self.deps.node.random),
+        );
+        let mut next_heartbeat = link::jittered(self.heartbeat_period, random.as_ref());
         let mut flush_at: Option<Instant> = None;
         let mut quiet_at = Instant::now();
         loop {
             let quiet = tokio::time::sleep_until(quiet_at);
-            let news = async {
+            let pod_status = async {
                 quiet.await;
-                node.outbox.ready_with_news().await;
+                outbox.ready_with_pod_status().await;
             };
             let flush = async {
                 match flush_at {
-                    Some(at) => tokio::time::timeout_at(at, news).await.unwrap_or(()),
-                    None => node.outbox.ready().await,
+                    Some(at) => tokio::time::timeout_at(at, pod_status).await.unwrap_or(()),
+                    None => outbox.ready().await,
                 }
             };
             tokio::select! {
                 message = link.next() => self.receive(message?, &link)?,
                 () = tokio::time::sleep_until(next_heartbeat) => {
                     link.heartbeat().await?;
-                    next_heartbeat = link::jittered(self.heartbeat_period, node.random.as_ref());
+                    next_heartbeat = link::jittered(self.heartbeat_period, random.as_ref());
                 }
                 // After the first status, wait briefly for others and send them together.
                 () = flush => if flush_at.is_none() {
                     flush_at = Some(Instant::now() + COALESCE);
                 } else {
                     flush_at = None;
-                    while let Some(batch) = node.outbox.take() {
+                    while let Some(batch) = outbox.take() {
                         if !batch.pods.is_empty() {
                             quiet_at = Instant::now() + COALESCE;
                         }
@@ -213,58 +227,58 @@ impl Work<'_> {
         }
     }
 
-    fn receive(&mut self, message: session_response::Message, link: &Link) -> Result<(), End> {
+    fn receive(
+        &mut self,
+        message: session_response::Message,
+        link: &Link,
+    ) -> Result<(), SessionEnd> {
         match message {
             session_response::Message::Assignment(assignment) => {
                 // Not acknowledged, because no version of the server needs it.
-                let news = self.assignments.take(assignment);
-                if let Some(news) = news.map_err(|_| End::OutOfSequence)? {
-                    self.assigned(news);
+                let update = self.assignments.take(assignment);
+                if let Some(update) = update.map_err(|_| SessionEnd::OutOfSequence)? {
+                    self.assigned(update);
                 }
             }
             session_response::Message::StatusAck(ack) => {
-                self.node.outbox.committed(ack.n_batches);
+                self.deps.outbox.committed(ack.n_batches);
             }
             session_response::Message::OpenTunnel(open) => {
-                let (config, node) = (self.config.clone(), Arc::clone(&self.node));
-                let serve = tunnel::serve(config, node, link.channel(), open);
+                let serve =
+                    Arc::clone(&self.deps.streams).serve(self.config.clone(), link.channel(), open);
                 drop(spawn(TaskKind::Request, serve));
             }
             session_response::Message::HeartbeatPeriod(new) => {
                 self.heartbeat_period = heartbeat_period(new.period_ms);
             }
             session_response::Message::Redirect(redirect) => {
-                return Err(End::Redirected(redirect.reason));
+                return Err(SessionEnd::Redirected(redirect.reason));
             }
             session_response::Message::Welcome(_) => {}
         }
         Ok(())
     }
 
-    fn take_settings(&mut self, welcome: &Welcome) {
-        self.heartbeat_period = heartbeat_period(welcome.heartbeat_period_ms);
-        *self.node.settings.lock() = ClusterSettings {
-            cluster_cidr: welcome.cluster_cidr.clone(),
-            service_cidr: welcome.service_cidr.clone(),
-            dns: welcome.cluster_dns.clone(),
-            domain: welcome.cluster_domain.clone(),
-        };
-    }
-
-    /// Applies an assignment.
-    fn assigned(&mut self, News { complete, changes }: News) {
-        let touched = self.node.mirror.apply(complete, changes);
+    fn assigned(&mut self, AssignmentUpdate { complete, changes }: AssignmentUpdate) {
+        let touched = self.deps.cache.apply(complete, changes);
         self.pods.assigned(touched);
         if touched.services
-            && let Some(digest) = services::authorities(&self.node)
+            && let Some(digest) = services::authorities(&self.deps.cache)
+            && self
+                .deps
+                .tokens
+                .set_ca_digest(digest, &self.deps.cache, &self.config.tls)
         {
-            tokens::follow_authorities(&self.node, &self.pods, &self.config.tls, digest);
+            self.pods.assigned(ChangedResources {
+                config: true,
+                ..ChangedResources::default()
+            });
         }
         if touched.services || touched.nodes || touched.pods {
             self.network_changed.notify_one();
         }
         if touched.services || touched.routes {
-            self.node.ingress.changed.notify_one();
+            self.deps.ingress.changed.notify_one();
         }
         if complete {
             self.after_complete();
@@ -276,12 +290,12 @@ impl Work<'_> {
         let pods = Arc::clone(&self.pods);
         drop(spawn(TaskKind::Agent, async move {
             if let Err(error) = pods.sweep().await {
-                tracing::debug!(%error, "no sweep now; the slow one follows");
+                tracing::debug!(%error, "failed to remove orphaned pods; retrying with the next relist");
             }
         }));
-        if self.loops.is_empty() {
-            let slow = Arc::clone(&self.pods).relist_slowly();
-            self.loops.push(Loop(spawn(TaskKind::Agent, slow)));
+        if self.tasks.is_empty() {
+            let slow = Arc::clone(&self.pods).relist_periodically();
+            self.tasks.push(AbortOnDrop(spawn(TaskKind::Agent, slow)));
         }
     }
 }

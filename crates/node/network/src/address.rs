@@ -8,37 +8,31 @@ use std::str::FromStr;
 use simple_dns::TYPE;
 use simple_dns::rdata::{A, AAAA, RData};
 
-/// An address of one family. What has a family as its parameter is IPv4's when it names none.
+/// An IP address of one family. Types that are generic over the family default to IPv4.
 pub trait Address:
     Copy + Ord + Hash + Debug + Display + FromStr + Into<IpAddr> + Send + Sync + 'static
 {
-    /// Bits of an address.
     const BITS: u8;
-    /// The family in rules.
-    const WORD: &'static str;
-    /// The type of its addresses in rules.
+    /// The family's keyword in nftables.
+    const NFT_FAMILY: &'static str;
+    /// The nftables type of its addresses.
     const TYPE: &'static str;
-    /// Addresses that mean each machine itself, in rules.
+    /// The loopback range, in nftables syntax.
     const LOOPBACK: &'static str;
-    /// The family's number in the kernel.
+    /// The kernel's `AF_*` number.
     const FAMILY: u8;
-    /// Attributes of the connection tracker with the source and the destination of a packet.
+    /// The conntrack attribute types of the source and destination addresses.
     const TRACKED: (u16, u16);
-    /// The type of DNS records with such addresses.
     const RECORD: TYPE;
 
-    /// The address as a number.
     fn number(self) -> u128;
-    /// The address with a number.
-    fn of_number(number: u128) -> Self;
-    /// The address in these bytes.
-    fn of_bytes(bytes: &[u8]) -> Option<Self>;
-    /// An address that may be of this family.
-    fn of(address: IpAddr) -> Option<Self>;
-    /// Its DNS record.
+    fn from_number(number: u128) -> Self;
+    fn from_bytes(bytes: &[u8]) -> Option<Self>;
+    /// `None` if the address is of the other family.
+    fn from_ip(address: IpAddr) -> Option<Self>;
     fn record(self) -> RData<'static>;
 
-    /// The address as part of a name.
+    /// The address with dashes, for use in DNS labels and chain names.
     fn dashed(self) -> String {
         self.to_string().replace(['.', ':'], "-")
     }
@@ -46,7 +40,7 @@ pub trait Address:
 
 impl Address for Ipv4Addr {
     const BITS: u8 = 32;
-    const WORD: &'static str = "ip";
+    const NFT_FAMILY: &'static str = "ip";
     const TYPE: &'static str = "ipv4_addr";
     const LOOPBACK: &'static str = "127.0.0.0/8";
     const FAMILY: u8 = nix::libc::AF_INET as u8;
@@ -57,15 +51,15 @@ impl Address for Ipv4Addr {
         u32::from(self).into()
     }
 
-    fn of_number(number: u128) -> Self {
+    fn from_number(number: u128) -> Self {
         Self::from(number as u32)
     }
 
-    fn of_bytes(bytes: &[u8]) -> Option<Self> {
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
         <[u8; 4]>::try_from(bytes).ok().map(Self::from)
     }
 
-    fn of(address: IpAddr) -> Option<Self> {
+    fn from_ip(address: IpAddr) -> Option<Self> {
         match address {
             IpAddr::V4(address) => Some(address),
             IpAddr::V6(_) => None,
@@ -81,7 +75,7 @@ impl Address for Ipv4Addr {
 
 impl Address for Ipv6Addr {
     const BITS: u8 = 128;
-    const WORD: &'static str = "ip6";
+    const NFT_FAMILY: &'static str = "ip6";
     const TYPE: &'static str = "ipv6_addr";
     const LOOPBACK: &'static str = "::1";
     const FAMILY: u8 = nix::libc::AF_INET6 as u8;
@@ -92,15 +86,15 @@ impl Address for Ipv6Addr {
         self.into()
     }
 
-    fn of_number(number: u128) -> Self {
+    fn from_number(number: u128) -> Self {
         Self::from(number)
     }
 
-    fn of_bytes(bytes: &[u8]) -> Option<Self> {
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
         <[u8; 16]>::try_from(bytes).ok().map(Self::from)
     }
 
-    fn of(address: IpAddr) -> Option<Self> {
+    fn from_ip(address: IpAddr) -> Option<Self> {
         match address {
             IpAddr::V4(_) => None,
             IpAddr::V6(address) => Some(address),
@@ -114,16 +108,13 @@ impl Address for Ipv6Addr {
     }
 }
 
-/// A port at an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct End<A = Ipv4Addr> {
-    /// Address.
+pub struct SocketAddress<A = Ipv4Addr> {
     pub ip: A,
-    /// Port.
     pub port: u16,
 }
 
-impl<A: Address> Display for End<A> {
+impl<A: Address> Display for SocketAddress<A> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         Display::fmt(&SocketAddr::new(self.ip.into(), self.port), formatter)
     }

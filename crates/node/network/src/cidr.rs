@@ -1,75 +1,61 @@
-//! Network prefixes in CIDR notation.
+//! Network prefixes whose address family is part of their type.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::marker::PhantomData;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
+
+use ipnet::IpNet;
 
 use crate::address::Address;
 
-/// A prefix such as `10.244.1.0/24`; host bits are zero.
+/// An [`IpNet`] of the family `A` whose host bits are zero, such as `10.244.1.0/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Cidr<A = Ipv4Addr> {
-    network: A,
-    length: u8,
-}
+pub struct Cidr<A = Ipv4Addr>(IpNet, PhantomData<A>);
 
 impl<A: Address> Cidr<A> {
-    /// The prefix that holds `address`.
-    pub fn new(address: A, length: u8) -> Self {
-        let length = length.min(A::BITS);
-        Self {
-            network: A::of_number(address.number() & mask::<A>(length)),
-            length,
-        }
+    /// The prefix that contains `address`.
+    pub fn new(address: A, prefix_len: u8) -> Self {
+        let net = IpNet::new_assert(address.into(), prefix_len.min(A::BITS));
+        Self(net.trunc(), PhantomData)
     }
 
-    /// First address: the network itself.
     pub fn network(self) -> A {
-        self.network
+        A::from_ip(self.0.network()).expect("the prefix is of the family A")
     }
 
-    /// Length of the prefix.
-    pub fn length(self) -> u8 {
-        self.length
+    pub fn prefix_len(self) -> u8 {
+        self.0.prefix_len()
     }
 
-    /// How many addresses it holds, or as many as can be counted.
+    /// The number of addresses, saturating at `u64::MAX`.
     pub fn size(self) -> u64 {
-        let bits = u32::from(A::BITS - self.length);
+        let bits = u32::from(A::BITS - self.prefix_len());
         1_u64.checked_shl(bits).unwrap_or(u64::MAX)
     }
 
-    /// The address at an offset.
-    pub fn at(self, offset: u64) -> Option<A> {
-        let address = || A::of_number(self.network.number() + u128::from(offset));
-        (offset < self.size()).then(address)
+    /// The address at an offset from the network address.
+    pub fn nth(self, offset: u64) -> Option<A> {
+        (offset < self.size()).then(|| A::from_number(self.network().number() + u128::from(offset)))
     }
 
-    /// The offset of an address that it holds.
+    /// The inverse of [`Self::nth`].
     pub fn offset(self, address: A) -> Option<u64> {
-        let offset = address.number().checked_sub(self.network.number())?;
+        let offset = address.number().checked_sub(self.network().number())?;
         self.contains(address).then(|| u64::try_from(offset).ok())?
     }
 
-    /// Whether it holds an address.
     pub fn contains(self, address: A) -> bool {
-        address.number() & mask::<A>(self.length) == self.network.number()
+        self.0.contains(&address.into())
     }
 }
 
-/// All bits of a number but those of a host.
-fn mask<A: Address>(length: u8) -> u128 {
-    let bits = u32::from(A::BITS - length);
-    u128::MAX.checked_shl(bits).unwrap_or(0)
-}
-
-impl<A: Address> fmt::Display for Cidr<A> {
+impl<A> fmt::Display for Cidr<A> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}/{}", self.network(), self.length)
+        self.0.fmt(formatter)
     }
 }
 
-/// Not a prefix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an {1} prefix such as {2}")]
 pub struct ParseError(String, &'static str, &'static str);
@@ -78,37 +64,55 @@ impl<A: Address> FromStr for Cidr<A> {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong = || {
-            let (family, example) = match A::BITS {
-                32 => ("IPv4", "10.244.0.0/16"),
-                _ => ("IPv6", "fd00:10:244::/56"),
-            };
-            ParseError(text.to_owned(), family, example)
-        };
-        let (address, length) = text.split_once('/').ok_or_else(wrong)?;
-        let length: u8 = length.parse().map_err(|_| wrong())?;
-        let address: A = address.parse().map_err(|_| wrong())?;
-        if length > A::BITS {
-            return Err(wrong());
+        match text.parse::<IpNet>() {
+            Ok(net) if net.max_prefix_len() == A::BITS => Ok(Self(net.trunc(), PhantomData)),
+            _ if A::BITS == 32 => Err(ParseError(text.to_owned(), "IPv4", "10.244.0.0/16")),
+            _ => Err(ParseError(text.to_owned(), "IPv6", "fd00:10:244::/56")),
         }
-        Ok(Self::new(address, length))
+    }
+}
+
+/// The pod or Service network of a cluster, written as one prefix or as two with a comma between them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DualStackCidr {
+    pub v4: Cidr,
+    pub v6: Option<Cidr<Ipv6Addr>>,
+}
+
+impl DualStackCidr {
+    pub fn is_dual_stack(self) -> bool {
+        self.v6.is_some()
+    }
+}
+
+impl FromStr for DualStackCidr {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let (v4, v6) = match text.split_once(',') {
+            None => (text, None),
+            Some((v6, v4)) if v6.contains(':') => (v4, Some(v6)),
+            Some((v4, v6)) => (v4, Some(v6)),
+        };
+        Ok(Self {
+            v4: v4.trim().parse()?,
+            v6: v6.map(|v6| v6.trim().parse()).transpose()?,
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv6Addr;
-
     use super::*;
 
     #[test]
-    fn prefixes_parse_print_and_hold_addresses() {
+    fn ipv4_prefixes_parse_print_and_contain_addresses() {
         let cidr: Cidr = "10.244.3.7/24".parse().unwrap();
         assert_eq!(cidr.to_string(), "10.244.3.0/24");
         assert!(cidr.contains(Ipv4Addr::new(10, 244, 3, 255)));
         assert!(!cidr.contains(Ipv4Addr::new(10, 244, 4, 0)));
-        assert_eq!(cidr.at(1), Some(Ipv4Addr::new(10, 244, 3, 1)));
-        assert_eq!(cidr.at(256), None);
+        assert_eq!(cidr.nth(1), Some(Ipv4Addr::new(10, 244, 3, 1)));
+        assert_eq!(cidr.nth(256), None);
         assert_eq!("0.0.0.0/0".parse::<Cidr>().unwrap().size(), 1 << 32);
         for wrong in ["10.244.0.0", "10.244.0.0/33", "10.244.0/24", "fd00::/64"] {
             assert!(wrong.parse::<Cidr>().is_err(), "{wrong}");
@@ -116,13 +120,23 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_of_the_other_family_do_the_same() {
+    fn ipv6_prefixes_parse_print_and_contain_addresses() {
         let cidr: Cidr<Ipv6Addr> = "fd00:0:0:7::9/64".parse().unwrap();
         assert_eq!(cidr.to_string(), "fd00:0:0:7::/64");
         let second: Ipv6Addr = "fd00:0:0:7::2".parse().unwrap();
-        assert_eq!((cidr.at(2), cidr.offset(second)), (Some(second), Some(2)));
+        assert_eq!((cidr.nth(2), cidr.offset(second)), (Some(second), Some(2)));
         assert_eq!(cidr.offset("fd00:0:0:8::2".parse().unwrap()), None);
         assert_eq!("::/0".parse::<Cidr<Ipv6Addr>>().unwrap().size(), u64::MAX);
         assert!("10.0.0.0/8".parse::<Cidr<Ipv6Addr>>().is_err());
+    }
+
+    #[test]
+    fn dual_stack_cidr_parses_in_either_order_and_requires_ipv4() {
+        let parse = str::parse::<DualStackCidr>;
+        assert!(!parse("10.244.0.0/16").unwrap().is_dual_stack());
+        let both = parse("10.244.0.0/16, fd00::/56").unwrap();
+        assert!(both.is_dual_stack());
+        assert_eq!(parse("fd00::/56,10.244.0.0/16"), Ok(both));
+        assert!(parse("fd00::/56").is_err() && parse("10.0.0.0/8,11.0.0.0/8").is_err());
     }
 }

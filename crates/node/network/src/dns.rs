@@ -1,8 +1,8 @@
 //! The DNS server of the node. Pods send queries to the cluster's DNS address, which the node translates to the address of its
 //! bridge.
 //!
-//! Each node answers its own pods from the services that it knows anyway: no pod runs for it, and no question leaves the
-//! node but those for the machine's resolvers.
+//! Each node answers its own pods from the Services that it already knows, so no DNS pod is needed. Only queries for external
+//! names leave the node, to the machine's resolvers.
 
 pub mod names;
 mod upstream;
@@ -24,18 +24,15 @@ use self::names::{Answer, Zone};
 use self::upstream::Upstream;
 use self::wire::{Query, Question, Reply};
 
-/// The usual port.
 const PORT: u16 = 53;
-/// Connections open at once.
 const CONNECTIONS: usize = 256;
-/// Longest time between two questions of a connection, and for the client to take an answer.
+/// Timeout between two queries on a connection, and for writing a response.
 const IDLE: Duration = Duration::from_secs(10);
-/// Aliases that one answer follows.
+/// The maximum length of a CNAME chain.
 const ALIASES: usize = 8;
 
-/// A server that ends when dropped.
+/// A running server, which stops when it is dropped.
 pub struct Server {
-    /// Where it answers.
     pub address: SocketAddrV4,
     tasks: [JoinHandle<()>; 2],
 }
@@ -72,7 +69,7 @@ impl Server {
     }
 }
 
-/// Both kinds of sockets on one port.
+/// Binds UDP and TCP on the same port.
 async fn listen(ip: Ipv4Addr, port: u16) -> std::io::Result<(UdpSocket, TcpListener)> {
     let streams = TcpListener::bind((ip, port)).await?;
     let port = streams.local_addr()?.port();
@@ -87,7 +84,7 @@ async fn serve_datagrams(socket: UdpSocket, resolver: Arc<Resolver>) {
             Ok(received) => received,
             // This may be the error of an earlier answer that could not be delivered, which does not affect the next query.
             Err(error) => {
-                tracing::debug!(%error, "a DNS client went away");
+                tracing::debug!(%error, "a DNS client disconnected");
                 continue;
             }
         };
@@ -96,18 +93,18 @@ async fn serve_datagrams(socket: UdpSocket, resolver: Arc<Resolver>) {
         };
         let (socket, resolver) = (Arc::clone(&socket), Arc::clone(&resolver));
         let send = async move |question: Question, reply: Reply| {
-            let room = question.room();
-            if let Some(bytes) = reply.encode(&question, room)
+            let max_size = question.max_size();
+            if let Some(bytes) = reply.encode(&question, max_size)
                 && let Err(error) = socket.send_to(&bytes, client).await
             {
-                tracing::debug!(%error, "a DNS client went away");
+                tracing::debug!(%error, "a DNS client disconnected");
             }
         };
-        match resolver.at_once(&question) {
+        match resolver.answer_locally(&question) {
             Some(reply) => send(question, reply).await,
-            // How many there may be is the resolvers' limit.
+            // `Upstream` limits the number of concurrent queries.
             None => drop(spawn(TaskKind::Request, async move {
-                let reply = resolver.in_time(&question).await;
+                let reply = resolver.resolve(&question).await;
                 send(question, reply).await;
             })),
         }
@@ -126,12 +123,12 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
                 drop(spawn(TaskKind::Connection, async move {
                     let _slot = slot;
                     if let Err(error) = serve_stream(stream, &resolver).await {
-                        tracing::debug!(%error, "a DNS client went away");
+                        tracing::debug!(%error, "a DNS client disconnected");
                     }
                 }));
             }
             Err(error) => {
-                tracing::warn!(%error, "the DNS server cannot accept a connection");
+                tracing::warn!(%error, "failed to accept a DNS connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -142,9 +139,9 @@ async fn serve_stream(mut stream: TcpStream, resolver: &Resolver) -> std::io::Re
     while let Ok(next) = tokio::time::timeout(IDLE, wire::read(&mut stream)).await {
         let question = next?.and_then(|message| Question::read(&message));
         let Some(question) = question else { break };
-        let reply = match resolver.at_once(&question) {
+        let reply = match resolver.answer_locally(&question) {
             Some(reply) => reply,
-            None => resolver.in_time(&question).await,
+            None => resolver.resolve(&question).await,
         };
         let Some(bytes) = reply.encode(&question, usize::from(u16::MAX)) else {
             break;
@@ -160,28 +157,28 @@ struct Resolver {
 }
 
 impl Resolver {
-    /// The answer, unless others must be asked for it.
-    fn at_once(&self, question: &Question) -> Option<Reply> {
+    /// Answers from the cluster's zone alone. `None` if the query needs the upstream resolvers or follows an alias.
+    fn answer_locally(&self, question: &Question) -> Option<Reply> {
         let query = match &question.query {
             Ok(query) => query,
-            Err(code) => return Some(Reply::of(*code)),
+            Err(code) => return Some(Reply::new(*code)),
         };
-        let mut reply = Reply::of(RCODE::NoError);
+        let mut reply = Reply::new(RCODE::NoError);
         match self.zone.answer(query)? {
             Answer::Alias(target) if query.kind == QTYPE::TYPE(TYPE::CNAME) => {
                 let alias = names::alias(query.name.clone(), target);
                 reply.answers.push(alias);
             }
             Answer::Alias(_) => return None,
-            known => self.fill(&mut reply, known),
+            answer => self.fill(&mut reply, answer),
         }
-        reply.is_ours = true;
+        reply.is_authoritative = true;
         Some(reply)
     }
 
-    /// The answer, with what others know.
-    async fn in_time(&self, question: &Question) -> Reply {
-        let mut reply = Reply::of(RCODE::NoError);
+    /// Answers a query, following aliases and forwarding external names.
+    async fn resolve(&self, question: &Question) -> Reply {
+        let mut reply = Reply::new(RCODE::NoError);
         let Ok(mut query) = question.query.clone() else {
             return reply;
         };
@@ -191,12 +188,12 @@ impl Resolver {
                     let name = std::mem::replace(&mut query.name, target.clone());
                     reply.answers.push(names::alias(name, target));
                 }
-                Some(known) => {
-                    self.fill(&mut reply, known);
+                Some(answer) => {
+                    self.fill(&mut reply, answer);
                     return reply;
                 }
                 None => {
-                    self.ask_others(&mut reply, &query).await;
+                    self.forward(&mut reply, &query).await;
                     return reply;
                 }
             }
@@ -204,13 +201,13 @@ impl Resolver {
         reply
     }
 
-    async fn ask_others(&self, reply: &mut Reply, query: &Query) {
+    async fn forward(&self, reply: &mut Reply, query: &Query) {
         match self.upstream.ask(query).await {
             Some(found) => {
                 reply.code = found.code;
                 reply.answers.extend(found.answers);
                 reply.authorities = found.authorities;
-                reply.more = found.more;
+                reply.additional = found.additional;
             }
             // The target of an alias is part of the answer even if the target cannot be resolved.
             None if !reply.answers.is_empty() => {}
@@ -218,14 +215,14 @@ impl Resolver {
         }
     }
 
-    fn fill(&self, reply: &mut Reply, known: Answer) {
-        match known {
-            Answer::Records(mut records, more) => {
-                // Clients take the first address: each gets another one.
+    fn fill(&self, reply: &mut Reply, answer: Answer) {
+        match answer {
+            Answer::Records(mut records, additional) => {
+                // Rotate randomly to spread the load, because clients use the first address.
                 let first = SystemRandom.below(records.len() as u64) as usize;
                 records.rotate_left(first);
                 reply.answers.extend(records);
-                reply.more = more;
+                reply.additional = additional;
                 return;
             }
             Answer::NoName => reply.code = RCODE::NameError,

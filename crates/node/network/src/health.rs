@@ -1,4 +1,4 @@
-//! `healthCheckNodePort`: a port on each node on which load balancers check whether a Service has local endpoints.
+//! Serves `healthCheckNodePort`, on which load balancers check whether a Service has endpoints on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -15,21 +15,19 @@ use tokio::task::JoinHandle;
 use crate::services::ServiceName;
 use crate::services::catalog::Catalog;
 
-/// Largest request that is read.
 const REQUEST_BYTES: usize = 4096;
-/// Checks of one Service that are answered at once.
+/// The maximum number of concurrent checks per Service.
 const CHECKS: usize = 64;
-/// Longest time that one check takes.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The ports that are listened on.
+/// The health check listeners, by port.
 #[derive(Default)]
-pub struct Checks(BTreeMap<u16, (ServiceName, JoinHandle<()>)>);
+pub struct HealthChecks(BTreeMap<u16, (ServiceName, JoinHandle<()>)>);
 
-impl Checks {
-    /// Listens on exactly the ports that the catalogue names.
+impl HealthChecks {
+    /// Opens and closes listeners to match the catalog.
     pub async fn follow(&mut self, node_ip: Ipv4Addr, catalog: &Arc<RwLock<Catalog>>) {
-        let wanted: BTreeMap<u16, ServiceName> = {
+        let desired: BTreeMap<u16, ServiceName> = {
             let catalog = catalog.read();
             let checked = catalog.all().filter_map(|service| {
                 let port = service.health_check_port?;
@@ -38,13 +36,13 @@ impl Checks {
             checked.collect()
         };
         self.0.retain(|port, (name, task)| {
-            let stays = wanted.get(port) == Some(&*name);
+            let stays = desired.get(port) == Some(&*name);
             if !stays {
                 task.abort();
             }
             stays
         });
-        for (port, name) in wanted {
+        for (port, name) in desired {
             if self.0.contains_key(&port) {
                 continue;
             }
@@ -56,14 +54,14 @@ impl Checks {
                 }
                 // Another agent on this machine may use the port.
                 Err(error) => {
-                    tracing::warn!(%error, port, service = %name, "the health check port of a service cannot be opened")
+                    tracing::warn!(%error, port, service = %name, "failed to open the health check port of a Service")
                 }
             }
         }
     }
 }
 
-impl Drop for Checks {
+impl Drop for HealthChecks {
     fn drop(&mut self) {
         self.0.values().for_each(|(_, task)| task.abort());
     }
@@ -78,10 +76,10 @@ async fn serve(listener: TcpListener, name: ServiceName, catalog: Arc<RwLock<Cat
                 drop(spawn(TaskKind::Connection, async move {
                     let _slot = slot;
                     // Clients that disconnect or are too slow get no answer.
-                    let _ = tokio::time::timeout(PATIENCE, reply(stream, &answer)).await;
+                    let _ = tokio::time::timeout(TIMEOUT, reply(stream, &answer)).await;
                 }));
             }
-            Err(_) => tokio::time::sleep(PATIENCE).await,
+            Err(_) => tokio::time::sleep(TIMEOUT).await,
         }
     }
 }
@@ -97,7 +95,6 @@ async fn reply(mut stream: TcpStream, answer: &str) -> std::io::Result<()> {
     stream.shutdown().await
 }
 
-/// Ready endpoints on this node.
 fn n_local(name: &ServiceName, catalog: &RwLock<Catalog>) -> usize {
     let catalog = catalog.read();
     let service = catalog.get(&name.namespace, &name.name);
@@ -107,7 +104,7 @@ fn n_local(name: &ServiceName, catalog: &RwLock<Catalog>) -> usize {
     here.map(|end| end.ip).collect::<BTreeSet<_>>().len()
 }
 
-/// What kube-proxy answers.
+/// The same response as kube-proxy's.
 fn answer(name: &ServiceName, n_local: usize) -> String {
     let status = match n_local {
         0 => "503 Service Unavailable",

@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
 use crate::ipam::Ipam;
-use crate::{Change, Cidr, Error, Isolation, NodeNetwork, PodNetwork, PodPort, Result};
+use crate::{Change, Cidr, Error, Isolation, NodeNetwork, PodAttachment, PodNetwork, Result};
 
-/// Addresses are given out and nothing is connected.
+/// Allocates addresses, but connects nothing.
 #[derive(Debug, Default)]
 pub struct Hollow(Mutex<Ipam>);
 
 impl Hollow {
-    /// With addresses for pods that no cluster gave.
+    /// Uses a fixed pod CIDR instead of one from the cluster.
     pub fn with(pods: Cidr) -> Self {
         let mut ipam = Ipam::default();
         ipam.set_cidr(pods, None);
@@ -26,8 +26,8 @@ impl Hollow {
 
 impl PodNetwork for Hollow {
     fn configure(&self, network: NodeNetwork) -> BoxFuture<'_, Result<()>> {
-        let second = network.second.map(|second| second.pod_cidr);
-        self.0.lock().set_cidr(network.pod_cidr, second);
+        let ipv6 = network.ipv6.map(|ipv6| ipv6.pod_cidr);
+        self.0.lock().set_cidr(network.pod_cidr, ipv6);
         std::future::ready(Ok(())).boxed()
     }
 
@@ -35,8 +35,8 @@ impl PodNetwork for Hollow {
         self.0.lock().allocate(pod_uid).map(Some)
     }
 
-    fn second(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
-        self.0.lock().second(address)
+    fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
+        self.0.lock().ipv6_address(address)
     }
 
     fn adopt(&self, pod_uid: &str, address: Ipv4Addr) {
@@ -51,7 +51,7 @@ impl PodNetwork for Hollow {
         BTreeSet::new()
     }
 
-    fn attach<'a>(&'a self, port: &'a PodPort) -> BoxFuture<'a, Result<Ipv4Addr>> {
+    fn attach<'a>(&'a self, port: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>> {
         let address = port.address.filter(|_| self.0.lock().is_configured());
         std::future::ready(address.ok_or(Error::NotConfigured)).boxed()
     }
@@ -59,7 +59,7 @@ impl PodNetwork for Hollow {
     fn dial_within(&self, _pid: u32, port: u16) -> BoxFuture<'_, Result<TcpStream>> {
         let refused = Error::Kernel {
             what: format!("dial tcp4 127.0.0.1:{port}"),
-            why: "a hollow node's pods have no network".to_owned(),
+            reason: "a hollow node's pods have no network".to_owned(),
         };
         std::future::ready(Err(refused)).boxed()
     }

@@ -1,19 +1,18 @@
 //! Allocates the addresses of a node's pods.
 //!
-//! Nothing is stored: a pod's address is a label of its pause container, and after a restart the agent tells what
-//! it finds. The search goes round, so that an address rests before it is used again.
+//! Nothing is stored here: a pod's address is a label of its pause container, and a restarted agent adopts the addresses that it
+//! finds. Allocation is round-robin, so that a released address is reused as late as possible.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::{Address, Cidr, Error, Result};
 
-/// The allocated addresses and their pods.
 #[derive(Debug, Default)]
 pub struct Ipam {
     cidr: Option<Cidr>,
-    /// The same pods' addresses in IPv6, if they have such.
-    second: Option<Cidr<Ipv6Addr>>,
+    /// The IPv6 pod CIDR of a dual-stack node.
+    ipv6: Option<Cidr<Ipv6Addr>>,
     by_pod: BTreeMap<String, Ipv4Addr>,
     next_offset: u64,
 }
@@ -22,41 +21,39 @@ pub struct Ipam {
 const GATEWAY_OFFSET: u64 = 1;
 
 impl Ipam {
-    /// Sets the prefixes; pods keep what they have.
-    pub fn set_cidr(&mut self, cidr: Cidr, second: Option<Cidr<Ipv6Addr>>) {
-        self.second = second;
+    /// Sets the pod CIDRs. Existing allocations are kept.
+    pub fn set_cidr(&mut self, cidr: Cidr, ipv6: Option<Cidr<Ipv6Addr>>) {
+        self.ipv6 = ipv6;
         if self.cidr != Some(cidr) {
             self.cidr = Some(cidr);
             self.next_offset = GATEWAY_OFFSET + 1;
             let adopted: Vec<Ipv4Addr> = self.by_pod.values().copied().collect();
             adopted
                 .into_iter()
-                .for_each(|address| self.go_on_behind(address));
+                .for_each(|address| self.continue_after(address));
         }
     }
 
-    fn go_on_behind(&mut self, address: Ipv4Addr) {
+    fn continue_after(&mut self, address: Ipv4Addr) {
         if let Some(offset) = self.cidr.and_then(|cidr| cidr.offset(address)) {
             self.next_offset = self.next_offset.max(offset + 1);
         }
     }
 
-    /// Whether there is a prefix.
     pub fn is_configured(&self) -> bool {
         self.cidr.is_some()
     }
 
-    /// The IPv6 address that goes with one of the prefix.
-    pub fn second(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
-        self.second?.at(self.cidr?.offset(address)?)
+    /// The IPv6 address at the same offset as a pod's IPv4 address.
+    pub fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
+        self.ipv6?.nth(self.cidr?.offset(address)?)
     }
 
-    /// The node's own address in a prefix.
     pub fn gateway<A: Address>(cidr: Cidr<A>) -> A {
-        cidr.at(GATEWAY_OFFSET).unwrap_or_else(|| cidr.network())
+        cidr.nth(GATEWAY_OFFSET).unwrap_or_else(|| cidr.network())
     }
 
-    /// An address for a pod: the one it has, or the next free one.
+    /// Returns the pod's existing address, or allocates the next free one.
     pub fn allocate(&mut self, pod_uid: &str) -> Result<Ipv4Addr> {
         if let Some(address) = self.by_pod.get(pod_uid) {
             return Ok(*address);
@@ -67,7 +64,7 @@ impl Ipam {
         let n_offsets = last.saturating_sub(first);
         for step in 0..n_offsets {
             let offset = first + (self.next_offset - first + step) % n_offsets;
-            let Some(address) = cidr.at(offset) else {
+            let Some(address) = cidr.nth(offset) else {
                 break;
             };
             if !self.by_pod.values().any(|taken| *taken == address) {
@@ -79,12 +76,10 @@ impl Ipam {
         Err(Error::Exhausted(cidr))
     }
 
-    /// The address that a pod has.
     pub fn address(&self, pod_uid: &str) -> Option<Ipv4Addr> {
         self.by_pod.get(pod_uid).copied()
     }
 
-    /// All addresses that pods have.
     pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
         self.by_pod.values().copied()
     }
@@ -93,10 +88,9 @@ impl Ipam {
     /// not immediately reuse addresses of pods that have just ended.
     pub fn adopt(&mut self, pod_uid: &str, address: Ipv4Addr) {
         self.by_pod.insert(pod_uid.to_owned(), address);
-        self.go_on_behind(address);
+        self.continue_after(address);
     }
 
-    /// Gives a pod's address back.
     pub fn release(&mut self, pod_uid: &str) {
         self.by_pod.remove(pod_uid);
     }
@@ -107,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_search_goes_on_behind_what_was_adopted_before_the_prefix_was_known() {
+    fn allocation_continues_after_addresses_adopted_before_the_cidr() {
         let mut ipam = Ipam::default();
         ipam.adopt("old", Ipv4Addr::new(10, 0, 0, 3));
         ipam.adopt("foreign", Ipv4Addr::new(10, 1, 0, 6));
@@ -116,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_rest_before_they_are_used_again_and_run_out() {
+    fn released_addresses_are_reused_last_and_the_cidr_can_run_out() {
         let mut ipam = Ipam::default();
         assert!(matches!(ipam.allocate("a"), Err(Error::NotConfigured)));
         let cidr: Cidr = "10.0.0.0/29".parse().unwrap();

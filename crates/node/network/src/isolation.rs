@@ -13,55 +13,51 @@ use kontiki_apimachinery::network_policy::{Peers, Policy, Port, Rule, To};
 use crate::services::rules::Rules;
 use crate::{Address, Cidr, short_hash};
 
-/// A policy and the pods of this node that it isolates.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Isolation {
-    /// Namespace and name.
     pub name: String,
-    /// What it says.
     pub policy: Policy,
-    /// Uid of each pod, and the named ports of its containers: protocol, name, number.
+    /// The uid and the named ports of each selected pod.
     pub pods: Vec<(String, NamedPorts)>,
 }
 
-/// Protocol, name and number of ports.
 pub type NamedPorts = Vec<(String, String, u16)>;
 /// Finds the addresses and numbers of a named port, by protocol and name.
 type Named<'a, A> = &'a dyn Fn(&str, &str) -> Vec<(A, u16)>;
 
 #[derive(Clone, Copy)]
-enum Way {
+enum Direction {
     In,
     Out,
 }
 
-impl Way {
-    /// Map from a pod to its chain.
+impl Direction {
+    /// The nftables map from a pod's address to its chain.
     const fn map(self) -> &'static str {
         match self {
-            Way::In => "isolated_in",
-            Way::Out => "isolated_out",
+            Direction::In => "isolated_in",
+            Direction::Out => "isolated_out",
         }
     }
 
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
-            Way::In => "in",
-            Way::Out => "out",
+            Direction::In => "in",
+            Direction::Out => "out",
         }
     }
 
-    /// The side of a packet that the peer is on.
+    /// The packet field with the peer's address.
     const fn peer(self) -> &'static str {
         match self {
-            Way::In => "saddr",
-            Way::Out => "daddr",
+            Direction::In => "saddr",
+            Direction::Out => "daddr",
         }
     }
 }
 
-/// The rules of one family for all policies. `address` tells those of this node's pods; one without has no traffic yet.
-/// Policies name pods elsewhere by their IPv4 addresses, of which `peer` knows the counterparts.
+/// The rules of all policies for one address family. `address` looks up a local pod by uid; a pod without an address has no
+/// traffic yet. Policies identify peers by IPv4 address, which `peer` translates to the family `A`.
 pub fn rules<A: Address>(
     all: &[Isolation],
     address: impl Fn(&str) -> Option<A>,
@@ -70,14 +66,18 @@ pub fn rules<A: Address>(
     let mut rules = Rules::default();
     let mut by_pod: BTreeMap<(&'static str, A), Vec<String>> = BTreeMap::new();
     for isolation in all {
-        let pods = isolation.pods.iter();
-        let pods: Vec<_> = pods
+        let pods: Vec<_> = isolation
+            .pods
+            .iter()
             .filter_map(|(uid, ports)| Some((address(uid)?, ports)))
             .collect();
         let policy = &isolation.policy;
-        for (way, wanted) in [(Way::In, &policy.ingress), (Way::Out, &policy.egress)] {
-            let Some(wanted) = wanted else { continue };
-            let id = format!("{}/{}", isolation.name, way.word());
+        for (direction, desired) in [
+            (Direction::In, &policy.ingress),
+            (Direction::Out, &policy.egress),
+        ] {
+            let Some(desired) = desired else { continue };
+            let id = format!("{}/{}", isolation.name, direction.as_str());
             let chain = format!("policy_{}", short_hash(&id, 12));
             let named = |protocol: &str, name: &str| -> Vec<(A, u16)> {
                 let of_pod = |(ip, ports): &(A, &NamedPorts)| {
@@ -87,16 +87,16 @@ pub fn rules<A: Address>(
                 pods.iter().filter_map(of_pod).collect()
             };
             let mut lines = Vec::new();
-            for (idx, rule) in wanted.iter().enumerate() {
+            for (idx, rule) in desired.iter().enumerate() {
                 let set = format!("peers_{}", short_hash(&format!("{id}/{idx}"), 12));
-                let peers = peers(&mut rules, way, &set, rule, &peer);
+                let peers = peers(&mut rules, direction, &set, rule, &peer);
                 let ports = ports(rule, &named, &peer);
                 let both = |peer| ports.iter().map(move |port| format!("{peer}{port}accept"));
                 lines.extend(peers.iter().flat_map(both));
             }
             rules.chains.insert(chain.clone(), lines);
             for (ip, _) in &pods {
-                let key = (way.word(), *ip);
+                let key = (direction.as_str(), *ip);
                 by_pod.entry(key).or_default().push(format!("jump {chain}"));
             }
         }
@@ -104,22 +104,22 @@ pub fn rules<A: Address>(
     for ((word, ip), mut lines) in by_pod {
         lines.push("drop".to_owned());
         let chain = format!("{word}_{}", ip.dashed().replace('-', "_"));
-        let way = if word == Way::In.word() {
-            Way::In
+        let direction = if word == Direction::In.as_str() {
+            Direction::In
         } else {
-            Way::Out
+            Direction::Out
         };
-        let key = (way.map().into(), ip.to_string());
+        let key = (direction.map().into(), ip.to_string());
         rules.elements.insert(key, format!("goto {chain}"));
         rules.chains.insert(chain, lines);
     }
     rules
 }
 
-/// Conditions on the peer, any of which will do. Addresses of pods go to a set, which changes alone.
+/// Alternative conditions on the peer. Pod addresses go into a set, which can be updated without touching the chain.
 fn peers<A: Address>(
     rules: &mut Rules,
-    way: Way,
+    direction: Direction,
     set: &str,
     rule: &Rule,
     peer: &impl Fn(Ipv4Addr) -> Option<A>,
@@ -127,7 +127,7 @@ fn peers<A: Address>(
     let Some(Peers { pods, blocks }) = &rule.peers else {
         return vec![String::new()];
     };
-    let side = format!("{} {}", A::WORD, way.peer());
+    let side = format!("{} {}", A::NFT_FAMILY, direction.peer());
     let mut conditions = Vec::new();
     if !pods.is_empty() {
         let declaration = format!("{{ type {}; }}", A::TYPE);
@@ -139,7 +139,7 @@ fn peers<A: Address>(
         conditions.push(format!("{side} @{set} "));
     }
     for (block, except) in blocks {
-        // Prefixes of the other family concern no packet here.
+        // Skip prefixes of the other family.
         let Ok(block) = block.parse::<Cidr<A>>() else {
             continue;
         };
@@ -154,7 +154,7 @@ fn peers<A: Address>(
     conditions
 }
 
-/// Conditions on the port, any of which will do.
+/// Alternative conditions on the port.
 fn ports<A: Address>(
     rule: &Rule,
     named: Named<'_, A>,
@@ -174,7 +174,7 @@ fn ports<A: Address>(
             let places = places.iter();
             let places: Vec<String> = places.map(|(ip, port)| format!("{ip} . {port}")).collect();
             let places = places.join(", ");
-            let ip = A::WORD;
+            let ip = A::NFT_FAMILY;
             (!places.is_empty()).then(|| format!("{ip} daddr . {word} dport {{ {places} }} "))
         };
         match to {
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies_become_chains_that_pods_ask_in_turn() {
+    fn policies_become_chains_that_pod_chains_jump_to() {
         let web = Rule {
             peers: Some(Peers {
                 pods: vec![Ipv4Addr::new(10, 244, 2, 7)],

@@ -1,11 +1,11 @@
 //! The implementation for the Linux kernel: rtnetlink for links, addresses and routes, nftables for services.
 //!
-//! Everything bears the node's hash in its name, so that agents on one machine do not meet and cleanup takes away
-//! exactly what was made.
+//! All names contain the node's hash, so that agents on one machine do not conflict, and cleanup removes exactly what this agent
+//! has created.
 
+mod bridge_filter;
 pub mod cni;
 mod conntrack;
-mod fence;
 mod forwarding;
 mod links;
 mod namespace;
@@ -30,23 +30,21 @@ use tokio::net::TcpStream;
 
 use self::cni::{Cni, Plugins};
 use self::forwarding::Pods;
-use self::namespace::Has;
-use self::routes::Ways;
+use self::namespace::PodLinkState;
+use self::routes::RouteSet;
 use self::stack::Stack;
 use self::tunnel::Tunnel;
-use crate::health::Checks;
+use crate::health::HealthChecks;
 use crate::ipam::Ipam;
 use crate::localhost::Localhost;
 use crate::services::frame::Frame;
 use crate::{
-    Change, End, Error, HostPort, Isolation, NodeNetwork, Peer, PodNetwork, PodPort, Result,
-    Second, dns, isolation, node_hash, short_hash,
+    Change, Error, HostPort, Ipv6Config, Isolation, NodeNetwork, Peer, PodAttachment, PodNetwork,
+    Result, SocketAddress, dns, isolation, node_hash, short_hash,
 };
 
-/// The machine's resolvers.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// How this node's links look.
 #[derive(Debug, Clone)]
 struct Names {
     hash: String,
@@ -54,23 +52,22 @@ struct Names {
     table: String,
 }
 
-/// The network of one node.
 pub struct Linux {
     names: Names,
-    /// What connects pods, if that is not done here.
+    /// CNI plugins that replace the built-in bridge and routes.
     plugins: Option<Arc<Plugins>>,
     tunnel: Tunnel,
     mtu: u32,
     ipam: Mutex<Ipam>,
     network: Mutex<Option<NodeNetwork>>,
-    first: Stack<Ipv4Addr>,
-    second: Stack<Ipv6Addr>,
+    ipv4: Stack<Ipv4Addr>,
+    ipv6: Stack<Ipv6Addr>,
     policies: Mutex<Vec<Isolation>>,
     /// By pod uid.
     host_ports: Mutex<BTreeMap<String, Vec<HostPort>>>,
     dns: tokio::sync::Mutex<Option<dns::Server>>,
-    checks: tokio::sync::Mutex<Checks>,
-    /// None where Services do not answer at 127.0.0.1.
+    checks: tokio::sync::Mutex<HealthChecks>,
+    /// `None` unless the ports of Services are opened at 127.0.0.1.
     localhost: Option<Mutex<Localhost>>,
 }
 
@@ -89,8 +86,8 @@ impl Linux {
             mtu,
             ipam: Mutex::default(),
             network: Mutex::default(),
-            first: Stack::default(),
-            second: Stack::default(),
+            ipv4: Stack::default(),
+            ipv6: Stack::default(),
             policies: Mutex::default(),
             host_ports: Mutex::default(),
             dns: tokio::sync::Mutex::default(),
@@ -114,7 +111,7 @@ impl Linux {
         )
     }
 
-    /// Where this node is for its pods.
+    /// The address at which pods reach this node.
     fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
         match self.plugins {
             Some(_) => network.node_ip,
@@ -125,35 +122,34 @@ impl Linux {
     async fn configure_inner(&self, mut network: NodeNetwork) -> Result<()> {
         programs::set_sysctl("net/ipv4/ip_forward", "1")?;
         if self.plugins.is_some() {
-            // An address of the other family would have to be theirs too.
-            network.second = None;
+            // IPv6 is not supported with CNI plugins, which would have to assign those addresses too.
+            network.ipv6 = None;
             let pods = Pods::at(network.cluster_cidr, &self.names.bridge);
             forwarding::ensure(forwarding::IPV4, &pods).await?;
         } else {
             self.connect_nodes(&network).await?;
         }
-        let second = network.second.as_ref().map(|second| second.pod_cidr);
-        self.ipam.lock().set_cidr(network.pod_cidr, second);
-        // Other nodes come and go: names have nothing to do with them.
+        let ipv6 = network.ipv6.as_ref().map(|ipv6| ipv6.pod_cidr);
+        self.ipam.lock().set_cidr(network.pod_cidr, ipv6);
+        // Changes of peers do not affect DNS.
         let alone = |network: &NodeNetwork| NodeNetwork {
             peers: Vec::new(),
             ..network.clone()
         };
         let served = self.network.lock().as_ref().map(alone);
         if served != Some(alone(&network)) {
-            self.serve_names(self.own_address(&network), &network)
-                .await?;
+            self.start_dns(self.own_address(&network), &network).await?;
         }
         *self.network.lock() = Some(network);
         self.update_rules().await?;
-        // Last: what brings plugins to the node may be a pod that needs Services.
+        // Check this last, because the plugins may be installed by a pod that needs Services.
         match &self.plugins {
             Some(plugins) => plugins.ready().await,
             None => Ok(()),
         }
     }
 
-    /// The bridge of this node's pods, and the ways to others'.
+    /// Sets up the bridge, and the routes to the pods of other nodes.
     async fn connect_nodes(&self, network: &NodeNetwork) -> Result<()> {
         let handle = connect()?;
         let gateway = Ipam::gateway(network.pod_cidr);
@@ -161,124 +157,124 @@ impl Linux {
         let index =
             links::ensure_bridge(&handle, bridge, gateway, network.pod_cidr, self.mtu).await?;
         programs::set_sysctl(&format!("net/ipv4/conf/{bridge}/send_redirects"), "0")?;
-        if let Err(error) = fence::ensure(&handle, &self.names).await {
-            static TOLD: Once = Once::new();
-            let what = "pods that forge frames reach their neighbours past NetworkPolicies";
-            TOLD.call_once(|| tracing::warn!(%error, "{what}"));
+        if let Err(error) = bridge_filter::ensure(&handle, &self.names).await {
+            static WARN_ONCE: Once = Once::new();
+            let what = "failed to install the bridge filter; pods that forge frames can bypass NetworkPolicies";
+            WARN_ONCE.call_once(|| tracing::warn!(%error, "{what}"));
         }
-        let ways = Ways {
+        let route_set = RouteSet {
             gateway,
             services: network.service_cidr,
-            peers: network.elsewhere().map(Peer::first).collect(),
+            peers: network.elsewhere().map(Peer::ipv4).collect(),
         };
         let (hash, tunnel) = (&self.names.hash, &self.tunnel);
-        let behind_routers = routes::ensure(&handle, hash, index, ways).await?;
+        let behind_routers = routes::ensure(&handle, hash, index, route_set).await?;
         let tunneled =
             routes::ensure_by_tunnel(&handle, hash, tunnel, network, behind_routers).await;
         if let Err(error) = tunneled {
-            // A kernel without tunnels has the nodes next to it still.
-            tracing::warn!(%error, "pods of nodes behind routers cannot be reached");
+            // Without VXLAN support, nodes on the same link are still reachable.
+            tracing::warn!(%error, "failed to set up the tunnel; pods on nodes behind routers are unreachable");
         }
         forwarding::ensure(forwarding::IPV4, &Pods::behind(bridge)).await?;
-        match &network.second {
-            Some(second) => self.connect_second(&handle, index, network, second).await,
+        match &network.ipv6 {
+            Some(ipv6) => self.connect_ipv6(&handle, index, network, ipv6).await,
             None => Ok(()),
         }
     }
 
-    async fn connect_second(
+    async fn connect_ipv6(
         &self,
         handle: &Handle,
         index: u32,
         network: &NodeNetwork,
-        second: &Second,
+        ipv6: &Ipv6Config,
     ) -> Result<()> {
         let bridge = &self.names.bridge;
-        let gateway = Ipam::gateway(second.pod_cidr);
+        let gateway = Ipam::gateway(ipv6.pod_cidr);
         for (setting, value) in [("disable_ipv6", "0"), ("accept_dad", "0")] {
             programs::set_sysctl(&format!("net/ipv6/conf/{bridge}/{setting}"), value)?;
         }
-        links::add_address(handle, index, gateway.into(), second.pod_cidr.length()).await?;
+        links::add_address(handle, index, gateway.into(), ipv6.pod_cidr.prefix_len()).await?;
         programs::forward_ipv6()?;
-        let ways = Ways {
+        let route_set = RouteSet {
             gateway,
-            services: second.service_cidr,
-            peers: network.elsewhere().filter_map(|peer| peer.second).collect(),
+            services: ipv6.service_cidr,
+            peers: network.elsewhere().filter_map(|peer| peer.ipv6).collect(),
         };
-        for (_, node) in routes::ensure(handle, &self.names.hash, index, ways).await? {
-            tracing::warn!(%node, "no link leads to this node, nor to its pods by IPv6");
+        for (_, node) in routes::ensure(handle, &self.names.hash, index, route_set).await? {
+            tracing::warn!(%node, "the node is not on a directly attached link, so its pods are unreachable over IPv6");
         }
         forwarding::ensure(forwarding::IPV6, &Pods::behind(bridge)).await
     }
 
-    /// Answers for the cluster's DNS at the bridge's address, with the domain and prefixes of now.
-    async fn serve_names(&self, gateway: Ipv4Addr, network: &NodeNetwork) -> Result<()> {
+    /// Starts or replaces the DNS server, with the current domain and prefixes.
+    async fn start_dns(&self, gateway: Ipv4Addr, network: &NodeNetwork) -> Result<()> {
         let failed = |error: &dyn std::fmt::Display| kernel(format!("DNS at {gateway}"), error);
         let mut dns = self.dns.lock().await;
-        let first = dns::names::Family {
+        let ipv4 = dns::names::Family {
             own: [network.cluster_cidr, network.service_cidr],
-            catalog: Arc::clone(&self.first.catalog),
+            catalog: Arc::clone(&self.ipv4.catalog),
         };
-        let second = network.second.as_ref().map(|second| dns::names::Family {
-            own: [second.cluster_cidr, second.service_cidr],
-            catalog: Arc::clone(&self.second.catalog),
+        let ipv6 = network.ipv6.as_ref().map(|ipv6| dns::names::Family {
+            own: [ipv6.cluster_cidr, ipv6.service_cidr],
+            catalog: Arc::clone(&self.ipv6.catalog),
         });
-        let zone = dns::names::Zone::new(&network.domain, network.dns_ip, first, second);
-        let zone = zone.map_err(|error| failed(&error))?;
+        let zone = dns::names::Zone::new(&network.domain, network.dns_ip, ipv4, ipv6)
+            .map_err(|error| failed(&error))?;
         let server = dns::Server::start(gateway, zone, network.dns_ip, Path::new(RESOLV_CONF));
         // The previous server continues until then, and occupies the default port in the meantime.
         *dns = Some(server.await.map_err(|error| failed(&error))?);
         Ok(())
     }
 
-    /// Opens the node's ports of a pod that is connected, unless plugins do.
-    async fn open_ports(&self, port: &PodPort) -> Result<()> {
-        let wanted = port.host_ports.clone();
+    /// Opens the host ports of a connected pod, unless CNI plugins have done that.
+    async fn open_ports(&self, port: &PodAttachment) -> Result<()> {
+        let desired = port.host_ports.clone();
         let plugins = self.plugins.as_ref();
-        if wanted.is_empty()
-            || self.host_ports.lock().get(&port.pod_uid) == Some(&wanted)
-            || plugins.is_some_and(|plugins| plugins.know_ports(port))
+        if desired.is_empty()
+            || self.host_ports.lock().get(&port.pod_uid) == Some(&desired)
+            || plugins.is_some_and(|plugins| plugins.handles_ports(port))
         {
             return Ok(());
         }
-        self.host_ports.lock().insert(port.pod_uid.clone(), wanted);
+        self.host_ports.lock().insert(port.pod_uid.clone(), desired);
         self.update_rules().await
     }
 
-    async fn attach_inner(&self, port: &PodPort) -> Result<Ipv4Addr> {
+    async fn attach_inner(&self, port: &PodAttachment) -> Result<Ipv4Addr> {
         let network = self.network.lock().clone().ok_or(Error::NotConfigured)?;
         if let Some(plugins) = &self.plugins {
             let address = plugins.add(port).await?;
             self.ipam.lock().adopt(&port.pod_uid, address);
-            // The rules depend on the pod's address, which has only been known since now.
+            // The rules depend on the pod's address, which was unknown until now.
             self.update_rules().await?;
             return Ok(address);
         }
         let address = port.address.ok_or(Error::NotConfigured)?;
         let handle = connect()?;
         let host_link = self.host_link(&port.pod_uid);
-        let gateway = network.second.as_ref();
-        let gateway = gateway.map(|second| Ipam::gateway(second.pod_cidr));
+        let gateway = network.ipv6.as_ref();
+        let gateway = gateway.map(|ipv6| Ipam::gateway(ipv6.pod_cidr));
         let plan = namespace::Plan {
             host_link: host_link.clone(),
             address,
             gateway: Ipam::gateway(network.pod_cidr),
-            second: self.second(address).zip(gateway),
+            ipv6: self.ipv6_address(address).zip(gateway),
             mtu: self.mtu,
         };
-        match (namespace::has(port.pid, &plan).await?, plan.second) {
-            (Has::Nothing, _) => {
+        match (namespace::has(port.pid, &plan).await?, plan.ipv6) {
+            (PodLinkState::Missing, _) => {
                 links::delete(&handle, &host_link).await?;
                 namespace::connect(port.pid, plan).await?;
             }
-            // It was connected before the cluster had both families.
-            (Has::First, Some((address, gateway))) => {
-                namespace::connect_second(port.pid, address, gateway).await?;
+            // The pod was connected before the cluster became dual-stack.
+            (PodLinkState::Ipv4Only, Some((address, gateway))) => {
+                namespace::connect_ipv6(port.pid, address, gateway).await?;
             }
             _ => {}
         }
         let Names { hash, bridge, .. } = &self.names;
-        links::join_bridge(&handle, &host_link, bridge, fence::group(hash)).await?;
+        links::join_bridge(&handle, &host_link, bridge, bridge_filter::group(hash)).await?;
         Ok(address)
     }
 
@@ -287,9 +283,9 @@ impl Linux {
             return Ok(());
         };
         let mut checks = self.checks.lock().await;
-        checks.follow(network.node_ip, &self.first.catalog).await;
+        checks.follow(network.node_ip, &self.ipv4.catalog).await;
         drop(checks);
-        let dns = self.dns.lock().await.as_ref().map(|dns| End {
+        let dns = self.dns.lock().await.as_ref().map(|dns| SocketAddress {
             ip: *dns.address.ip(),
             port: dns.address.port(),
         });
@@ -304,7 +300,10 @@ impl Linux {
             pod_cidr: network.pod_cidr,
             n_pods,
             cluster_cidr: network.cluster_cidr,
-            dns: Some((network.dns_ip, dns.unwrap_or(End { ip, port: 53 }))),
+            dns: Some((
+                network.dns_ip,
+                dns.unwrap_or(SocketAddress { ip, port: 53 }),
+            )),
         };
         let isolation = || {
             let ipam = self.ipam.lock();
@@ -316,35 +315,36 @@ impl Linux {
             }
             rules
         };
-        self.first.update(frame, isolation).await?;
+        self.ipv4.update(frame, isolation).await?;
         if let Some(localhost) = &self.localhost {
-            localhost.lock().follow(ip, &self.first.catalog.read());
+            localhost.lock().follow(ip, &self.ipv4.catalog.read());
         }
         if self.plugins.is_none() && !self.host_ports.lock().is_empty() {
-            // For the machine's programs that call from 127.0.0.1. The rules that keep pods from there have to be in place.
+            // Lets local programs reach host ports from 127.0.0.1. The rules that keep pods away from loopback addresses must
+            // be in place first.
             let bridge = &self.names.bridge;
             programs::set_sysctl(&format!("net/ipv4/conf/{bridge}/route_localnet"), "1")?;
         }
-        let Some(second) = &network.second else {
+        let Some(ipv6) = &network.ipv6 else {
             return Ok(());
         };
         let frame = Frame {
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
-            pod_cidr: second.pod_cidr,
+            pod_cidr: ipv6.pod_cidr,
             n_pods,
-            cluster_cidr: second.cluster_cidr,
+            cluster_cidr: ipv6.cluster_cidr,
             dns: None,
         };
         let isolation = || {
             let ipam = self.ipam.lock();
-            let address = |uid: &str| ipam.second(ipam.address(uid)?);
+            let address = |uid: &str| ipam.ipv6_address(ipam.address(uid)?);
             let peer = |ip| network.counterpart(ip);
             let mut rules = isolation::rules(&self.policies.lock(), address, peer);
             rules.add_host_ports(&self.host_ports.lock(), address);
             rules
         };
-        self.second.update(frame, isolation).await
+        self.ipv6.update(frame, isolation).await
     }
 
     async fn cleanup_inner(&self) -> Result<()> {
@@ -360,13 +360,13 @@ impl Linux {
         links::delete_ports(&handle, &self.names.bridge).await?;
         links::delete(&handle, &self.names.bridge).await?;
         self.tunnel.remove(&handle).await?;
-        if let Err(error) = fence::remove(&self.names.table).await {
-            tracing::debug!(%error, "no rules of bridges here");
+        if let Err(error) = bridge_filter::remove(&self.names.table).await {
+            tracing::debug!(%error, "failed to remove the bridge filter");
         }
-        if let Err(error) = self.second.remove(&self.names.table).await {
-            tracing::debug!(%error, "no rules of IPv6 here");
+        if let Err(error) = self.ipv6.remove(&self.names.table).await {
+            tracing::debug!(%error, "failed to remove the IPv6 table");
         }
-        self.first.remove(&self.names.table).await
+        self.ipv4.remove(&self.names.table).await
     }
 }
 
@@ -382,8 +382,8 @@ impl PodNetwork for Linux {
         }
     }
 
-    fn second(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
-        self.ipam.lock().second(address)
+    fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
+        self.ipam.lock().ipv6_address(address)
     }
 
     fn adopt(&self, pod_uid: &str, address: Ipv4Addr) {
@@ -395,9 +395,9 @@ impl PodNetwork for Linux {
         self.host_ports.lock().remove(pod_uid);
         if let Some(plugins) = self.plugins.clone() {
             // Only the current records, because the pod may be connected again in the meantime.
-            let notes = plugins.notes(pod_uid);
+            let records = plugins.records(pod_uid);
             spawn(TaskKind::Network, async move {
-                plugins.undo(notes).await;
+                plugins.undo(records).await;
             });
         }
     }
@@ -407,7 +407,7 @@ impl PodNetwork for Linux {
         plugins.map(|it| it.pods()).unwrap_or_default()
     }
 
-    fn attach<'a>(&'a self, port: &'a PodPort) -> BoxFuture<'a, Result<Ipv4Addr>> {
+    fn attach<'a>(&'a self, port: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>> {
         async move {
             let address = self.attach_inner(port).await?;
             self.open_ports(port).await?;
@@ -424,10 +424,10 @@ impl PodNetwork for Linux {
         &self,
         complete: bool,
         changes: Vec<Change>,
-        second: Vec<Change<Ipv6Addr>>,
+        ipv6: Vec<Change<Ipv6Addr>>,
     ) -> BoxFuture<'_, Result<()>> {
-        self.first.apply(complete, changes);
-        self.second.apply(complete, second);
+        self.ipv4.apply(complete, changes);
+        self.ipv6.apply(complete, ipv6);
         self.update_rules().boxed()
     }
 
@@ -441,7 +441,7 @@ impl PodNetwork for Linux {
     }
 }
 
-/// A netlink connection in the caller's network namespace; it ends with its handle.
+/// Opens a netlink connection in the caller's network namespace. It closes when the handle is dropped.
 fn connect() -> Result<rtnetlink::Handle> {
     let (connection, handle, _) =
         rtnetlink::new_connection().map_err(|error| kernel("open netlink", &error))?;
@@ -449,14 +449,13 @@ fn connect() -> Result<rtnetlink::Handle> {
     Ok(handle)
 }
 
-fn kernel(what: impl Into<String>, why: &dyn std::fmt::Display) -> Error {
+fn kernel(what: impl Into<String>, reason: &dyn std::fmt::Display) -> Error {
     Error::Kernel {
         what: what.into(),
-        why: why.to_string(),
+        reason: reason.to_string(),
     }
 }
 
-/// The error number that the kernel answered with.
 fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
         rtnetlink::Error::NetlinkError(message) => Some(-message.raw_code()),
@@ -464,15 +463,15 @@ fn errno(error: &rtnetlink::Error) -> Option<i32> {
     }
 }
 
-/// "It is so already" is success.
-fn unless(
+/// Converts a netlink result, treating the `ignored` error numbers as success.
+fn check(
     result: std::result::Result<(), rtnetlink::Error>,
-    forgiven: &[nix::errno::Errno],
+    ignored: &[nix::errno::Errno],
     what: impl Into<String>,
 ) -> Result<()> {
     match result {
         Ok(()) => Ok(()),
-        Err(error) if forgiven.iter().any(|no| errno(&error) == Some(*no as i32)) => Ok(()),
+        Err(error) if ignored.iter().any(|no| errno(&error) == Some(*no as i32)) => Ok(()),
         Err(error) => Err(kernel(what, &error)),
     }
 }

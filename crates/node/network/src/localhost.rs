@@ -1,8 +1,8 @@
 //! Opens the ports of Services at 127.0.0.1, where people look for what runs on their own machine, as with Docker.
 //!
-//! This is not done by the rules of the kernel. They would take a port from a program that listens there, and could only lead to
-//! pods on other machines if the links to those also accepted packets for loopback addresses (CVE-2020-8558). A listener of
-//! our own has neither problem: it passes connections on to the NodePort, and the rules choose the pod. TCP only.
+//! nftables rules are not used for this. They would take the port from a program that listens there, and could only reach pods
+//! on other machines if the links to those accepted packets for loopback addresses (CVE-2020-8558). Instead, a listener forwards
+//! connections to the NodePort, whose rules choose the pod. Only TCP is supported.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,35 +19,35 @@ use tokio::task::JoinHandle;
 use crate::services::Protocol;
 use crate::services::catalog::Catalog;
 
-/// Connections to one port at once, and those that wait to be accepted.
+/// The maximum number of connections per port, and the listen backlog.
 const CONNECTIONS: u32 = 1024;
-/// Pause after an accept error that concerns the process (out of file descriptors), lest the loop spin.
+/// Pause after an accept error such as running out of file descriptors, so that the loop does not spin.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The ports that are to be open, by number.
+/// The forwarded ports, by number.
 #[derive(Default)]
-pub struct Localhost(BTreeMap<u16, Door>);
+pub struct Localhost(BTreeMap<u16, Forwarder>);
 
-struct Door {
+struct Forwarder {
     node_port: u16,
     /// None while another program has the port.
     listener: Option<JoinHandle<()>>,
 }
 
 impl Localhost {
-    /// Listens on exactly the ports that Services publish, and leads to their NodePorts at an address of the node.
+    /// Opens and closes listeners to match the catalog. They forward to NodePorts at the address `node`.
     pub fn follow(&mut self, node: Ipv4Addr, catalog: &Catalog) {
-        let wanted = published(catalog);
-        self.0.retain(|port, door| {
-            let stays = wanted.get(port) == Some(&door.node_port);
+        let desired = published(catalog);
+        self.0.retain(|port, forwarder| {
+            let stays = desired.get(port) == Some(&forwarder.node_port);
             if !stays {
-                door.close();
+                forwarder.close();
             }
             stays
         });
-        for (port, node_port) in wanted {
-            let known = self.0.get(&port);
-            if known.is_some_and(|door| door.listener.is_some()) {
+        for (port, node_port) in desired {
+            let existing = self.0.get(&port);
+            if existing.is_some_and(|forwarder| forwarder.listener.is_some()) {
                 continue;
             }
             let listener = match listen(port) {
@@ -57,23 +57,23 @@ impl Localhost {
                 }
                 // This is tried again with each update, but only reported once.
                 Err(error) => {
-                    if known.is_none() {
-                        tracing::warn!(%error, port, "a Service's port cannot be opened at 127.0.0.1");
+                    if existing.is_none() {
+                        tracing::warn!(%error, port, "failed to open a Service's port at 127.0.0.1");
                     }
                     None
                 }
             };
-            let door = Door {
+            let forwarder = Forwarder {
                 node_port,
                 listener,
             };
-            self.0.insert(port, door);
+            self.0.insert(port, forwarder);
         }
     }
 }
 
-impl Door {
-    /// Connections that are open stay.
+impl Forwarder {
+    /// Stops accepting. Established connections stay open.
     fn close(&self) {
         if let Some(listener) = &self.listener {
             listener.abort();
@@ -83,7 +83,7 @@ impl Door {
 
 impl Drop for Localhost {
     fn drop(&mut self) {
-        self.0.values().for_each(Door::close);
+        self.0.values().for_each(Forwarder::close);
     }
 }
 
@@ -121,15 +121,15 @@ async fn serve(listener: TcpListener, to: SocketAddr) {
         match listener.accept().await {
             Ok((client, _)) => drop(spawn(TaskKind::Connection, async move {
                 let _slot = slot;
-                // The client sees the end of a broken connection.
-                let _ = pass_on(client, to).await;
+                // The client notices a failure when its connection closes.
+                let _ = forward(client, to).await;
             })),
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }
 }
 
-async fn pass_on(mut client: TcpStream, to: SocketAddr) -> io::Result<()> {
+async fn forward(mut client: TcpStream, to: SocketAddr) -> io::Result<()> {
     let mut pod = TcpStream::connect(to).await?;
     for stream in [&client, &pod] {
         stream.set_nodelay(true)?;
@@ -142,51 +142,25 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use crate::services::{Endpoint, Port, Service, ServiceName, Target};
+    use crate::services::{Endpoint, Service, Target};
 
-    /// Stands for the node's address; its ports are others than those of 127.0.0.1.
+    /// Stands in for the node's address. Its ports are distinct from those of 127.0.0.1.
     const NODE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
     fn catalog(port: u16, node_port: u16, ready: bool) -> Catalog {
-        let name = ServiceName {
-            namespace: "default".into(),
-            name: "web".into(),
-        };
-        let endpoint = Endpoint {
-            ip: Ipv4Addr::new(10, 244, 1, 2),
-            port: 80,
-            ready,
-            serving: ready,
-            terminating: false,
-            local: true,
-            near: true,
-        };
-        let service = Service {
-            name: name.clone(),
-            target: Target::Virtual(Ipv4Addr::new(10, 96, 0, 7)),
-            ingress_ips: vec![Ipv4Addr::new(192, 0, 2, 1)],
-            ingress_sources: Vec::new(),
-            external_ips: Vec::new(),
-            health_check_port: None,
-            affinity: None,
-            internal_local: false,
-            external_local: false,
-            ports: vec![Port {
-                name: "http".into(),
-                protocol: Protocol::Tcp,
-                port,
-                node_port: Some(node_port),
-                endpoints: vec![endpoint],
-            }],
-            hosts: Vec::new(),
-        };
+        let mut endpoint = Endpoint::for_test(Ipv4Addr::new(10, 244, 1, 2), 80);
+        (endpoint.ready, endpoint.serving) = (ready, ready);
+        let target = Target::Virtual(Ipv4Addr::new(10, 96, 0, 7));
+        let mut service = Service::for_test("default", "web", target, port, vec![endpoint]);
+        service.ingress_ips = vec![Ipv4Addr::new(192, 0, 2, 1)];
+        service.ports[0].node_port = Some(node_port);
         let mut catalog = Catalog::default();
-        catalog.apply([(name, Some(service))]);
+        catalog.apply([(service.name.clone(), Some(service))]);
         catalog
     }
 
     #[tokio::test]
-    async fn published_ports_lead_to_the_node_port_while_it_is_served() {
+    async fn localhost_ports_forward_to_the_node_port_while_it_has_endpoints() {
         let node = TcpListener::bind((NODE, 0)).await.unwrap();
         let node_port = node.local_addr().unwrap().port();
         // Another program has the port of the Service at first.
@@ -204,12 +178,12 @@ mod tests {
             client.write_all(b"ping").await.unwrap();
             client.shutdown().await.unwrap();
             let (mut pod, _) = node.accept().await.unwrap();
-            let mut heard = String::new();
-            pod.read_to_string(&mut heard).await.unwrap();
+            let mut received = String::new();
+            pod.read_to_string(&mut received).await.unwrap();
             pod.write_all(b"pong").await.unwrap();
             drop(pod);
-            client.read_to_string(&mut heard).await.unwrap();
-            assert_eq!(heard, "pingpong");
+            client.read_to_string(&mut received).await.unwrap();
+            assert_eq!(received, "pingpong");
         }
 
         localhost.follow(NODE, &catalog(port, node_port, false));

@@ -4,12 +4,12 @@
 //! `rules` translates a service into elements of its maps, and `table` computes the smallest `nft` transaction from the current
 //! to the desired state. All of this is pure; `linux` applies it.
 
+mod affinity;
 pub mod catalog;
 pub mod frame;
 pub mod pick;
-pub mod place;
 pub mod rules;
-mod sticky;
+pub mod slots;
 pub mod table;
 
 use std::fmt;
@@ -18,20 +18,16 @@ use std::time::Duration;
 
 use crate::{Address, Cidr};
 
-/// Transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Protocol {
-    /// TCP.
     Tcp,
-    /// UDP.
     Udp,
-    /// SCTP.
     Sctp,
 }
 
 impl Protocol {
-    /// Its word in nftables, and in names of SRV records.
-    pub const fn word(self) -> &'static str {
+    /// The lowercase name, as nftables and SRV records spell it.
+    pub const fn as_str(self) -> &'static str {
         match self {
             Protocol::Tcp => "tcp",
             Protocol::Udp => "udp",
@@ -40,12 +36,9 @@ impl Protocol {
     }
 }
 
-/// Namespace and name of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ServiceName {
-    /// Namespace.
     pub namespace: String,
-    /// Name.
     pub name: String,
 }
 
@@ -60,37 +53,29 @@ impl fmt::Display for ServiceName {
 pub enum Target<A = Ipv4Addr> {
     /// A virtual address that is translated to one of the endpoints.
     Virtual(A),
-    /// The endpoints themselves.
     Headless,
-    /// Another name.
     External(String),
 }
 
-/// One place that serves a port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Endpoint<A = Ipv4Addr> {
-    /// Address.
     pub ip: A,
-    /// Port.
     pub port: u16,
-    /// Passes its readiness probes and is not ending.
+    /// Passes its readiness probes and is not terminating.
     pub ready: bool,
     /// Passes its readiness probes.
     pub serving: bool,
-    /// Is ending.
     pub terminating: bool,
-    /// On this node.
     pub local: bool,
-    /// Meant for clients on this node; all are where nothing was to be chosen.
+    /// Whether topology hints select it for this node. True for all endpoints if hints are not used.
     pub near: bool,
 }
 
-/// A ready endpoint as names know it.
+/// A ready endpoint, for DNS.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Host<A = Ipv4Addr> {
-    /// Address.
     pub ip: A,
-    /// Its own name below the service's, when it has one.
+    /// The endpoint's `hostname`.
     pub name: Option<Box<str>>,
 }
 
@@ -104,35 +89,26 @@ impl<A: Address> Host<A> {
     }
 }
 
-/// One port of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port<A = Ipv4Addr> {
     /// Name; empty for the only port of a service that names none.
     pub name: String,
-    /// Protocol.
     pub protocol: Protocol,
-    /// Port of the virtual address.
     pub port: u16,
-    /// Port on every node.
     pub node_port: Option<u16>,
-    /// Who serves it.
     pub endpoints: Vec<Endpoint<A>>,
 }
 
-/// A service in one address family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service<A = Ipv4Addr> {
-    /// Its name.
     pub name: ServiceName,
-    /// The target of the service's DNS name.
     pub target: Target<A>,
-    /// Addresses of load balancers that send here.
+    /// The addresses in `status.loadBalancer.ingress`.
     pub ingress_ips: Vec<A>,
-    /// Clients that may come by those; none named means all.
+    /// `loadBalancerSourceRanges`. Empty means that all clients are allowed.
     pub ingress_sources: Vec<Cidr<A>>,
     /// Other addresses that lead here (`externalIPs`).
     pub external_ips: Vec<A>,
-    /// Where nodes tell whether they have endpoints of it.
     pub health_check_port: Option<u16>,
     /// How long a client keeps its endpoint, if there is client affinity.
     pub affinity: Option<Duration>,
@@ -140,17 +116,14 @@ pub struct Service<A = Ipv4Addr> {
     pub internal_local: bool,
     /// `externalTrafficPolicy: Local`.
     pub external_local: bool,
-    /// Ports.
     pub ports: Vec<Port<A>>,
     /// Ready endpoints, by address.
     pub hosts: Vec<Host<A>>,
 }
 
 impl<A: Address> Service<A> {
-    /// Addresses besides its own that lead to it.
     pub fn external_addresses(&self) -> impl Iterator<Item = A> {
-        let all = self.ingress_ips.iter().chain(&self.external_ips);
-        all.copied()
+        self.ingress_ips.iter().chain(&self.external_ips).copied()
     }
 }
 
@@ -172,5 +145,54 @@ impl<A: Address> Port<A> {
         candidates()
             .filter(|end| end.serving && end.terminating)
             .collect()
+    }
+}
+
+#[cfg(test)]
+impl<A> Service<A> {
+    /// A Service with the default policies, no external addresses, and one TCP port `http`.
+    pub fn for_test(
+        namespace: &str,
+        name: &str,
+        target: Target<A>,
+        port: u16,
+        endpoints: Vec<Endpoint<A>>,
+    ) -> Self {
+        let (namespace, name) = (namespace.into(), name.into());
+        Self {
+            name: ServiceName { namespace, name },
+            target,
+            ingress_ips: Vec::new(),
+            ingress_sources: Vec::new(),
+            external_ips: Vec::new(),
+            health_check_port: None,
+            affinity: None,
+            internal_local: false,
+            external_local: false,
+            ports: vec![Port {
+                name: "http".into(),
+                protocol: Protocol::Tcp,
+                port,
+                node_port: None,
+                endpoints,
+            }],
+            hosts: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+impl<A> Endpoint<A> {
+    /// A ready endpoint on this node.
+    pub fn for_test(ip: A, port: u16) -> Self {
+        Self {
+            ip,
+            port,
+            ready: true,
+            serving: true,
+            terminating: false,
+            local: true,
+            near: true,
+        }
     }
 }

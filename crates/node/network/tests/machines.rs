@@ -1,5 +1,4 @@
-//! Pods reach each other through their nodes: by a router between these, and by no other way on the same one. Each machine
-//! is a network namespace; so are pod and router.
+//! Tests of connectivity in the real kernel. Each machine, router and pod is a network namespace.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
@@ -11,14 +10,16 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use kontiki_network::linux::Linux;
-use kontiki_network::{HostPort, NodeNetwork, Peer, PodNetwork as _, PodPort, Protocol, node_hash};
+use kontiki_network::{
+    HostPort, NodeNetwork, Peer, PodAttachment, PodNetwork as _, Protocol, node_hash,
+};
 use nix::sched::{CloneFlags, setns};
 
-/// More than one packet, and packets as large as they get.
+/// Enough for many packets of maximum size.
 const BYTES: usize = 200_000;
 const PORT: u16 = 7000;
 
-/// A namespace that goes with the test.
+/// A network namespace that is deleted on drop.
 struct Machine(String);
 
 impl Machine {
@@ -29,7 +30,7 @@ impl Machine {
         Self(name)
     }
 
-    /// A link to the router, which has the first address there.
+    /// Links the machine to a router, which gets the first address of the subnet.
     fn connect(&self, router: &Self, subnet: &str) {
         let (own, other) = (&self.0, &router.0);
         let far = format!("to-{}", own.rsplit('-').next().unwrap());
@@ -43,7 +44,7 @@ impl Machine {
         ip(&format!("-n {own} route add default via {subnet}.1"));
     }
 
-    /// Does something as a process of the machine would.
+    /// Runs `work` on a thread in the machine's namespace.
     fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Work<T> {
         let namespace = File::open(format!("/run/netns/{}", self.0)).unwrap();
         std::thread::spawn(move || {
@@ -87,19 +88,18 @@ fn network(own: u8, node_ip: [u8; 4], other: u8, other_ip: [u8; 4]) -> NodeNetwo
         peers: vec![Peer {
             pod_cidr: cidr(other),
             node_ip: other_ip.into(),
-            second: None,
+            ipv6: None,
         }],
-        second: None,
+        ipv6: None,
     }
 }
 
-/// A process in a namespace, which ends when it has nothing more to read.
+/// A process in a namespace, which exits when its standard input is closed.
 fn process(pod: &Machine) -> Child {
     let start = || Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
     pod.run(start).join().unwrap()
 }
 
-/// Arranges a node's network and does its work while that stands.
 fn with_network<T>(name: &str, network: NodeNetwork, work: impl FnOnce() -> T) -> T {
     let executor = tokio::runtime::Runtime::new().unwrap();
     let node = Linux::new("a-cluster", name, 1500, None);
@@ -108,7 +108,7 @@ fn with_network<T>(name: &str, network: NodeNetwork, work: impl FnOnce() -> T) -
 }
 
 #[test]
-fn a_router_between_two_nodes_is_no_hindrance() {
+fn pods_are_reachable_across_a_router() {
     let [router, first, second] = ["router", "first", "second"].map(Machine::new);
     first.connect(&router, "192.0.2");
     second.connect(&router, "198.51.100");
@@ -140,7 +140,7 @@ fn a_router_between_two_nodes_is_no_hindrance() {
     assert_eq!(server.join().unwrap(), BYTES);
 }
 
-/// The network of a node that has no others.
+/// The network of a node without peers.
 fn alone() -> NodeNetwork {
     NodeNetwork {
         peers: Vec::new(),
@@ -148,13 +148,12 @@ fn alone() -> NodeNetwork {
     }
 }
 
-/// The name of its tables.
 fn table() -> String {
     format!("kontiki_{}", node_hash("a-cluster", "node"))
 }
 
-/// Arranges it, and connects pods to it.
-fn connect(pods: Vec<PodPort>) {
+/// Configures the node's network and attaches pods to it.
+fn connect(pods: Vec<PodAttachment>) {
     let executor = tokio::runtime::Runtime::new().unwrap();
     let node = Linux::new("a-cluster", "node", 1500, None);
     executor.block_on(async {
@@ -166,7 +165,7 @@ fn connect(pods: Vec<PodPort>) {
     });
 }
 
-/// Takes datagrams at an address.
+/// Binds a UDP socket in a machine.
 fn listen(at: &Machine, ip: &'static str) -> UdpSocket {
     let listen = move || UdpSocket::bind((ip, PORT)).unwrap();
     let listener = at.run(listen).join().unwrap();
@@ -175,14 +174,12 @@ fn listen(at: &Machine, ip: &'static str) -> UdpSocket {
     listener
 }
 
-/// The next one.
-fn heard(listener: &UdpSocket) -> String {
+fn receive(listener: &UdpSocket) -> String {
     let mut words = [0; 64];
     let length = listener.recv(&mut words).unwrap();
     String::from_utf8_lossy(&words[..length]).into_owned()
 }
 
-/// Sends one.
 fn send(pod: &Machine, from: &'static str, to: &'static str, words: &'static str) {
     let send = move || {
         let socket = UdpSocket::bind((from, 0)).unwrap();
@@ -192,26 +189,26 @@ fn send(pod: &Machine, from: &'static str, to: &'static str, words: &'static str
 }
 
 #[test]
-fn a_pod_writes_to_its_neighbour_by_the_node_alone() {
+fn pods_cannot_bypass_the_node_on_the_bridge() {
     let [machine, first, second] = ["node", "one", "two"].map(Machine::new);
     let processes = [&first, &second].map(process);
-    let port = |host: u8, process: &Child| PodPort {
+    let port = |host: u8, process: &Child| PodAttachment {
         pod_uid: format!("pod-{host}"),
         address: Some([10, 244, 1, host].into()),
         pid: process.id(),
-        ..PodPort::default()
+        ..PodAttachment::default()
     };
     let ports = vec![port(2, &processes[0]), port(3, &processes[1])];
-    // The machine's own setting counts beside the bridge's: a pod that knows its neighbour would believe it.
+    // The kernel sends redirects if either this setting or the bridge's allows it, and the pod would follow them.
     let silence = || std::fs::write("/proc/sys/net/ipv4/conf/all/send_redirects", "0").unwrap();
     machine.run(silence).join().unwrap();
     machine.run(move || connect(ports)).join().unwrap();
 
     let listener = listen(&second, "10.244.1.3");
-    let heard = || heard(&listener);
+    let next_datagram = || receive(&listener);
     let send = |words| send(&first, "10.244.1.2", "10.244.1.3", words);
     let pod = &first.0;
-    // Whoever knows a neighbour's hardware address needs no gateway.
+    // A pod that knows its neighbour's hardware address can try to bypass the gateway.
     let past_the_node = |words| {
         ip(&format!(
             "-n {pod} neigh replace 10.244.1.3 lladdr 0a:58:0a:f4:01:03 dev eth0"
@@ -222,20 +219,20 @@ fn a_pod_writes_to_its_neighbour_by_the_node_alone() {
     };
     past_the_node("past the node");
     send("by the node");
-    assert_eq!(heard(), "by the node");
+    assert_eq!(next_datagram(), "by the node");
 
     let delete = || must("nft", &format!("delete table bridge {}", table()));
     machine.run(delete).join().unwrap();
-    past_the_node("without the fence");
-    assert_eq!(heard(), "without the fence");
+    past_the_node("without the filter");
+    assert_eq!(next_datagram(), "without the filter");
     machine.run(|| connect(Vec::new())).join().unwrap();
     past_the_node("past the node");
     send("it is there again");
-    assert_eq!(heard(), "it is there again");
+    assert_eq!(next_datagram(), "it is there again");
 }
 
 #[test]
-fn ports_of_a_node_lead_to_its_pods() {
+fn host_ports_lead_to_pods() {
     let [machine, pod] = ["opens", "opened"].map(Machine::new);
     let processes = [&pod].map(process);
     let open = |ip: Option<[u8; 4]>, port: u16| HostPort {
@@ -244,12 +241,12 @@ fn ports_of_a_node_lead_to_its_pods() {
         port,
         pod_port: PORT,
     };
-    let port = PodPort {
+    let port = PodAttachment {
         pod_uid: "pod".into(),
         address: Some([10, 244, 1, 2].into()),
         pid: processes[0].id(),
         host_ports: vec![open(None, 8080), open(Some([10, 244, 1, 1]), 8081)],
-        ..PodPort::default()
+        ..PodAttachment::default()
     };
     machine.run(move || connect(vec![port])).join().unwrap();
     let serve = || TcpListener::bind(("10.244.1.2", PORT)).unwrap();
@@ -266,9 +263,9 @@ fn ports_of_a_node_lead_to_its_pods() {
     machine.run(dial).join().unwrap();
     let (_, from) = listener.accept().unwrap();
     let gateway = "10.244.1.1";
-    assert_eq!(from.ip().to_string(), gateway, "whom a pod can answer");
+    assert_eq!(from.ip().to_string(), gateway, "the source is masqueraded");
 
-    // That opened no way in: neither to the machine's loopback addresses nor from what seems to be one.
+    // Host ports must not let pods send packets to or from the machine's loopback addresses.
     let listener = listen(&machine, "0.0.0.0");
     let open = || std::fs::write("/proc/sys/net/ipv4/conf/eth0/route_localnet", "1").unwrap();
     pod.run(open).join().unwrap();
@@ -282,11 +279,11 @@ fn ports_of_a_node_lead_to_its_pods() {
     send(&pod, "127.0.0.5", gateway, "from loopback");
     send(&pod, "10.244.1.2", "127.0.0.9", "to loopback");
     send(&pod, "10.244.1.2", gateway, "as itself");
-    assert_eq!(heard(&listener), "as itself");
+    assert_eq!(receive(&listener), "as itself");
 }
 
 #[test]
-fn rules_that_somebody_took_away_come_back() {
+fn flushed_rules_are_restored() {
     let machine = Machine::new("flushed");
     let work = || {
         let executor = tokio::runtime::Runtime::new().unwrap();

@@ -1,5 +1,4 @@
-//! Plugins of others connect pods: what they are told and when, and that nothing is left. It takes root, as the agent does: pods'
-//! network namespaces are held.
+//! Tests the calls of CNI plugins and their cleanup. Needs root, like the agent, to bind-mount network namespaces.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,9 +6,9 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 
 use kontiki_network::linux::cni::{Cni, Plugins};
-use kontiki_network::{HostPort, PodPort, Protocol};
+use kontiki_network::{HostPort, PodAttachment, Protocol};
 
-/// Notes what it is called with, and has an address.
+/// A plugin that logs its calls and returns a fixed address.
 const PLUGIN: &str = r#"#!/bin/sh
 [ -z "$CNI_NETNS" ] || held=$(stat -f -c %T "$CNI_NETNS")
 echo "$CNI_COMMAND $CNI_CONTAINERID $CNI_IFNAME $held $(cat)" >>"$CNI_PATH/calls"
@@ -21,9 +20,9 @@ const LIST: &str = r#"{"name":"n","cniVersion":"0.4.0","cniVersions":["1.0.0","9
     {"type":"one"},{"type":"two","capabilities":{"portMappings":true}}]}"#;
 
 #[tokio::test]
-async fn a_chain_of_plugins_connects_once_and_is_undone_backwards() {
-    let folder = std::env::temp_dir().join(format!("kontiki-cni-{}", std::process::id()));
-    let [config_dir, bin_dir, state_dir] = ["net.d", "bin", "state"].map(|it| folder.join(it));
+async fn cni_chain_runs_add_once_and_del_in_reverse_order() {
+    let dir = std::env::temp_dir().join(format!("kontiki-cni-{}", std::process::id()));
+    let [config_dir, bin_dir, state_dir] = ["net.d", "bin", "state"].map(|it| dir.join(it));
     fs::create_dir_all(&config_dir).unwrap();
     fs::create_dir_all(&bin_dir).unwrap();
     for name in ["one", "two"] {
@@ -36,7 +35,7 @@ async fn a_chain_of_plugins_connects_once_and_is_undone_backwards() {
         bin_dir: bin_dir.clone(),
         state_dir: state_dir.clone(),
     });
-    let port = PodPort {
+    let port = PodAttachment {
         pod_uid: "u".into(),
         sandbox: "s".into(),
         pid: std::process::id(),
@@ -46,10 +45,10 @@ async fn a_chain_of_plugins_connects_once_and_is_undone_backwards() {
             port: 8080,
             pod_port: 80,
         }],
-        ..PodPort::default()
+        ..PodAttachment::default()
     };
-    let why = plugins.ready().await.unwrap_err().to_string();
-    assert!(why.contains("no configuration in"), "{why}");
+    let reason = plugins.ready().await.unwrap_err().to_string();
+    assert!(reason.contains("no configuration in"), "{reason}");
     fs::write(config_dir.join("10-first.conflist"), LIST).unwrap();
     fs::write(config_dir.join("20-other.conf"), "{}").unwrap();
     plugins.ready().await.unwrap();
@@ -57,18 +56,18 @@ async fn a_chain_of_plugins_connects_once_and_is_undone_backwards() {
         let address = plugins.add(&port).await.unwrap();
         assert_eq!(address, Ipv4Addr::new(10, 9, 8, 7));
     }
-    let notes = plugins.notes("u");
+    let records = plugins.records("u");
     fs::rename(bin_dir.join("two"), bin_dir.join("away")).unwrap();
-    plugins.undo(notes.clone()).await;
+    plugins.undo(records.clone()).await;
     assert_eq!(plugins.pods(), BTreeSet::from(["u".to_owned()]));
     fs::rename(bin_dir.join("away"), bin_dir.join("two")).unwrap();
     let cut_off = state_dir.join("v_s.json");
     fs::write(&cut_off, r#"{"netw"#).unwrap();
     for _ in 0..2 {
-        plugins.undo(notes.clone()).await;
+        plugins.undo(records.clone()).await;
         plugins.undo(vec![cut_off.clone()]).await;
     }
-    assert!(notes.len() == 1 && plugins.pods().is_empty());
+    assert!(records.len() == 1 && plugins.pods().is_empty());
     assert_eq!(fs::read_dir(&state_dir).unwrap().count(), 0);
 
     let newer = LIST.replace("9.0.0", "1.1.0");
@@ -83,5 +82,5 @@ async fn a_chain_of_plugins_connects_once_and_is_undone_backwards() {
     assert!(calls[1].contains(r#""hostPort":8080"#) && !calls[1].contains("capabilities"));
     assert!(calls[2].starts_with("DEL s eth0 nsfs ") && calls[2].contains(r#""type":"two""#));
     assert!(calls[4].starts_with("STATUS ") && calls[4].contains(r#""type":"one""#));
-    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
 }

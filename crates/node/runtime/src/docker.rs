@@ -1,14 +1,13 @@
 //! Docker Engine through bollard.
 //!
-//! The connection is made when first needed. No call names a version of the interface (bollard leaves it out of its paths): an
-//! engine answers in its newest one, also when it has taken the place of an older. Calls that create and look have a short
-//! timeout, pulls a long one, streams none: three clients, so that a slow stream never starves a kill. Events are not resumed: a
-//! stream that ends means "list again".
+//! The connection is made on first use. bollard leaves the API version out of its paths, so an engine always answers in its
+//! newest version, even after an upgrade. Ordinary calls have a short timeout, pulls a long one, and streams practically none,
+//! so that a slow stream never starves a kill. Event streams are not resumed: when one ends, the caller lists containers again.
 
+mod convert;
 mod create;
 mod hijack;
 mod processes;
-mod view;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -29,25 +28,22 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 
-use self::processes::Awaited;
+use self::processes::KillOnDrop;
 use crate::types::{
-    Container, ContainerSpec, Credentials, Disk, Event, ExecResult, Image, Info, LogOptions, Share,
-    Stats, Summary,
+    Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
+    Info, LogOptions, Stats, Summary,
 };
 use crate::{Archive, AttachSpec, Error, ExecSpec, Result, Runtime, Size, Streams};
 
-/// Longest wait for calls that create, start, look.
-const CONTROL: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for the first byte of a pull.
-const PULL: Duration = Duration::from_secs(1800);
+const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Streams live as long as their container.
-const STREAM: Duration = Duration::from_secs(30 * 24 * 3600);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Bytes of a command's output that are kept (probe messages and hooks need no more).
 const EXEC_OUTPUT_BYTES: usize = 10 * 1024;
-/// Where Docker listens by default.
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
 
-/// Docker Engine behind a Unix socket.
 pub struct Docker {
     socket: String,
     client: Mutex<Option<bollard::Docker>>,
@@ -63,17 +59,18 @@ impl Docker {
     }
 
     async fn client(&self, timeout: Duration) -> Result<bollard::Docker> {
-        let known = self.client.lock().clone();
-        let client = match known {
+        let existing = self.client.lock().clone();
+        let client = match existing {
             Some(client) => client,
             None => {
-                let away = |error: bollard::errors::Error| Error::Unreachable(error.to_string());
-                let seconds = CONTROL.as_secs();
+                let unreachable =
+                    |error: bollard::errors::Error| Error::Unreachable(error.to_string());
+                let seconds = CALL_TIMEOUT.as_secs();
                 bollard::Docker::connect_with_unix(&self.socket, seconds, API_DEFAULT_VERSION)
-                    .map_err(away)?
+                    .map_err(unreachable)?
                     .negotiate_version()
                     .await
-                    .map_err(away)?
+                    .map_err(unreachable)?
             }
         };
         *self.client.lock() = Some(client.clone());
@@ -86,11 +83,11 @@ impl Docker {
             filters: Some(label_filters(labels)),
             ..ListContainersOptions::default()
         };
-        let client = self.client(CONTROL).await?;
+        let client = self.client(CALL_TIMEOUT).await?;
         let found = client
             .list_containers(Some(options))
             .await
-            .map_err(explain)?;
+            .map_err(convert_error)?;
         Ok(found
             .into_iter()
             .map(|line| Summary {
@@ -102,69 +99,79 @@ impl Docker {
     }
 
     async fn exec_inner(&self, id: &str, argv: &[String]) -> Result<ExecResult> {
-        let client = self.client(STREAM).await?;
+        let client = self.client(STREAM_TIMEOUT).await?;
         let config = ExecConfig {
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             cmd: Some(argv.to_vec()),
             ..ExecConfig::default()
         };
-        let exec = client.create_exec(id, config).await.map_err(explain)?.id;
-        let mut awaited = Awaited::new(client.clone().with_timeout(CONTROL), exec.clone());
-        let mut kept = Vec::new();
-        if let StartExecResults::Attached { mut output, .. } =
-            client.start_exec(&exec, None).await.map_err(explain)?
+        let exec = client
+            .create_exec(id, config)
+            .await
+            .map_err(convert_error)?
+            .id;
+        let mut guard = KillOnDrop::new(client.clone().with_timeout(CALL_TIMEOUT), exec.clone());
+        let mut buffer = Vec::new();
+        if let StartExecResults::Attached { mut output, .. } = client
+            .start_exec(&exec, None)
+            .await
+            .map_err(convert_error)?
         {
-            while let Some(chunk) = output.try_next().await.map_err(explain)? {
-                let room = EXEC_OUTPUT_BYTES - kept.len();
+            while let Some(chunk) = output.try_next().await.map_err(convert_error)? {
+                let max_bytes = EXEC_OUTPUT_BYTES - buffer.len();
                 let bytes = chunk.into_bytes();
-                kept.extend_from_slice(&bytes[..bytes.len().min(room)]);
+                buffer.extend_from_slice(&bytes[..bytes.len().min(max_bytes)]);
             }
         }
-        awaited.has_ended = true;
-        let ended = client.inspect_exec(&exec).await.map_err(explain)?;
+        guard.has_ended = true;
+        let ended = client.inspect_exec(&exec).await.map_err(convert_error)?;
         Ok(ExecResult {
             code: ended.exit_code.unwrap_or(-1) as i32,
-            output: String::from_utf8_lossy(&kept).into_owned(),
+            output: String::from_utf8_lossy(&buffer).into_owned(),
         })
     }
 
     async fn image_inner(&self, reference: &str) -> Result<Option<Image>> {
         match self
-            .client(CONTROL)
+            .client(CALL_TIMEOUT)
             .await?
             .inspect_image(reference)
             .await
-            .map_err(explain)
+            .map_err(convert_error)
         {
-            Ok(found) => Ok(Some(view::image(found))),
+            Ok(found) => Ok(Some(convert::image(found))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    async fn pull_inner(&self, reference: &str, by: Option<&Credentials>) -> Result<Image> {
-        let client = self.client(PULL).await?;
+    async fn pull_inner(
+        &self,
+        reference: &str,
+        credentials: Option<&Credentials>,
+    ) -> Result<Image> {
+        let client = self.client(PULL_TIMEOUT).await?;
         let options = CreateImageOptions {
             from_image: Some(with_tag(reference)),
             ..CreateImageOptions::default()
         };
-        // Errors of a pull arrive within the stream, which is to be read to its end.
-        let by = by.map(docker_credentials);
-        let mut progress = std::pin::pin!(client.create_image(Some(options), None, by));
-        while progress.try_next().await.map_err(explain)?.is_some() {}
+        // Errors of a pull arrive in the progress stream, so read it to its end.
+        let credentials = credentials.map(docker_credentials);
+        let mut progress = std::pin::pin!(client.create_image(Some(options), None, credentials));
+        while progress.try_next().await.map_err(convert_error)?.is_some() {}
         let pulled = self.image_inner(reference).await?;
         pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
     }
 }
 
-fn docker_credentials(by: &Credentials) -> DockerCredentials {
+fn docker_credentials(credentials: &Credentials) -> DockerCredentials {
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     DockerCredentials {
-        username: given(&by.username),
-        password: given(&by.password),
-        serveraddress: given(&by.registry),
-        identitytoken: given(&by.identity_token),
+        username: given(&credentials.username),
+        password: given(&credentials.password),
+        serveraddress: given(&credentials.registry),
+        identitytoken: given(&credentials.identity_token),
         ..DockerCredentials::default()
     }
 }
@@ -172,8 +179,13 @@ fn docker_credentials(by: &Credentials) -> DockerCredentials {
 impl Runtime for Docker {
     fn info(&self) -> BoxFuture<'_, Result<Info>> {
         async move {
-            let info = self.client(CONTROL).await?.info().await.map_err(explain)?;
-            Ok(view::info(info))
+            let info = self
+                .client(CALL_TIMEOUT)
+                .await?
+                .info()
+                .await
+                .map_err(convert_error)?;
+            Ok(convert::info(info))
         }
         .boxed()
     }
@@ -184,9 +196,12 @@ impl Runtime for Docker {
 
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>> {
         async move {
-            let client = self.client(CONTROL).await?;
-            Ok(view::container(
-                client.inspect_container(id, None).await.map_err(explain)?,
+            let client = self.client(CALL_TIMEOUT).await?;
+            Ok(convert::container(
+                client
+                    .inspect_container(id, None)
+                    .await
+                    .map_err(convert_error)?,
             ))
         }
         .boxed()
@@ -198,12 +213,12 @@ impl Runtime for Docker {
                 name: Some(spec.name.clone()),
                 ..CreateContainerOptions::default()
             };
-            let client = self.client(CONTROL).await?;
+            let client = self.client(CALL_TIMEOUT).await?;
             let body = create::body(spec);
             Ok(client
                 .create_container(Some(options), body)
                 .await
-                .map_err(explain)?
+                .map_err(convert_error)?
                 .id)
         }
         .boxed()
@@ -211,20 +226,24 @@ impl Runtime for Docker {
 
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
         async move {
-            self.client(CONTROL)
+            self.client(CALL_TIMEOUT)
                 .await?
                 .start_container(id, None)
                 .await
-                .map_err(explain)
+                .map_err(convert_error)
         }
         .boxed()
     }
 
-    fn update<'a>(&'a self, id: &'a str, share: Share) -> BoxFuture<'a, Result<()>> {
+    fn update<'a>(
+        &'a self,
+        id: &'a str,
+        resources: ContainerResources,
+    ) -> BoxFuture<'a, Result<()>> {
         async move {
-            let client = self.client(CONTROL).await?;
-            let updated = client.update_container(id, create::update(share)).await;
-            updated.map_err(explain)
+            let client = self.client(CALL_TIMEOUT).await?;
+            let updated = client.update_container(id, create::update(resources)).await;
+            updated.map_err(convert_error)
         }
         .boxed()
     }
@@ -234,12 +253,12 @@ impl Runtime for Docker {
             let options = KillContainerOptions {
                 signal: signal.to_owned(),
             };
-            let client = self.client(CONTROL).await?;
-            forgive(
+            let client = self.client(CALL_TIMEOUT).await?;
+            ignore_gone(
                 client
                     .kill_container(id, Some(options))
                     .await
-                    .map_err(explain),
+                    .map_err(convert_error),
             )
         }
         .boxed()
@@ -252,12 +271,12 @@ impl Runtime for Docker {
                 v: true,
                 link: false,
             };
-            let client = self.client(CONTROL).await?;
-            forgive(
+            let client = self.client(CALL_TIMEOUT).await?;
+            ignore_gone(
                 client
                     .remove_container(id, Some(options))
                     .await
-                    .map_err(explain),
+                    .map_err(convert_error),
             )
         }
         .boxed()
@@ -297,10 +316,10 @@ impl Runtime for Docker {
                 stream: false,
                 one_shot: true,
             };
-            let client = self.client(CONTROL).await?;
+            let client = self.client(CALL_TIMEOUT).await?;
             let mut answers = std::pin::pin!(client.stats(id, Some(options)));
-            let answer = answers.try_next().await.map_err(explain)?;
-            Ok(view::stats(&answer.unwrap_or_default()))
+            let answer = answers.try_next().await.map_err(convert_error)?;
+            Ok(convert::stats(&answer.unwrap_or_default()))
         }
         .boxed()
     }
@@ -308,9 +327,9 @@ impl Runtime for Docker {
     fn disk<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Disk>> {
         async move {
             let options = InspectContainerOptions { size: true };
-            let client = self.client(CONTROL).await?;
+            let client = self.client(CALL_TIMEOUT).await?;
             let found = client.inspect_container(id, Some(options)).await;
-            let found = found.map_err(explain)?;
+            let found = found.map_err(convert_error)?;
             let log = found.log_path.and_then(|path| std::fs::metadata(path).ok());
             Ok(Disk {
                 root_bytes: found.size_rw.unwrap_or(0).max(0) as u64,
@@ -337,11 +356,11 @@ impl Runtime for Docker {
                     .tail_lines
                     .map_or("all".into(), |lines| lines.to_string()),
             };
-            let client = self.client(STREAM).await?;
+            let client = self.client(STREAM_TIMEOUT).await?;
             let lines = client.logs(id, Some(options));
             Ok(lines
                 .map_ok(|chunk| chunk.into_bytes())
-                .map_err(explain)
+                .map_err(convert_error)
                 .boxed())
         }
         .boxed()
@@ -360,11 +379,11 @@ impl Runtime for Docker {
                 filters: Some(filters),
                 ..EventsOptions::default()
             };
-            let stream = self.client(STREAM).await?.events(Some(options));
-            // An error ends the stream as its end does: the reader lists and subscribes again.
+            let stream = self.client(STREAM_TIMEOUT).await?.events(Some(options));
+            // An error ends the stream, after which the caller lists and subscribes again.
             Ok(stream
                 .take_while(|event| std::future::ready(event.is_ok()))
-                .filter_map(|event| std::future::ready(event.ok().and_then(view::event)))
+                .filter_map(|event| std::future::ready(event.ok().and_then(convert::event)))
                 .boxed())
         }
         .boxed()
@@ -376,12 +395,12 @@ impl Runtime for Docker {
 
     fn images(&self) -> BoxFuture<'_, Result<Vec<Image>>> {
         async move {
-            let client = self.client(CONTROL).await?;
+            let client = self.client(CALL_TIMEOUT).await?;
             let found = client.list_images(None::<ListImagesOptions>).await;
             Ok(found
-                .map_err(explain)?
+                .map_err(convert_error)?
                 .into_iter()
-                .map(view::listed)
+                .map(convert::listed)
                 .collect())
         }
         .boxed()
@@ -389,14 +408,14 @@ impl Runtime for Docker {
 
     fn layers<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<PathBuf>>>> {
         async move {
-            let client = self.client(CONTROL).await?;
-            // Asked each time: another engine may have taken the place of the one that was there first.
-            let version = client.version().await.map_err(explain)?;
-            if view::mounts_images(&version.api_version.unwrap_or_default()) {
+            let client = self.client(CALL_TIMEOUT).await?;
+            // Checked each time, because the engine may have been upgraded.
+            let version = client.version().await.map_err(convert_error)?;
+            if convert::mounts_images(&version.api_version.unwrap_or_default()) {
                 return Ok(None);
             }
             let found = client.inspect_image(id).await;
-            view::layers(found.map_err(explain)?).map(Some)
+            convert::layers(found.map_err(convert_error)?).map(Some)
         }
         .boxed()
     }
@@ -411,7 +430,7 @@ impl Runtime for Docker {
 
     fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {
         async move {
-            let client = self.client(PULL).await?;
+            let client = self.client(PULL_TIMEOUT).await?;
             let options = ImportImageOptions {
                 quiet: true,
                 platform: None,
@@ -419,8 +438,8 @@ impl Runtime for Docker {
             let body = bollard::body_try_stream(archive);
             let mut progress = std::pin::pin!(client.import_image(options, body, None));
             let mut loaded = Vec::new();
-            while let Some(told) = progress.try_next().await.map_err(explain)? {
-                loaded.extend(told.stream.as_deref().and_then(view::loaded));
+            while let Some(response) = progress.try_next().await.map_err(convert_error)? {
+                loaded.extend(response.stream.as_deref().and_then(convert::loaded));
             }
             Ok(loaded)
         }
@@ -435,7 +454,7 @@ impl Runtime for Docker {
                 }
             }
             let names: Vec<&str> = references.iter().map(String::as_str).collect();
-            let archive = self.client(PULL).await?.export_images(&names);
+            let archive = self.client(PULL_TIMEOUT).await?.export_images(&names);
             Ok(archive.map_err(std::io::Error::other).boxed())
         }
         .boxed()
@@ -443,12 +462,12 @@ impl Runtime for Docker {
 
     fn remove_image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<()>> {
         async move {
-            let client = self.client(CONTROL).await?;
+            let client = self.client(CALL_TIMEOUT).await?;
             let options = None::<bollard::query_parameters::RemoveImageOptions>;
             match client
                 .remove_image(reference, options, None)
                 .await
-                .map_err(explain)
+                .map_err(convert_error)
             {
                 Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => Ok(()),
                 Err(error) => Err(error),
@@ -459,11 +478,11 @@ impl Runtime for Docker {
 }
 
 fn label_filters(labels: Vec<(&'static str, String)>) -> HashMap<String, Vec<String>> {
-    let wanted = labels
+    let selector = labels
         .into_iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
-    HashMap::from([("label".to_owned(), wanted)])
+    HashMap::from([("label".to_owned(), selector)])
 }
 
 /// Adds a default tag, because Docker pulls all tags of a repository if none is specified.
@@ -476,20 +495,20 @@ fn with_tag(reference: &str) -> String {
     }
 }
 
-/// A container that is gone or does not run needs no killing.
-fn forgive(result: Result<()>) -> Result<()> {
+/// Treats a container that is already gone or stopped as success.
+fn ignore_gone(result: Result<()>) -> Result<()> {
     match result {
         Err(Error::NotFound(_) | Error::Conflict(_)) => Ok(()),
         other => other,
     }
 }
 
-fn explain(error: bollard::errors::Error) -> Error {
+fn convert_error(error: bollard::errors::Error) -> Error {
     use bollard::errors::Error as Bollard;
     match error {
         Bollard::DockerResponseServerError {
             status_code: 304, ..
-        } => Error::Conflict("already so".into()),
+        } => Error::Conflict("the container is already in that state".into()),
         Bollard::DockerResponseServerError {
             status_code: 404,
             message,

@@ -1,10 +1,10 @@
 //! A runtime in memory: for unit tests of the agent and for hollow nodes.
 //!
-//! Containers "run" until they are killed, finish on their own after a scripted time, or a test ends them. Every
-//! image is present unless a test names it absent, or the engine has a pace of its own.
+//! Containers "run" until they are killed, exit after a scripted time, or are stopped by a test. Every image is present, unless
+//! a test makes it absent or the engine simulates latency.
 
 mod images;
-mod pace;
+mod latency;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use kontiki_base::clock::SharedClock;
 use kontiki_base::task::{TaskKind, spawn};
-pub use pace::Pace;
+pub use latency::Latency;
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
@@ -27,26 +27,26 @@ use tokio_util::io::ReaderStream;
 use self::images::Images;
 use crate::images::PAUSE_IMAGE;
 use crate::types::{
-    Container, ContainerSpec, Credentials, Disk, Event, EventKind, ExecResult, Image, Info,
-    LogOptions, Run, Share, Stats, Summary,
+    Container, ContainerResources, ContainerSpec, ContainerState, Credentials, Disk, Event,
+    EventKind, ExecResult, Image, Info, LogOptions, Stats, Summary,
 };
 use crate::{Archive, AttachSpec, Error, ExecSpec, Output, Result, Runtime, Size, Streams, labels};
 
 /// Decides how long a container runs before it exits, and with which code. `None` means that it does not exit.
 pub type Script = fn(&ContainerSpec) -> Option<(Duration, i32)>;
 
-/// Hears of every container the moment that something happens to it.
+/// Is called synchronously forevery event of a container.
 pub type Observer = Box<dyn Fn(&Container, EventKind) + Send + Sync>;
 
-/// Containers end by themselves when their command says `--once` (after 100 ms, with 0).
+/// A script under which containers with the argument `--once` exit with 0 after 100 ms.
+#[deprecated = "once_ends=>exit_if_once later 4"]
 pub fn once_ends(spec: &ContainerSpec) -> Option<(Duration, i32)> {
     let once = spec.cmd.iter().flatten().any(|word| word == "--once");
     once.then_some((Duration::from_millis(100), 0))
 }
 
-/// Bytes between the input and the output of a process.
+/// The buffer between the input and the output of a process.
 const ECHO_BYTES: usize = 1024;
-/// Calls that are remembered.
 const CALLS: usize = 1024;
 
 /// A runtime in memory; clones share it.
@@ -56,7 +56,7 @@ pub struct Fake(Arc<Inner>);
 struct Inner {
     clock: SharedClock,
     script: Script,
-    pace: Pace,
+    latency: Latency,
     next_id: AtomicU64,
     state: Mutex<State>,
     events: broadcast::Sender<Event>,
@@ -79,7 +79,7 @@ struct State {
     calls: Calls,
 }
 
-/// The last calls: a hollow node lives long.
+/// The most recent calls. The log is bounded, because hollow nodes run for a long time.
 #[derive(Default)]
 struct Calls(Vec<String>);
 
@@ -93,17 +93,17 @@ impl Calls {
 }
 
 impl Fake {
-    /// An engine without containers that does everything at once.
+    /// An empty engine without latency.
     pub fn new(clock: SharedClock, script: Script) -> Self {
-        Self::with_pace(clock, script, Pace::default())
+        Self::with_pace(clock, script, Latency::default())
     }
 
-    /// An engine without containers that needs time like a real one. Unless it is instant, it has no images before it pulls them.
-    pub fn with_pace(clock: SharedClock, script: Script, pace: Pace) -> Self {
+    /// An empty engine with simulated latency. Unless that is zero, it has to pull images before it has them.
+    pub fn with_pace(clock: SharedClock, script: Script, latency: Latency) -> Self {
         Self(Arc::new(Inner {
             clock,
             script,
-            pace,
+            latency,
             next_id: AtomicU64::new(1),
             state: Mutex::default(),
             events: broadcast::channel(256).0,
@@ -111,34 +111,29 @@ impl Fake {
         }))
     }
 
-    /// Tells an observer of all that happens from now on. An engine has one at most. It must not call the engine.
+    /// Sets the engine's only observer, which must not call the engine.
     pub fn observe(&self, observer: Observer) {
         let is_first = self.0.observer.set(observer).is_ok();
         debug_assert!(is_first, "there is one observer");
     }
 
-    /// Ends the running container of a name prefix; false when there is none.
+    /// Makes the running container with a name prefix exit. Returns `false` if there is none.
     pub fn finish(&self, name_prefix: &str, code: i32) -> bool {
         let id = self.running(name_prefix);
         id.is_some_and(|id| self.end(&id, code, false))
     }
 
-    /// The id of the running container of a name prefix.
     pub fn running(&self, name_prefix: &str) -> Option<String> {
         let state = self.0.state.lock();
-        let mut found = state.containers.values().filter(|container| {
-            container.name.starts_with(name_prefix) && container.run.is_running()
-        });
-        found.next().map(|container| container.id.clone())
+        let is_match = |it: &&Container| it.name.starts_with(name_prefix) && it.state.is_running();
+        Some(state.containers.values().find(is_match)?.id.clone())
     }
 
-    /// The running container of a name prefix.
     pub fn container(&self, name_prefix: &str) -> Option<Container> {
         let id = self.running(name_prefix)?;
         self.0.state.lock().containers.get(&id).cloned()
     }
 
-    /// Names of all containers, running or not.
     pub fn names(&self) -> Vec<String> {
         self.0
             .state
@@ -149,7 +144,6 @@ impl Fake {
             .collect()
     }
 
-    /// What a container was created from, by name prefix.
     pub fn spec(&self, name_prefix: &str) -> Option<ContainerSpec> {
         let state = self.0.state.lock();
         state
@@ -159,48 +153,40 @@ impl Fake {
             .cloned()
     }
 
-    /// The last changing calls, such as `start NAME`.
+    /// The most recent calls that change something, such as `start NAME`.
     pub fn calls(&self) -> Vec<String> {
         self.0.state.lock().calls.0.clone()
     }
 
-    /// Whether containers ignore all signals except SIGKILL.
     pub fn set_ignores_sigterm(&self, ignores: bool) {
         self.0.state.lock().ignores_sigterm = ignores;
     }
 
-    /// Whether all calls fail as if the engine were away.
     pub fn set_unreachable(&self, unreachable: bool) {
         self.0.state.lock().unreachable = unreachable;
     }
 
-    /// Whether pulls never come to an end.
     pub fn set_pulls_hang(&self, hang: bool) {
         self.0.state.lock().pulls_hang = hang;
     }
 
-    /// Whether registries are unreachable.
     pub fn set_pulls_fail(&self, fail: bool) {
         self.0.state.lock().pulls_fail = fail;
     }
 
-    /// Whether no container can be started.
     pub fn set_starts_fail(&self, fail: bool) {
         self.0.state.lock().starts_fail = fail;
     }
 
-    /// The runtimes by which mounts can be read-only with all that is mounted below them.
     pub fn set_recursive_read_only(&self, runtimes: &[&str]) {
         let runtimes = runtimes.iter().map(|name| (*name).to_owned());
         self.0.state.lock().recursive_read_only = runtimes.collect();
     }
 
-    /// The exit code of commands run inside containers.
     pub fn set_exec_code(&self, code: i32) {
         self.0.state.lock().exec_code = code;
     }
 
-    /// What each container uses.
     pub fn set_memory_bytes(&self, bytes: u64) {
         self.0.state.lock().memory_bytes = bytes;
     }
@@ -211,11 +197,11 @@ impl Fake {
         let Some(container) = state.containers.get_mut(id) else {
             return false;
         };
-        let Run::Running { started_ms } = container.run else {
+        let ContainerState::Running { started_ms } = container.state else {
             return false;
         };
         let error = String::new();
-        container.run = Run::Exited {
+        container.state = ContainerState::Exited {
             code,
             oom,
             started_ms,
@@ -223,11 +209,11 @@ impl Fake {
             error,
         };
         container.pid = 0;
-        self.announce(container, EventKind::Died);
+        self.emit_event(container, EventKind::Died);
         true
     }
 
-    fn announce(&self, container: &Container, kind: EventKind) {
+    fn emit_event(&self, container: &Container, kind: EventKind) {
         if let Some(observer) = self.0.observer.get() {
             observer(container, kind);
         }
@@ -236,7 +222,7 @@ impl Fake {
             .get(labels::POD_UID)
             .cloned()
             .unwrap_or_default();
-        // Nobody listening is fine.
+        // There may be no subscribers.
         let _ = self.0.events.send(Event {
             id: container.id.clone(),
             pod_uid,
@@ -247,7 +233,7 @@ impl Fake {
     fn with<T>(&self, act: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
         let mut state = self.0.state.lock();
         if state.unreachable {
-            return Err(Error::Unreachable("the fake engine is away".into()));
+            return Err(Error::Unreachable("the fake engine is unreachable".into()));
         }
         act(&mut state)
     }
@@ -267,13 +253,13 @@ impl Fake {
                 id: id.clone(),
                 name: spec.name.clone(),
                 labels: spec.labels.clone(),
-                run: Run::Created,
+                state: ContainerState::Created,
                 pid: 0,
                 image: spec.image.clone(),
                 image_id: images::id(&spec.image),
                 stop_signal: "SIGTERM".into(),
                 created_ms,
-                share: spec.share,
+                resources: spec.resources,
                 log_path: "/dev/null".into(),
             };
             state.calls.push(format!("create {}", spec.name));
@@ -289,11 +275,14 @@ impl Fake {
             if state.starts_fail {
                 return Err(Error::Refused("no container can be started".into()));
             }
-            let container = state.containers.get_mut(id).ok_or_else(|| absent(id))?;
-            container.run = Run::Running { started_ms };
+            let container = state
+                .containers
+                .get_mut(id)
+                .ok_or_else(|| no_such_container(id))?;
+            container.state = ContainerState::Running { started_ms };
             container.pid = 1;
             state.calls.push(format!("start {}", container.name));
-            self.announce(container, EventKind::Started);
+            self.emit_event(container, EventKind::Started);
             Ok(state.specs.get(id).and_then(self.0.script))
         })?;
         if let Some((after, code)) = ends {
@@ -322,27 +311,27 @@ fn echo() -> Streams {
     }
 }
 
-fn absent(id: &str) -> Error {
+fn no_such_container(id: &str) -> Error {
     Error::NotFound(format!("no such container: {id}"))
 }
 
 impl Runtime for Fake {
     fn info(&self) -> BoxFuture<'_, Result<Info>> {
         let info = self.with(|state| {
-            let able = state.recursive_read_only.clone();
+            let supported = state.recursive_read_only.clone();
             Ok(Info {
                 version: "fake://1".into(),
-                runtimes: able.iter().cloned().chain([String::new()]).collect(),
-                recursive_read_only: able,
+                runtimes: supported.iter().cloned().chain([String::new()]).collect(),
+                recursive_read_only: supported,
                 ..Info::default()
             })
         });
         std::future::ready(info).boxed()
     }
 
-    fn list(&self, wanted: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>> {
+    fn list(&self, selector: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>> {
         let matches = |container: &&Container| {
-            wanted
+            selector
                 .iter()
                 .all(|(name, value)| container.labels.get(*name) == Some(value))
         };
@@ -354,7 +343,7 @@ impl Runtime for Fake {
                 .map(|container| Summary {
                     id: container.id.clone(),
                     labels: container.labels.clone(),
-                    running: container.run.is_running(),
+                    running: container.state.is_running(),
                 });
             Ok(found.collect())
         });
@@ -374,7 +363,7 @@ impl Runtime for Fake {
                 .get(id)
                 .or_else(by_name)
                 .cloned()
-                .ok_or_else(|| absent(id))
+                .ok_or_else(|| no_such_container(id))
         });
         std::future::ready(found).boxed()
     }
@@ -386,16 +375,23 @@ impl Runtime for Fake {
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
         // The task that ends a scripted container needs the executor, so it must not start before the first poll.
         let started = async move {
-            self.0.pace.step().await;
+            self.0.latency.step().await;
             self.start_now(id)
         };
         started.boxed()
     }
 
-    fn update<'a>(&'a self, id: &'a str, share: Share) -> BoxFuture<'a, Result<()>> {
+    fn update<'a>(
+        &'a self,
+        id: &'a str,
+        resources: ContainerResources,
+    ) -> BoxFuture<'a, Result<()>> {
         let updated = self.with(|state| {
-            let container = state.containers.get_mut(id).ok_or_else(|| absent(id))?;
-            container.share = share;
+            let container = state
+                .containers
+                .get_mut(id)
+                .ok_or_else(|| no_such_container(id))?;
+            container.resources = resources;
             state.calls.push(format!("update {}", container.name));
             Ok(())
         });
@@ -413,7 +409,7 @@ impl Runtime for Fake {
         });
         let killed = async move {
             if !ignored? {
-                self.0.pace.step().await;
+                self.0.latency.step().await;
                 self.end(id, if signal == "SIGKILL" { 137 } else { 143 }, false);
             }
             Ok(())
@@ -426,7 +422,7 @@ impl Runtime for Fake {
             state.specs.remove(id);
             if let Some(container) = state.containers.remove(id) {
                 state.calls.push(format!("remove {}", container.name));
-                self.announce(&container, EventKind::Removed);
+                self.emit_event(&container, EventKind::Removed);
             }
             Ok(())
         });
@@ -444,8 +440,11 @@ impl Runtime for Fake {
 
     fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>> {
         let created = self.with(|state| {
-            let container = state.containers.get(id).ok_or_else(|| absent(id))?;
-            if !container.run.is_running() {
+            let container = state
+                .containers
+                .get(id)
+                .ok_or_else(|| no_such_container(id))?;
+            if !container.state.is_running() {
                 return Err(Error::Conflict(format!("container {id} is not running")));
             }
             state.calls.push(format!("exec {}", spec.argv.join(" ")));
@@ -473,7 +472,10 @@ impl Runtime for Fake {
 
     fn attach<'a>(&'a self, id: &'a str, _spec: &'a AttachSpec) -> BoxFuture<'a, Result<Streams>> {
         let attached = self.with(|state| {
-            state.containers.get(id).ok_or_else(|| absent(id))?;
+            state
+                .containers
+                .get(id)
+                .ok_or_else(|| no_such_container(id))?;
             Ok(echo())
         });
         std::future::ready(attached).boxed()
@@ -485,7 +487,10 @@ impl Runtime for Fake {
 
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>> {
         let used = self.with(|state| {
-            state.containers.get(id).ok_or_else(|| absent(id))?;
+            state
+                .containers
+                .get(id)
+                .ok_or_else(|| no_such_container(id))?;
             Ok(Stats {
                 memory_bytes: state.memory_bytes,
                 ..Stats::default()
@@ -509,9 +514,9 @@ impl Runtime for Fake {
 
     fn events(
         &self,
-        wanted: Vec<(&'static str, String)>,
+        selector: Vec<(&'static str, String)>,
     ) -> BoxFuture<'_, Result<BoxStream<'static, Event>>> {
-        drop(wanted); // A fake engine serves one node.
+        drop(selector); // A fake engine serves one node.
         let stream = BroadcastStream::new(self.0.events.subscribe());
         let stream = stream
             .take_while(|event| std::future::ready(event.is_ok()))
@@ -520,7 +525,7 @@ impl Runtime for Fake {
     }
 
     fn image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>>> {
-        let has_all = self.0.pace.is_instant() || reference == PAUSE_IMAGE;
+        let has_all = self.0.latency.is_instant() || reference == PAUSE_IMAGE;
         let found = self.with(|state| Ok(state.images.find(reference, has_all)));
         std::future::ready(found).boxed()
     }
@@ -539,9 +544,10 @@ impl Runtime for Fake {
         credentials: Option<&'a Credentials>,
     ) -> BoxFuture<'a, Result<Image>> {
         let outcome = self.with(|state| {
-            let by = credentials.map(|by| format!(" as {}", by.username));
-            let by = by.unwrap_or_default();
-            state.calls.push(format!("pull {reference}{by}"));
+            let user = credentials.map_or_else(String::new, |credentials| {
+                format!(" as {}", credentials.username)
+            });
+            state.calls.push(format!("pull {reference}{user}"));
             if state.pulls_fail {
                 return Err(images::not_found(reference));
             }
@@ -551,7 +557,7 @@ impl Runtime for Fake {
             return std::future::pending().boxed();
         }
         let pulled = async move {
-            self.0.pace.pull().await;
+            self.0.latency.pull().await;
             let image = outcome?;
             self.0.state.lock().images.pulled(reference);
             Ok(image)

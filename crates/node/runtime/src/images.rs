@@ -1,7 +1,6 @@
 //! Images that Kontiki builds itself from embedded static binaries, so that it never needs to pull any for its own purposes.
 //!
-//! An image is the archive that `docker load` takes. Its bytes depend on the content alone (no times, no names of
-//! the machine), so every node gives it the same id.
+//! An image is an archive for `docker load`. It contains no timestamps or host names, so it gets the same id on every node.
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -20,17 +19,16 @@ pub const SAMPLE_REPOSITORY: &str = "kontiki-sample";
 const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 const SAMPLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/sample"));
 
-/// An archive that is there as a whole.
+/// Wraps an in-memory archive as a stream.
+#[deprecated = "whole=>archive_stream later 3"]
 pub fn whole(archive: Bytes) -> Archive {
     futures::stream::iter([Ok(archive)]).boxed()
 }
 
-/// Archive of the pause image.
 pub fn build_pause() -> Bytes {
     build(PAUSE_IMAGE, "pause", PAUSE, &[])
 }
 
-/// Archive of the sample server's image for a version, tagged `kontiki-sample:VERSION`.
 pub fn build_sample(version: &str) -> Bytes {
     let reference = format!("{SAMPLE_REPOSITORY}:{version}");
     build(
@@ -44,12 +42,12 @@ pub fn build_sample(version: &str) -> Bytes {
 /// An image with one program at its root, as entry point.
 pub fn build(reference: &str, program: &str, binary: &[u8], env: &[String]) -> Bytes {
     let mut layer = Tar::default();
-    for folder in ["dev/", "etc/", "proc/", "sys/", "tmp/"] {
-        layer.add(folder, 0o755, b'5', &[]);
+    for dir in ["dev/", "etc/", "proc/", "sys/", "tmp/"] {
+        layer.add(dir, 0o755, b'5', &[]);
     }
     layer.add(program, 0o755, b'0', binary);
     let layer = layer.finish();
-    let layer_digest = hex(&layer);
+    let layer_digest = sha256_hex(&layer);
     let env = [&["PATH=/".to_owned()], env].concat();
     let config = json!({
         "architecture": architecture(),
@@ -62,7 +60,7 @@ pub fn build(reference: &str, program: &str, binary: &[u8], env: &[String]) -> B
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{layer_digest}")] },
     })
     .to_string();
-    let config_name = format!("{}.json", hex(config.as_bytes()));
+    let config_name = format!("{}.json", sha256_hex(config.as_bytes()));
     let layer_name = format!("{layer_digest}/layer.tar");
     let manifest =
         json!([{ "Config": config_name, "RepoTags": [reference], "Layers": [layer_name] }]);
@@ -80,7 +78,6 @@ pub fn build(reference: &str, program: &str, binary: &[u8], env: &[String]) -> B
     Bytes::from(archive.finish())
 }
 
-/// Docker's name for the architecture of this machine.
 pub const fn architecture() -> &'static str {
     if cfg!(target_arch = "aarch64") {
         "arm64"
@@ -89,14 +86,11 @@ pub const fn architecture() -> &'static str {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+fn sha256_hex(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
 }
 
-/// A minimal writer of ustar archives: root's files, time zero.
+/// A minimal writer of ustar archives. All files belong to root and have the time zero.
 #[derive(Default)]
 struct Tar(Vec<u8>);
 
@@ -126,7 +120,7 @@ impl Tar {
     }
 }
 
-/// Octal digits with a closing NUL, as tar wants its numbers.
+/// Writes a number in tar's format: octal digits and a NUL.
 fn octal(field: &mut [u8], number: u64) {
     let width = field.len() - 1;
     let digits = format!("{number:0width$o}");
@@ -156,7 +150,7 @@ mod tests {
             };
             let (table, entry_size, n_entries) = (number(32, 8), number(54, 2), number(56, 2));
             let kinds = (0..n_entries).map(|idx| number(table + idx * entry_size, 4));
-            // Type 3 names a dynamic loader.
+            // Type 3 is `PT_INTERP`, which names a dynamic loader.
             assert!(kinds.clone().count() > 0 && kinds.clone().all(|kind| kind != 3));
         }
     }

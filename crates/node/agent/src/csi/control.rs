@@ -1,7 +1,7 @@
 //! Executes a driver's controller calls for the control plane, which decides when to create, attach and expand volumes.
 //! Upstream runs sidecar containers for this; here the agent calls the driver's socket.
 //!
-//! `POST /csi/DRIVER/CALL` by the node's proxy, with the call's message in JSON.
+//! The endpoint is `POST /csi/DRIVER/METHOD` on the node proxy, with the request message as JSON.
 
 use std::path::PathBuf;
 
@@ -11,84 +11,88 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use super::messages::{
-    Attach, Attached, Create, Created, Delete, Detach, Driver, Expand, Expanded, Nothing, ask,
-    connect,
+    ControllerExpandVolumeRequest, ControllerPublishVolumeRequest, ControllerPublishVolumeResponse,
+    ControllerUnpublishVolumeRequest, CreateVolumeRequest, CreateVolumeResponse,
+    DeleteVolumeRequest, Driver, Empty, ExpandVolumeResponse, NodeExpandVolumeRequest, connect,
+    unary,
 };
-use crate::node::Node;
+use crate::csi::CsiDrivers;
 
-/// Makes a call; the answer or the driver's error, in JSON.
-pub async fn serve(node: &Node, driver: &str, method: &str, request: &[u8]) -> Value {
-    let answered = match node.csi.get(driver) {
-        Ok(driver) => pass(node, &driver, method, request).await,
-        Err(why) => Err(Status::unavailable(why)),
+/// Calls a driver and returns its response or its error as JSON.
+pub async fn serve(csi: &CsiDrivers, driver: &str, method: &str, request: &[u8]) -> Value {
+    let result = match csi.get(driver) {
+        Ok(driver) => dispatch(csi, &driver, method, request).await,
+        Err(reason) => Err(Status::unavailable(reason)),
     };
-    answered.unwrap_or_else(
+    result.unwrap_or_else(
         |status| json!({"error": {"code": status.code() as i32, "message": status.message()}}),
     )
 }
 
-async fn pass(node: &Node, to: &Driver, method: &str, request: &[u8]) -> Result<Value, Status> {
+async fn dispatch(
+    csi: &CsiDrivers,
+    driver: &Driver,
+    method: &str,
+    request: &[u8],
+) -> Result<Value, Status> {
+    macro_rules! forward {
+        ($method:literal, $request:ty, $response:ty) => {{
+            let path = concat!("/csi.v1.Controller/", $method);
+            forward::<$request, $response>(driver, path, parse_request(request)?).await
+        }};
+    }
     match method {
-        "CreateVolume" => {
-            let path = "/csi.v1.Controller/CreateVolume";
-            one::<Create, Created>(to, path, read(request)?).await
-        }
-        "DeleteVolume" => {
-            let path = "/csi.v1.Controller/DeleteVolume";
-            one::<Delete, Nothing>(to, path, read(request)?).await
-        }
+        "CreateVolume" => forward! { "CreateVolume", CreateVolumeRequest, CreateVolumeResponse },
+        "DeleteVolume" => forward! { "DeleteVolume", DeleteVolumeRequest, Empty },
         "ControllerPublishVolume" => {
-            let path = "/csi.v1.Controller/ControllerPublishVolume";
-            one::<Attach, Attached>(to, path, read(request)?).await
+            forward! { "ControllerPublishVolume", ControllerPublishVolumeRequest, ControllerPublishVolumeResponse }
         }
         "ControllerUnpublishVolume" => {
-            let path = "/csi.v1.Controller/ControllerUnpublishVolume";
-            one::<Detach, Nothing>(to, path, read(request)?).await
+            forward! { "ControllerUnpublishVolume", ControllerUnpublishVolumeRequest, Empty }
         }
         "ControllerExpandVolume" => {
-            let path = "/csi.v1.Controller/ControllerExpandVolume";
-            one::<Expand, Expanded>(to, path, read(request)?).await
+            forward! { "ControllerExpandVolume", ControllerExpandVolumeRequest, ExpandVolumeResponse }
         }
         "NodeExpandVolume" => {
-            let mut request: super::messages::ExpandHere = read(request)?;
-            let (place, staged) = published(node, to, &request.volume_id)?;
-            request.volume_path = place.to_string_lossy().into_owned();
+            let mut request: NodeExpandVolumeRequest = parse_request(request)?;
+            let (target, staged) = published(csi, driver, &request.volume_id)?;
+            request.volume_path = target.to_string_lossy().into_owned();
             let staged = staged.map(|it| it.to_string_lossy().into_owned());
             request.staging_target_path = staged.unwrap_or_default();
             let path = "/csi.v1.Node/NodeExpandVolume";
-            one::<super::messages::ExpandHere, Expanded>(to, path, request).await
+            forward::<_, ExpandVolumeResponse>(driver, path, request).await
         }
         other => Err(Status::new(
             Code::InvalidArgument,
-            format!("{other} is no call that is passed on"),
+            format!("unsupported CSI method {other}"),
         )),
     }
 }
 
-fn read<Q: DeserializeOwned>(request: &[u8]) -> Result<Q, Status> {
+fn parse_request<Q: DeserializeOwned>(request: &[u8]) -> Result<Q, Status> {
     serde_json::from_slice(request).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-async fn one<Q, A>(to: &Driver, path: &'static str, request: Q) -> Result<Value, Status>
+async fn forward<Q, A>(driver: &Driver, path: &'static str, request: Q) -> Result<Value, Status>
 where
     Q: prost::Message + Default + 'static,
     A: prost::Message + Default + Serialize + 'static,
 {
-    let channel = connect(&to.socket).await.map_err(Status::unavailable)?;
-    let answer: A = ask(channel, path, request).await?;
+    let channel = connect(&driver.socket).await.map_err(Status::unavailable)?;
+    let answer: A = unary(channel, path, request).await?;
     serde_json::to_value(answer).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Where a volume is mounted for some pod, and where it is staged.
+/// The path at which a volume is published for any pod, and its staging path.
 fn published(
-    node: &Node,
+    csi: &CsiDrivers,
     driver: &Driver,
     handle: &str,
 ) -> Result<(PathBuf, Option<PathBuf>), Status> {
-    let all = node.csi.all_notes().into_iter();
-    let mut all = all.filter(|(_, note)| note.driver == driver.name && note.handle == handle);
-    let (folder, note) = all.next().ok_or_else(|| {
+    let all = csi.all_records().into_iter();
+    let mut all = all.filter(|(_, record)| record.driver == driver.name && record.handle == handle);
+    let (dir, record) = all.next().ok_or_else(|| {
         Status::failed_precondition(format!("volume {handle} is not mounted on this node"))
     })?;
-    Ok((folder.join("mount"), note.staged))
+    Ok((dir.join("mount"), record.staged))
 }

@@ -1,5 +1,5 @@
-//! The messages of the Container Storage Interface (`csi.v1`) and of its registration (`pluginregistration`), as far as they
-//! are used. Numbers and names are those of the specifications.
+//! The messages of `csi.v1` and `pluginregistration` that the agent uses, and a client for them. Field numbers and names follow
+//! the specifications.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,9 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic_prost::ProstCodec;
 
-/// Longest wait for a driver (kubelet's `csiTimeout`).
-const ANSWER: Duration = Duration::from_secs(120);
-/// Of the capabilities: volumes are staged first.
-const STAGES: i32 = 1;
+/// The kubelet's `csiTimeout`.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+const STAGE_UNSTAGE_VOLUME: i32 = 1;
 
 type Map = BTreeMap<String, String>;
 
@@ -35,146 +34,122 @@ macro_rules! messages {
 }
 
 messages! {
-    /// Nothing to say.
-    Nothing {}
-    /// How a volume is to be used.
-    Capability {
-        #[prost(message, optional, tag = "1")] pub block: Option<Nothing>,
+    Empty {}
+    VolumeCapability {
+        #[prost(message, optional, tag = "1")] pub block: Option<Empty>,
         #[prost(message, optional, tag = "2")] pub mount: Option<Mount>,
         #[prost(message, optional, tag = "3")] pub access_mode: Option<AccessMode>,
     }
-    /// As a file system.
     Mount {
         #[prost(string, tag = "1")] pub fs_type: String,
         #[prost(string, repeated, tag = "2")] pub mount_flags: Vec<String>,
     }
-    /// By whom.
     AccessMode { #[prost(int32, tag = "1")] pub mode: i32, }
-    /// `NodeStageVolume`.
-    Stage {
+    NodeStageVolumeRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
         #[prost(btree_map = "string, string", tag = "2")] pub publish_context: Map,
         #[prost(string, tag = "3")] pub staging_target_path: String,
-        #[prost(message, optional, tag = "4")] pub volume_capability: Option<Capability>,
+        #[prost(message, optional, tag = "4")] pub volume_capability: Option<VolumeCapability>,
         #[prost(btree_map = "string, string", tag = "5")] pub secrets: Map,
         #[prost(btree_map = "string, string", tag = "6")] pub volume_context: Map,
     }
-    /// `NodePublishVolume`.
-    Publish {
+    NodePublishVolumeRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
         #[prost(btree_map = "string, string", tag = "2")] pub publish_context: Map,
         #[prost(string, tag = "3")] pub staging_target_path: String,
         #[prost(string, tag = "4")] pub target_path: String,
-        #[prost(message, optional, tag = "5")] pub volume_capability: Option<Capability>,
+        #[prost(message, optional, tag = "5")] pub volume_capability: Option<VolumeCapability>,
         #[prost(bool, tag = "6")] pub readonly: bool,
         #[prost(btree_map = "string, string", tag = "7")] pub secrets: Map,
         #[prost(btree_map = "string, string", tag = "8")] pub volume_context: Map,
     }
-    /// `NodeUnpublishVolume` and `NodeUnstageVolume`.
-    Back {
+    /// The request of both `NodeUnpublishVolume` and `NodeUnstageVolume`.
+    VolumePathRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
         #[prost(string, tag = "2")] pub path: String,
     }
-    /// `CreateVolume`.
-    Create {
+    CreateVolumeRequest {
         #[prost(string, tag = "1")] pub name: String,
-        #[prost(message, optional, tag = "2")] pub capacity_range: Option<Range>,
-        #[prost(message, repeated, tag = "3")] pub volume_capabilities: Vec<Capability>,
+        #[prost(message, optional, tag = "2")] pub capacity_range: Option<CapacityRange>,
+        #[prost(message, repeated, tag = "3")] pub volume_capabilities: Vec<VolumeCapability>,
         #[prost(btree_map = "string, string", tag = "4")] pub parameters: Map,
         #[prost(btree_map = "string, string", tag = "5")] pub secrets: Map,
-        #[prost(message, optional, tag = "7")] pub accessibility_requirements: Option<Places>,
+        #[prost(message, optional, tag = "7")] pub accessibility_requirements: Option<TopologyRequirement>,
     }
-    /// How large a volume is to be.
-    Range {
+    CapacityRange {
         #[prost(int64, tag = "1")] pub required_bytes: i64,
         #[prost(int64, tag = "2")] pub limit_bytes: i64,
     }
-    /// Where it has to be reached from.
-    Places {
+    TopologyRequirement {
         #[prost(message, repeated, tag = "1")] pub requisite: Vec<Topology>,
         #[prost(message, repeated, tag = "2")] pub preferred: Vec<Topology>,
     }
-    /// Its answer.
-    Created { #[prost(message, optional, tag = "1")] pub volume: Option<Volume>, }
-    /// A volume.
+    CreateVolumeResponse { #[prost(message, optional, tag = "1")] pub volume: Option<Volume>, }
     Volume {
         #[prost(int64, tag = "1")] pub capacity_bytes: i64,
         #[prost(string, tag = "2")] pub volume_id: String,
         #[prost(btree_map = "string, string", tag = "3")] pub volume_context: Map,
         #[prost(message, repeated, tag = "5")] pub accessible_topology: Vec<Topology>,
     }
-    /// `DeleteVolume`.
-    Delete {
+    DeleteVolumeRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
         #[prost(btree_map = "string, string", tag = "2")] pub secrets: Map,
     }
-    /// `ControllerPublishVolume`.
-    Attach {
+    ControllerPublishVolumeRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
         #[prost(string, tag = "2")] pub node_id: String,
-        #[prost(message, optional, tag = "3")] pub volume_capability: Option<Capability>,
+        #[prost(message, optional, tag = "3")] pub volume_capability: Option<VolumeCapability>,
         #[prost(bool, tag = "4")] pub readonly: bool,
         #[prost(btree_map = "string, string", tag = "5")] pub secrets: Map,
         #[prost(btree_map = "string, string", tag = "6")] pub volume_context: Map,
     }
-    /// Its answer.
-    Attached { #[prost(btree_map = "string, string", tag = "1")] pub publish_context: Map, }
-    /// `ControllerUnpublishVolume`.
-    Detach {
+    ControllerPublishVolumeResponse { #[prost(btree_map = "string, string", tag = "1")] pub publish_context: Map, }
+    ControllerUnpublishVolumeRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
         #[prost(string, tag = "2")] pub node_id: String,
         #[prost(btree_map = "string, string", tag = "3")] pub secrets: Map,
     }
-    /// `ControllerExpandVolume`.
-    Expand {
+    ControllerExpandVolumeRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
-        #[prost(message, optional, tag = "2")] pub capacity_range: Option<Range>,
+        #[prost(message, optional, tag = "2")] pub capacity_range: Option<CapacityRange>,
         #[prost(btree_map = "string, string", tag = "3")] pub secrets: Map,
-        #[prost(message, optional, tag = "4")] pub volume_capability: Option<Capability>,
+        #[prost(message, optional, tag = "4")] pub volume_capability: Option<VolumeCapability>,
     }
-    /// `NodeExpandVolume`.
-    ExpandHere {
+    NodeExpandVolumeRequest {
         #[prost(string, tag = "1")] pub volume_id: String,
         #[prost(string, tag = "2")] pub volume_path: String,
-        #[prost(message, optional, tag = "3")] pub capacity_range: Option<Range>,
+        #[prost(message, optional, tag = "3")] pub capacity_range: Option<CapacityRange>,
         #[prost(string, tag = "4")] pub staging_target_path: String,
-        #[prost(message, optional, tag = "5")] pub volume_capability: Option<Capability>,
+        #[prost(message, optional, tag = "5")] pub volume_capability: Option<VolumeCapability>,
         #[prost(btree_map = "string, string", tag = "6")] pub secrets: Map,
     }
-    /// The answer of both.
-    Expanded {
+    /// The response of both `ControllerExpandVolume` and `NodeExpandVolume`.
+    ExpandVolumeResponse {
         #[prost(int64, tag = "1")] pub capacity_bytes: i64,
         #[prost(bool, tag = "2")] pub node_expansion_required: bool,
     }
-    /// What a driver can do on a node.
-    Capabilities { #[prost(message, repeated, tag = "1")] pub capabilities: Vec<NodeCapability>, }
-    /// One of them.
+    NodeGetCapabilitiesResponse { #[prost(message, repeated, tag = "1")] pub capabilities: Vec<NodeCapability>, }
     NodeCapability { #[prost(message, optional, tag = "1")] pub rpc: Option<Rpc>, }
-    /// Its number.
     Rpc { #[prost(int32, tag = "1")] pub kind: i32, }
-    /// What the driver calls this node.
-    NodeInfo {
+    NodeGetInfoResponse {
         #[prost(string, tag = "1")] pub node_id: String,
         #[prost(int64, tag = "2")] pub max_volumes_per_node: i64,
         #[prost(message, optional, tag = "3")] pub accessible_topology: Option<Topology>,
     }
-    /// Where volumes can be reached from.
     Topology { #[prost(btree_map = "string, string", tag = "1")] pub segments: Map, }
-    /// What a plugin says of itself.
     PluginInfo {
         #[prost(string, tag = "1")] pub kind: String,
         #[prost(string, tag = "2")] pub name: String,
         #[prost(string, tag = "3")] pub endpoint: String,
         #[prost(string, repeated, tag = "4")] pub supported_versions: Vec<String>,
     }
-    /// What became of its registration.
-    Registered {
+    RegistrationStatus {
         #[prost(bool, tag = "1")] pub plugin_registered: bool,
         #[prost(string, tag = "2")] pub error: String,
     }
 }
 
-impl Capability {
+impl VolumeCapability {
     fn mount(fs_type: Option<&str>, mount_flags: Vec<String>, mode: i32) -> Self {
         let fs_type = fs_type.unwrap_or_default().to_owned();
         Self {
@@ -187,25 +162,24 @@ impl Capability {
         }
     }
 
-    /// Whether it has a file system that one node alone writes.
-    pub(super) fn is_for_one_node(&self) -> bool {
+    /// Whether the volume has a file system type and is written by a single node.
+    pub(super) fn is_single_node_writer(&self) -> bool {
         let has_type = self.mount.as_ref().is_some_and(|it| !it.fs_type.is_empty());
         let mode = self.access_mode.as_ref().map(|it| it.mode);
-        // Others may read it, or not.
+        // `SINGLE_NODE_WRITER` or `MULTI_NODE_SINGLE_WRITER`.
         has_type && matches!(mode, Some(1 | 4))
     }
 
-    /// Of a volume that lives and dies with its pod.
-    pub(super) fn of_pod(fs_type: Option<&str>) -> Self {
+    pub(super) fn inline(fs_type: Option<&str>) -> Self {
         Self::mount(fs_type, Vec::new(), 1)
     }
 
-    /// Of a persistent volume.
-    pub(super) fn of_volume(fs_type: Option<&str>, spec: &PersistentVolumeSpec) -> Self {
+    /// The capability of a PersistentVolume.
+    pub(super) fn from_spec(fs_type: Option<&str>, spec: &PersistentVolumeSpec) -> Self {
         let modes = spec.access_modes.as_deref().unwrap_or_default();
         if spec.volume_mode.as_deref() == Some("Block") {
             return Self {
-                block: Some(Nothing {}),
+                block: Some(Empty {}),
                 mount: None,
                 access_mode: Some(AccessMode {
                     mode: driver_access_mode(modes),
@@ -220,7 +194,6 @@ impl Capability {
     }
 }
 
-/// A connection to a plugin's socket.
 pub(crate) async fn connect(socket: &Path) -> Result<Channel, String> {
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", socket.display());
     let path = socket.to_owned();
@@ -228,13 +201,16 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, String> {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
-    let endpoint = Endpoint::from_static("http://plugin").timeout(ANSWER);
+    let endpoint = Endpoint::from_static("http://plugin").timeout(CALL_TIMEOUT);
     let connected = endpoint.connect_with_connector(connector).await;
     connected.map_err(|error| failed(&error))
 }
 
-/// One call; the driver's own error.
-pub(super) async fn ask<Q, A>(channel: Channel, path: &'static str, request: Q) -> Result<A, Status>
+pub(super) async fn unary<Q, A>(
+    channel: Channel,
+    path: &'static str,
+    request: Q,
+) -> Result<A, Status>
 where
     Q: prost::Message + Default + 'static,
     A: prost::Message + Default + 'static,
@@ -250,7 +226,7 @@ where
     answer.map(tonic::Response::into_inner)
 }
 
-/// One call; an error in words.
+/// Makes a unary call and formats an error as grpc-go does.
 pub(crate) async fn call<Q, A>(
     channel: Channel,
     path: &'static str,
@@ -260,7 +236,7 @@ where
     Q: prost::Message + Default + 'static,
     A: prost::Message + Default + 'static,
 {
-    let answer = ask(channel, path, request).await;
+    let answer = unary(channel, path, request).await;
     answer.map_err(|status| {
         format!(
             "rpc error: code = {:?} desc = {}",
@@ -270,28 +246,27 @@ where
     })
 }
 
-/// A driver that registered.
 #[derive(Debug, Clone)]
 pub(super) struct Driver {
-    /// Its name.
     pub name: String,
-    /// Where it listens.
     pub socket: PathBuf,
-    /// Whether it stages volumes before it publishes them.
     pub stages: bool,
-    /// What it calls this node.
-    pub info: NodeInfo,
+    /// The driver's view of this node.
+    pub info: NodeGetInfoResponse,
 }
 
 impl Driver {
-    /// Asks a driver what it can do here.
-    pub(super) async fn meet(name: String, socket: PathBuf) -> Result<Self, String> {
+    pub(super) async fn query(name: String, socket: PathBuf) -> Result<Self, String> {
         let channel = connect(&socket).await?;
         let path = "/csi.v1.Node/NodeGetCapabilities";
-        let able: Capabilities = call(channel.clone(), path, Nothing {}).await?;
-        let mut able = able.capabilities.into_iter().filter_map(|it| it.rpc);
-        let stages = able.any(|rpc| rpc.kind == STAGES);
-        let info = call(channel, "/csi.v1.Node/NodeGetInfo", Nothing {}).await?;
+        let capabilities: NodeGetCapabilitiesResponse =
+            call(channel.clone(), path, Empty {}).await?;
+        let mut capabilities = capabilities
+            .capabilities
+            .into_iter()
+            .filter_map(|it| it.rpc);
+        let stages = capabilities.any(|rpc| rpc.kind == STAGE_UNSTAGE_VOLUME);
+        let info = call(channel, "/csi.v1.Node/NodeGetInfo", Empty {}).await?;
         Ok(Self {
             name,
             socket,
@@ -300,36 +275,42 @@ impl Driver {
         })
     }
 
-    async fn ask<Q: prost::Message + Default + 'static>(
+    async fn unary<Q: prost::Message + Default + 'static>(
         &self,
         path: &'static str,
         request: Q,
     ) -> Result<(), String> {
         let channel = connect(&self.socket).await?;
-        call::<Q, Nothing>(channel, path, request).await.map(drop)
+        call::<Q, Empty>(channel, path, request).await.map(drop)
     }
 
-    pub(super) async fn stage(&self, request: Stage) -> Result<(), String> {
-        self.ask("/csi.v1.Node/NodeStageVolume", request).await
+    pub(super) async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), String> {
+        self.unary("/csi.v1.Node/NodeStageVolume", request).await
     }
 
-    pub(super) async fn publish(&self, request: Publish) -> Result<(), String> {
-        self.ask("/csi.v1.Node/NodePublishVolume", request).await
+    pub(super) async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), String> {
+        self.unary("/csi.v1.Node/NodePublishVolume", request).await
     }
 
-    pub(super) async fn unpublish(&self, handle: &str, place: &Path) -> Result<(), String> {
-        self.ask("/csi.v1.Node/NodeUnpublishVolume", back(handle, place))
-            .await
+    pub(super) async fn unpublish(&self, handle: &str, target: &Path) -> Result<(), String> {
+        self.unary(
+            "/csi.v1.Node/NodeUnpublishVolume",
+            volume_path_request(handle, target),
+        )
+        .await
     }
 
     pub(super) async fn unstage(&self, handle: &str, staged: &Path) -> Result<(), String> {
-        self.ask("/csi.v1.Node/NodeUnstageVolume", back(handle, staged))
-            .await
+        self.unary(
+            "/csi.v1.Node/NodeUnstageVolume",
+            volume_path_request(handle, staged),
+        )
+        .await
     }
 }
 
-fn back(handle: &str, path: &Path) -> Back {
-    Back {
+fn volume_path_request(handle: &str, path: &Path) -> VolumePathRequest {
+    VolumePathRequest {
         volume_id: handle.to_owned(),
         path: path.to_string_lossy().into_owned(),
     }

@@ -1,43 +1,43 @@
-//! What can be seen of volumes without their drivers.
+//! Tests of CSI volumes that need no driver.
 
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use serde_json::json;
 
-use super::messages::Capability;
-use super::wanted::Wanted;
+use super::messages::VolumeCapability;
+use super::request::VolumeRequest;
 use super::*;
 
-fn note(owner: &str, handle: &str, staged: Option<&Path>) -> Note {
-    let note = json!({"owner": owner, "driver": "d", "handle": handle, "staged": staged});
-    serde_json::from_value(note).unwrap()
+fn record(owner: &str, handle: &str, staged: Option<&Path>) -> VolumeRecord {
+    let record = json!({"owner": owner, "driver": "d", "handle": handle, "staged": staged});
+    serde_json::from_value(record).unwrap()
 }
 
 #[tokio::test]
-async fn a_volume_is_got_and_given_back_by_one_pod_at_a_time() {
-    let drivers = Drivers::default();
-    let (one, other) = (note("", "one", None), note("", "other", None));
-    let first = drivers.turn(&one).await;
-    assert!(drivers.turn(&one).now_or_never().is_none());
-    assert!(drivers.turn(&other).now_or_never().is_some());
+async fn volume_lock_serializes_pods() {
+    let drivers = CsiDrivers::below(ROOT.into());
+    let (one, other) = (record("", "one", None), record("", "other", None));
+    let first = drivers.lock_volume(&one).await;
+    assert!(drivers.lock_volume(&one).now_or_never().is_none());
+    assert!(drivers.lock_volume(&other).now_or_never().is_some());
     drop(first);
-    assert!(drivers.turn(&one).now_or_never().is_some());
+    assert!(drivers.lock_volume(&one).now_or_never().is_some());
 }
 
 #[test]
-fn a_group_gets_what_is_written_by_one_node_or_as_its_driver_says() {
+fn fs_group_follows_access_mode_and_driver_policy() {
     let takes = |modes: &[&str], is_read_only: bool, policy: &str| {
         let spec = PersistentVolumeSpec {
             access_modes: Some(modes.iter().map(|mode| (*mode).to_owned()).collect()),
             ..PersistentVolumeSpec::default()
         };
-        let wanted = Wanted {
-            capability: Capability::of_volume(Some("ext4"), &spec),
+        let volume = VolumeRequest {
+            capability: VolumeCapability::from_spec(Some("ext4"), &spec),
             is_read_only,
-            ..Wanted::default()
+            ..VolumeRequest::default()
         };
-        wanted.takes_group(&CSIDriverSpec {
+        volume.uses_fs_group(&CSIDriverSpec {
             fs_group_policy: Some(policy.to_owned()),
             ..CSIDriverSpec::default()
         })
@@ -46,28 +46,30 @@ fn a_group_gets_what_is_written_by_one_node_or_as_its_driver_says() {
     assert!(takes(&["ReadWriteOnce", "ReadOnlyMany"], false, by_type));
     assert!(!takes(&["ReadWriteMany"], false, by_type));
     assert!(takes(&["ReadWriteMany"], false, "File"));
-    assert!(!takes(&["ReadWriteOnce"], true, "File"), "nothing changes");
+    assert!(
+        !takes(&["ReadWriteOnce"], true, "File"),
+        "read-only volumes are never changed"
+    );
 }
 
 #[test]
-fn purge_unmounts_what_no_other_agent_of_the_machine_has() {
+fn purge_keeps_volumes_of_other_agents() {
     let root = std::env::temp_dir().join(format!("kontiki-csi-{}", std::process::id()));
-    let mut node = crate::worker::tests::node();
-    node.csi = Drivers::below(root.clone());
-    let staged = |handle: &str| node.csi.staging("d", handle);
-    let own = owner(&node);
+    let agent = crate::testing::agent_in(Some(root.clone()));
+    let staged = |handle: &str| agent.csi.staging("d", handle);
+    let own = owner(&agent.node);
     for (owner, pod, handle) in [
         (own.as_str(), "u1", "own"),
         (own.as_str(), "u2", "own"),
         (own.as_str(), "u2", "shared"),
         ("other", "u3", "shared"),
     ] {
-        let (folder, staged) = (node.csi.folder(pod).join(handle), staged(handle));
+        let (dir, staged) = (agent.csi.dir(pod).join(handle), staged(handle));
         fs::create_dir_all(&staged).unwrap();
-        write_note(&folder, &note(owner, handle, Some(&staged))).unwrap();
+        write_record(&dir, &record(owner, handle, Some(&staged))).unwrap();
     }
-    forget_all(&node).unwrap();
-    assert!(pods(&node).is_empty());
+    forget_all(&agent.node, &agent.csi).unwrap();
+    assert!(pods(&agent.node, &agent.csi).is_empty());
     assert!(!staged("own").exists() && staged("shared").exists());
     fs::remove_dir_all(&root).unwrap();
 }

@@ -1,4 +1,4 @@
-//! The registered drivers of devices, and the calls to them (`dra.v1.DRAPlugin`).
+//! The registered DRA drivers, and a client for `dra.v1.DRAPlugin`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,17 +6,16 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
-use super::{Prepared, Share};
+use super::{PreparedClaim, PreparedDevice};
 use crate::csi::messages::{PluginInfo, call, connect};
 
-/// The drivers.
 #[derive(Default)]
-pub struct Drivers {
-    /// By the socket that they registered with, the newest last: while a driver is updated there are two.
-    known: Mutex<Vec<(PathBuf, Driver)>>,
+pub struct DraDrivers {
+    /// Keyed by registration socket, the newest last. A driver has two entries during a rolling update.
+    drivers: Mutex<Vec<(PathBuf, Driver)>>,
     /// Serializes calls, so that a claim which two pods share is not released for one of them while it is being prepared for
     /// the other.
-    turn: tokio::sync::Mutex<()>,
+    lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Clone)]
@@ -24,10 +23,10 @@ struct Driver {
     name: String,
     socket: PathBuf,
     prepare: &'static str,
-    take_back: &'static str,
+    unprepare: &'static str,
 }
 
-/// Versions of the service by the name that drivers have for them, the best first; they say the same.
+/// Supported service versions with their prepare and unprepare paths, in order of preference. Their messages are the same.
 const VERSIONS: [(&str, &str, &str); 2] = [
     (
         "v1.DRAPlugin",
@@ -41,9 +40,9 @@ const VERSIONS: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// Claims to prepare, or to take back.
+/// The request of both `NodePrepareResources` and `NodeUnprepareResources`.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Claims {
+pub(super) struct ClaimsRequest {
     #[prost(message, repeated, tag = "1")]
     pub claims: Vec<Claim>,
 }
@@ -58,15 +57,15 @@ pub(super) struct Claim {
     pub name: String,
 }
 
-/// What became of them, by uid.
+/// The results by claim uid.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Readied {
+pub(super) struct PrepareResponse {
     #[prost(btree_map = "string, message", tag = "1")]
-    pub claims: BTreeMap<String, Ready>,
+    pub claims: BTreeMap<String, PrepareResult>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Ready {
+pub(super) struct PrepareResult {
     #[prost(message, repeated, tag = "1")]
     pub devices: Vec<Device>,
     #[prost(string, tag = "2")]
@@ -82,27 +81,26 @@ pub(super) struct Device {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct TakenBack {
+pub(super) struct UnprepareResponse {
     #[prost(btree_map = "string, message", tag = "1")]
-    pub claims: BTreeMap<String, Taken>,
+    pub claims: BTreeMap<String, UnprepareResult>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Taken {
+pub(super) struct UnprepareResult {
     #[prost(string, tag = "1")]
     pub error: String,
 }
 
-impl Drivers {
-    /// A driver came.
+impl DraDrivers {
     pub(crate) fn register(&self, registered: &Path, info: &PluginInfo) -> Result<(), String> {
-        let speaks = |version: &&(&str, &str, &str)| {
-            let mut spoken = info.supported_versions.iter();
-            spoken.any(|spoken| spoken == version.0)
+        let is_supported = |version: &&(&str, &str, &str)| {
+            let mut supported = info.supported_versions.iter();
+            supported.any(|supported| supported == version.0)
         };
-        let version = VERSIONS.iter().find(speaks).ok_or_else(|| {
-            let spoken = info.supported_versions.join(", ");
-            format!("no version is spoken here of {spoken}")
+        let version = VERSIONS.iter().find(is_supported).ok_or_else(|| {
+            let supported = info.supported_versions.join(", ");
+            format!("none of the driver's API versions is supported: {supported}")
         })?;
         // Without a socket of its own, a driver serves on the one that it registered with.
         let socket = match info.endpoint.as_str() {
@@ -113,75 +111,92 @@ impl Drivers {
             name: info.name.clone(),
             socket,
             prepare: version.1,
-            take_back: version.2,
+            unprepare: version.2,
         };
         self.forget(registered);
-        self.known.lock().push((registered.to_owned(), driver));
+        self.drivers.lock().push((registered.to_owned(), driver));
         Ok(())
     }
 
-    /// A socket is gone.
+    /// Removes the driver whose registration socket is gone.
     pub(crate) fn forget(&self, registered: &Path) {
-        self.known.lock().retain(|(socket, _)| socket != registered);
+        self.drivers
+            .lock()
+            .retain(|(socket, _)| socket != registered);
     }
 
     fn get(&self, name: &str) -> Result<Driver, String> {
-        let known = self.known.lock();
-        let found = known.iter().rev().find(|(_, driver)| driver.name == name);
+        let drivers = self.drivers.lock();
+        let found = drivers.iter().rev().find(|(_, driver)| driver.name == name);
         let found = found.map(|(_, driver)| driver.clone());
         found.ok_or_else(|| format!("DRA driver {name} is not registered"))
     }
 
-    pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().await
+    pub(super) async fn lock(&self) -> MutexGuard<'_, ()> {
+        self.lock.lock().await
     }
 
-    pub(super) async fn prepare(&self, share: &Share) -> Result<Vec<Prepared>, String> {
-        let driver = self.get(&share.driver)?;
+    pub(super) async fn prepare(
+        &self,
+        claim_part: &PreparedClaim,
+    ) -> Result<Vec<PreparedDevice>, String> {
+        let driver = self.get(&claim_part.driver)?;
         let channel = connect(&driver.socket).await?;
-        let answer = call::<Claims, Readied>(channel, driver.prepare, share.claims()).await;
-        let mut answer = answer.map_err(|error| share.failed("prepare", &error))?;
-        let ready = answer.claims.remove(&share.uid).unwrap_or_else(|| Ready {
-            error: "the driver left it out".to_owned(),
-            ..Ready::default()
-        });
+        let answer =
+            call::<ClaimsRequest, PrepareResponse>(channel, driver.prepare, claim_part.claims())
+                .await;
+        let mut answer = answer.map_err(|error| claim_part.failed("prepare", &error))?;
+        let ready = answer
+            .claims
+            .remove(&claim_part.uid)
+            .unwrap_or_else(|| PrepareResult {
+                error: "the driver's response has no result for it".to_owned(),
+                ..PrepareResult::default()
+            });
         if !ready.error.is_empty() {
-            return Err(share.failed("prepare", &ready.error));
+            return Err(claim_part.failed("prepare", &ready.error));
         }
-        let prepared = ready.devices.into_iter().map(|device| Prepared {
+        let prepared = ready.devices.into_iter().map(|device| PreparedDevice {
             requests: device.request_names,
             ids: device.cdi_device_ids,
         });
         Ok(prepared.collect())
     }
 
-    pub(super) async fn take_back(&self, share: &Share) -> Result<(), String> {
-        let driver = self.get(&share.driver)?;
+    pub(super) async fn unprepare(&self, claim_part: &PreparedClaim) -> Result<(), String> {
+        let driver = self.get(&claim_part.driver)?;
         let channel = connect(&driver.socket).await?;
-        let answer = call::<Claims, TakenBack>(channel, driver.take_back, share.claims()).await;
-        let mut answer = answer.map_err(|error| share.failed("unprepare", &error))?;
-        match answer.claims.remove(&share.uid) {
-            Some(taken) if taken.error.is_empty() => Ok(()),
-            Some(taken) => Err(share.failed("unprepare", &taken.error)),
-            None => Err(share.failed("unprepare", "the driver left it out")),
+        let answer = call::<ClaimsRequest, UnprepareResponse>(
+            channel,
+            driver.unprepare,
+            claim_part.claims(),
+        )
+        .await;
+        let mut answer = answer.map_err(|error| claim_part.failed("unprepare", &error))?;
+        match answer.claims.remove(&claim_part.uid) {
+            Some(result) if result.error.is_empty() => Ok(()),
+            Some(result) => Err(claim_part.failed("unprepare", &result.error)),
+            None => {
+                Err(claim_part.failed("unprepare", "the driver's response has no result for it"))
+            }
         }
     }
 }
 
-impl Share {
-    fn claims(&self) -> Claims {
+impl PreparedClaim {
+    fn claims(&self) -> ClaimsRequest {
         let claim = Claim {
             namespace: self.namespace.clone(),
             uid: self.uid.clone(),
             name: self.name.clone(),
         };
-        Claims {
+        ClaimsRequest {
             claims: vec![claim],
         }
     }
 
-    fn failed(&self, what: &str, why: &str) -> String {
+    fn failed(&self, what: &str, reason: &str) -> String {
         let Self { driver, name, .. } = self;
-        format!("{driver} could not {what} resource claim {name}: {why}")
+        format!("{driver} could not {what} resource claim {name}: {reason}")
     }
 }

@@ -1,4 +1,4 @@
-//! A driver that listens on a socket as real ones do.
+//! Tests against a fake DRA driver on a Unix socket.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,10 +16,12 @@ use tonic::server::{Grpc, NamedService};
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::drivers::{Claims, Device, Readied, Ready, Taken, TakenBack};
+use super::drivers::{
+    ClaimsRequest, Device, PrepareResponse, PrepareResult, UnprepareResponse, UnprepareResult,
+};
 use super::*;
 use crate::csi::messages::PluginInfo;
-use crate::pods::Pods;
+use crate::pods::PodManager;
 
 #[derive(Clone, Default)]
 struct Driver(Arc<Mutex<Vec<&'static str>>>);
@@ -28,12 +30,12 @@ impl NamedService for Driver {
     const NAME: &'static str = "k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin";
 }
 
-fn ready() -> Ready {
+fn ready() -> PrepareResult {
     let device = |name: &str| Device {
         request_names: vec![name.to_owned()],
         cdi_device_ids: vec![format!("acme.com/gpu={name}")],
     };
-    Ready {
+    PrepareResult {
         devices: vec![device("big"), device("small/first")],
         error: String::new(),
     }
@@ -50,26 +52,28 @@ impl tower::Service<http::Request<Body>> for Driver {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let prepares = request.uri().path().ends_with("/NodePrepareResources");
-        let what = if prepares { "prepare" } else { "take back" };
+        let what = if prepares { "prepare" } else { "unprepare" };
         self.0.lock().push(what);
-        let uids = |asked: Request<Claims>| {
-            let claims = asked.into_inner().claims.into_iter();
+        let uids = |request: Request<ClaimsRequest>| {
+            let claims = request.into_inner().claims.into_iter();
             claims.map(|claim| claim.uid)
         };
         Box::pin(async move {
             let answer = if prepares {
-                let service = tower::service_fn(move |asked| async move {
-                    let claims = uids(asked).map(|uid| (uid, ready())).collect();
-                    Ok::<_, Status>(Response::new(Readied { claims }))
+                let service = tower::service_fn(move |request| async move {
+                    let claims = uids(request).map(|uid| (uid, ready())).collect();
+                    Ok::<_, Status>(Response::new(PrepareResponse { claims }))
                 });
-                let codec = ProstCodec::<Readied, Claims>::default();
+                let codec = ProstCodec::<PrepareResponse, ClaimsRequest>::default();
                 Grpc::new(codec).unary(service, request).await
             } else {
-                let service = tower::service_fn(move |asked| async move {
-                    let claims = uids(asked).map(|uid| (uid, Taken::default())).collect();
-                    Ok::<_, Status>(Response::new(TakenBack { claims }))
+                let service = tower::service_fn(move |request| async move {
+                    let claims = uids(request)
+                        .map(|uid| (uid, UnprepareResult::default()))
+                        .collect();
+                    Ok::<_, Status>(Response::new(UnprepareResponse { claims }))
                 });
-                let codec = ProstCodec::<TakenBack, Claims>::default();
+                let codec = ProstCodec::<UnprepareResponse, ClaimsRequest>::default();
                 Grpc::new(codec).unary(service, request).await
             };
             Ok(answer)
@@ -112,18 +116,18 @@ fn claim() -> AssignmentChange {
 }
 
 #[tokio::test]
-async fn devices_are_prepared_given_to_those_who_ask_and_taken_back_with_the_last_pod() {
-    let folder = std::env::temp_dir().join(format!("kontiki-devices-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    let mut node = crate::worker::tests::node();
-    node.data_dir = folder.clone();
-    node.writes_files = true;
-    node.mirror.apply(true, vec![claim()]);
+async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
+    let dir = std::env::temp_dir().join(format!("kontiki-devices-{}", std::process::id()));
+    fs::create_dir_all(&dir).unwrap();
+    let agent = crate::testing::agent_in(Some(dir.clone()));
+    agent.cache.apply(true, vec![claim()]);
     let (first, second) = (pod("u1"), pod("u2"));
-    let error = prepare(&node, &first).await.unwrap_err();
+    let error = prepare(&agent.node, &agent.cache, &agent.devices, &first)
+        .await
+        .unwrap_err();
     assert_eq!(error, "DRA driver gpu.acme.com is not registered");
 
-    let socket = folder.join("gpu.sock");
+    let socket = dir.join("gpu.sock");
     let listener = UnixListener::bind(&socket).unwrap();
     let incoming = futures::stream::unfold(listener, |listener| async {
         let accepted = listener.accept().await.map(|(stream, _)| stream);
@@ -139,36 +143,52 @@ async fn devices_are_prepared_given_to_those_who_ask_and_taken_back_with_the_las
         supported_versions: vec!["v9.DRAPlugin".to_owned()],
         ..PluginInfo::default()
     };
-    assert!(node.devices.register(&socket, &info).is_err());
+    assert!(agent.devices.register(&socket, &info).is_err());
     info.supported_versions.push("v1.DRAPlugin".to_owned());
-    node.devices.register(&socket, &info).unwrap();
-    prepare(&node, &first).await.unwrap();
-    prepare(&node, &second).await.unwrap();
+    agent.devices.register(&socket, &info).unwrap();
+    prepare(&agent.node, &agent.cache, &agent.devices, &first)
+        .await
+        .unwrap();
+    prepare(&agent.node, &agent.cache, &agent.devices, &second)
+        .await
+        .unwrap();
 
-    let given = |claims: Value| {
+    let device_ids = |claims: Value| {
         let container = json!({"name": "main", "resources": {"claims": claims}});
         let container: Container = serde_json::from_value(container).unwrap();
-        ids(&node, &first, &container)
+        ids(&agent.node, &first, &container)
     };
-    assert!(given(json!([])).is_empty(), "who asks for none has none");
+    assert!(
+        device_ids(json!([])).is_empty(),
+        "a container without claims gets no devices"
+    );
     let (big, small) = ("acme.com/gpu=big", "acme.com/gpu=small/first");
-    assert_eq!(given(json!([{"name": "gpu"}])), [big, small]);
-    assert_eq!(given(json!([{"name": "gpu", "request": "small"}])), [small]);
+    assert_eq!(device_ids(json!([{"name": "gpu"}])), [big, small]);
+    assert_eq!(
+        device_ids(json!([{"name": "gpu", "request": "small"}])),
+        [small]
+    );
 
-    take_back(&node, "u1").await.unwrap();
-    assert_eq!(*driver.0.lock(), ["prepare", "prepare"], "one still has it");
-    take_back(&node, "u2").await.unwrap();
-    take_back(&node, "u2").await.unwrap();
-    assert_eq!(*driver.0.lock(), ["prepare", "prepare", "take back"]);
+    unprepare(&agent.node, &agent.devices, "u1").await.unwrap();
+    assert_eq!(
+        *driver.0.lock(),
+        ["prepare", "prepare"],
+        "the other pod still uses the claim"
+    );
+    unprepare(&agent.node, &agent.devices, "u2").await.unwrap();
+    unprepare(&agent.node, &agent.devices, "u2").await.unwrap();
+    assert_eq!(*driver.0.lock(), ["prepare", "prepare", "unprepare"]);
 
-    // The pod was deleted by force while its driver was away, and the agent started again.
-    prepare(&node, &second).await.unwrap();
-    let pods = Pods::new(Arc::new(node));
+    // The pod was force-deleted while its driver was down, and then the agent restarted.
+    prepare(&agent.node, &agent.cache, &agent.devices, &second)
+        .await
+        .unwrap();
+    let pods = PodManager::new(Arc::clone(&agent.workers));
     pods.sweep().await.unwrap();
     while !pods.running_uids().is_empty() {
         tokio::task::yield_now().await;
     }
-    assert_eq!(driver.0.lock()[3..], ["prepare", "take back"]);
+    assert_eq!(driver.0.lock()[3..], ["prepare", "unprepare"]);
     served.abort();
-    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
 }

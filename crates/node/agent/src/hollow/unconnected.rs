@@ -1,5 +1,5 @@
-//! The agent of a hollow node without its connection: whoever has it carries its messages. The simulation does, on its own clock
-//! and with its own randomness.
+//! A hollow agent without a connection, whose caller delivers its messages. The simulation runs it with its own clock and
+//! randomness.
 
 use std::sync::Arc;
 
@@ -8,23 +8,25 @@ use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::Hello;
 
+use crate::components::{Components, node_info};
 use crate::config::AgentConfig;
-use crate::node::Node;
-use crate::outbox::Outbox;
-use crate::pods::Pods;
-use crate::session::{health, link};
-use crate::{Error, Loop, News, build_node_on};
+use crate::error::Error;
+use crate::pods::PodManager;
+use crate::session::assignments::AssignmentUpdate;
+use crate::session::link;
+use crate::session::outbox::Outbox;
+use crate::task::AbortOnDrop;
 
-/// An agent that others speak for. Dropping it ends the agent, and containers run on.
+/// Dropping it stops the agent; containers keep running.
 pub struct Unconnected {
     config: AgentConfig,
-    node: Arc<Node>,
-    pods: Arc<Pods>,
-    _engine: Loop,
+    agent: Components,
+    pods: Arc<PodManager>,
+    _engine: AbortOnDrop,
 }
 
 impl Unconnected {
-    /// Starts an agent, which takes over what runs already once it knows what should.
+    /// Starts an agent, which adopts running containers when their pods are assigned to it.
     pub async fn start(
         config: AgentConfig,
         clock: SharedClock,
@@ -32,37 +34,39 @@ impl Unconnected {
     ) -> Result<Self, Error> {
         let host = config.host.as_ref();
         let cluster_id = host.map(|host| host.cluster_id().to_owned());
-        let node = build_node_on(&config, cluster_id.unwrap_or_default(), clock, random).await?;
-        let pods = Pods::new(Arc::clone(&node));
-        let engine = Arc::clone(&pods).watch_engine();
+        let node = node_info(&config, cluster_id.unwrap_or_default(), clock, random).await?;
+        let agent = Components::from_config(&config, node);
+        let pods = PodManager::new(Arc::clone(&agent.workers));
+        let engine = Arc::clone(&pods).forward_engine_events();
         Ok(Self {
             config,
-            node,
+            agent,
             pods,
-            _engine: Loop(spawn(TaskKind::Agent, engine)),
+            _engine: AbortOnDrop(spawn(TaskKind::Agent, engine)),
         })
     }
 
-    /// The first message of a session.
     pub async fn hello(&self) -> Hello {
-        let (health, running) = (health(&self.node).await, self.pods.running_uids());
-        self.node.outbox.restart();
-        link::hello(&self.config, &self.node, &health, running)
+        let (health, running) = (
+            self.agent.status.initial_health().await,
+            self.pods.running_uids(),
+        );
+        self.agent.outbox.restart();
+        link::hello(&self.config, &self.agent.status, &health, running)
     }
 
-    /// Takes an assignment over. After a complete one, what does not belong here ends.
-    pub async fn assigned(&self, news: News) {
-        let touched = self.node.mirror.apply(news.complete, news.changes);
+    /// Applies an assignment. After a complete one, pods that are not assigned are removed.
+    pub async fn assigned(&self, update: AssignmentUpdate) {
+        let touched = self.agent.cache.apply(update.complete, update.changes);
         self.pods.assigned(touched);
-        if news.complete
+        if update.complete
             && let Err(error) = self.pods.sweep().await
         {
-            tracing::debug!(%error, "no sweep now; the next complete assignment brings another");
+            tracing::debug!(%error, "failed to remove orphaned pods; retrying after the next complete assignment");
         }
     }
 
-    /// What is to be sent.
     pub fn outbox(&self) -> &Outbox {
-        &self.node.outbox
+        &self.agent.outbox
     }
 }

@@ -6,15 +6,15 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kontiki_apimachinery::pod::image::Reference;
+use kontiki_base::resources;
 use kontiki_runtime::Credentials;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::mirror::resource as ids;
-use crate::node::Node;
+use crate::cache::ObjectCache;
+use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
-/// A registry's entry in Docker's configuration.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 struct Entry {
@@ -31,16 +31,14 @@ struct Config {
     auths: BTreeMap<String, Entry>,
 }
 
-/// Credentials, and where they are from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// For the registry.
+pub struct RegistryAuth {
     pub credentials: Credentials,
     /// The pull secret; `None` for credentials of the machine, which all pods may use.
     pub secret: Option<PullSecret>,
 }
 
-/// A pull secret, without telling what is in it.
+/// Identifies a pull secret without revealing its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullSecret {
     namespace: String,
@@ -52,20 +50,14 @@ pub struct PullSecret {
 
 impl PullSecret {
     fn new(secret: &Secret, credentials: &Credentials) -> Self {
-        let Credentials {
-            username,
-            password,
-            identity_token,
-            ..
-        } = credentials;
-        let text = format!("{:?}", [username, password, identity_token]);
-        let digest = Sha256::digest(text.as_bytes());
-        let about = &secret.metadata;
+        let (username, password) = (&credentials.username, &credentials.password);
+        let text = format!("{:?}", [username, password, &credentials.identity_token]);
+        let metadata = &secret.metadata;
         Self {
-            namespace: about.namespace.clone().unwrap_or_default(),
-            name: about.name.clone().unwrap_or_default(),
-            uid: about.uid.clone().unwrap_or_default(),
-            hash: digest.iter().map(|byte| format!("{byte:02x}")).collect(),
+            namespace: metadata.namespace.clone().unwrap_or_default(),
+            name: metadata.name.clone().unwrap_or_default(),
+            uid: metadata.uid.clone().unwrap_or_default(),
+            hash: hex::encode(Sha256::digest(text.as_bytes())),
         }
     }
 
@@ -77,15 +69,20 @@ impl PullSecret {
 }
 
 /// The credentials that may give access to an image, the most specific first; and the names of pull secrets that do not exist.
-pub fn of(node: &Node, pod: &Pod, image: &Reference<'_>) -> (Vec<Identity>, Vec<String>) {
+pub fn for_image(
+    node: &NodeInfo,
+    cache: &ObjectCache,
+    pod: &Pod,
+    image: &Reference<'_>,
+) -> (Vec<RegistryAuth>, Vec<String>) {
     let repository = image.repository();
     let (mut found, mut missing) = (Vec::new(), Vec::new());
     for named in pod.spec().image_pull_secrets.iter().flatten() {
-        let secret: Option<Secret> = node.mirror.get(ids::SECRETS, pod.namespace(), &named.name);
+        let secret: Option<Secret> = cache.get(resources::SECRETS, pod.namespace(), &named.name);
         match secret {
             Some(secret) => {
                 let all = matching(entries(&secret), &repository).into_iter();
-                found.extend(all.map(|credentials| Identity {
+                found.extend(all.map(|credentials| RegistryAuth {
                     secret: Some(PullSecret::new(&secret, &credentials)),
                     credentials,
                 }));
@@ -98,7 +95,7 @@ pub fn of(node: &Node, pod: &Pod, image: &Reference<'_>) -> (Vec<Identity>, Vec<
         let text = std::fs::read(home.join(".docker/config.json")).unwrap_or_default();
         let config: Config = serde_json::from_slice(&text).unwrap_or_default();
         let all = matching(config.auths, &repository).into_iter();
-        found.extend(all.map(|credentials| Identity {
+        found.extend(all.map(|credentials| RegistryAuth {
             credentials,
             secret: None,
         }));
@@ -117,7 +114,7 @@ fn entries(secret: &Secret) -> BTreeMap<String, Entry> {
     };
     parsed.unwrap_or_else(|error| {
         let name = secret.metadata.name.as_deref().unwrap_or("");
-        // Its text would tell what is in it.
+        // Do not log the error's text, which could contain the secret.
         tracing::warn!(
             secret = name,
             line = error.line(),
@@ -164,7 +161,7 @@ fn decode(auth: &str) -> Option<(String, String)> {
     Some((user.to_owned(), word.to_owned()))
 }
 
-/// The beginning of the repositories that an entry is for: `https://registry.example/v1/` is for `registry.example`.
+/// The repository prefix of a configuration key: `registry.example` for `https://registry.example/v1/`.
 fn prefix(key: &str) -> String {
     let key = key
         .trim_start_matches("https://")
@@ -178,8 +175,8 @@ fn prefix(key: &str) -> String {
     }
 }
 
-/// Whether a repository begins with `prefix`: the port is the same, so is the beginning of the path, and so are the parts of the
-/// host, in which `*` stands for anything.
+/// Whether a repository matches `prefix`: the same port, a path that starts with the prefix's, and the same host labels, in
+/// which `*` is a wildcard.
 fn covers(prefix: &str, repository: &str) -> bool {
     let split = |text: &str| {
         let (host, path) = text.split_once('/').unwrap_or((text, ""));
@@ -191,10 +188,12 @@ fn covers(prefix: &str, repository: &str) -> bool {
     port == its_port
         && its_path.starts_with(&path)
         && parts.clone().count() == its_parts.clone().count()
-        && parts.zip(its_parts).all(|(part, its)| is_like(part, its))
+        && parts
+            .zip(its_parts)
+            .all(|(part, its)| matches_wildcard(part, its))
 }
 
-fn is_like(pattern: &str, text: &str) -> bool {
+fn matches_wildcard(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         Some((start, end)) => {
             text.len() >= start.len() + end.len() && text.starts_with(start) && text.ends_with(end)
@@ -208,8 +207,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_cover_images_as_upstreams_keyring_has_it() {
-        for (entry, image, does) in [
+    fn registry_matching_follows_upstream_keyring() {
+        for (entry, image, is_allowed) in [
             ("https://index.docker.io/v1/", "nginx", true),
             ("docker.io", "library/nginx:1", true),
             ("https://index.docker.io/v1/", "reg.example/nginx", false),
@@ -223,7 +222,7 @@ mod tests {
         ] {
             let image = Reference::parse(image).unwrap();
             let does_cover = covers(&prefix(entry), &image.repository());
-            assert_eq!(does_cover, does, "{entry} {image:?}");
+            assert_eq!(does_cover, is_allowed, "{entry} {image:?}");
         }
     }
 

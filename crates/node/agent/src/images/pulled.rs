@@ -15,33 +15,31 @@ use kontiki_runtime::Image;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::credentials::{Identity, PullSecret};
-use crate::node::Node;
+use super::credentials::{PullSecret, RegistryAuth};
+use crate::node::NodeInfo;
 
-/// Images that are remembered.
-const REMEMBERED: usize = 4096;
-/// Secrets that are remembered for an image of a repository.
+const MAX_IMAGES: usize = 4096;
+/// The maximum number of recorded secrets per image and repository.
 const SECRETS: usize = 100;
 const FILE: &str = "pulled-images.json";
 
-/// By the engine's id. Earlier versions of the agent did not know the ids, so their records have the reference as key.
+/// Keyed by image id. Records in the legacy format are keyed by reference.
 type Images = BTreeMap<String, Record>;
 
-/// What is known of a pulled image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     /// The last use, in Unix milliseconds.
     used_ms: u64,
-    /// What it was pulled as. Later pulls may have given these names to other images.
+    /// The references that it was pulled by. Later pulls may have moved them to other images.
     references: BTreeSet<String>,
     /// Who may use it, by repository.
     access: BTreeMap<String, Access>,
 }
 
 impl Record {
-    /// Adds the record of an earlier version of the agent. That may be about another image of the same name, which is gone, so
-    /// it opens nothing that is known to be private.
-    fn add_old(&mut self, old: Self) {
+    /// Merges a legacy record. That may describe an older image with the same reference, so it never grants access to a
+    /// repository that is recorded as private.
+    fn merge_legacy(&mut self, old: Self) {
         self.references.extend(old.references);
         for (repository, access) in old.access {
             self.access.entry(repository).or_insert(access);
@@ -54,7 +52,6 @@ impl Record {
 struct Access {
     /// It was pulled without credentials, or with those of the machine.
     everyone: bool,
-    /// Those that it was pulled with.
     secrets: Vec<PullSecret>,
 }
 
@@ -68,30 +65,28 @@ impl Access {
             return;
         };
         if !self.everyone {
-            self.secrets.retain(|known| !known.is_same(secret));
+            self.secrets.retain(|existing| !existing.is_same(secret));
             self.secrets.truncate(SECRETS - 1);
             self.secrets.insert(0, secret.clone());
         }
     }
 
-    /// The one among a pod's secrets that was good for the image, whatever it contains now, or that has the same content as one
-    /// that was.
-    fn key<'a>(&self, identities: &'a [Identity]) -> Option<&'a PullSecret> {
-        let mut own = identities.iter().filter_map(|it| it.secret.as_ref());
+    /// The first of a pod's secrets that matches a recorded one, either by identity or by content.
+    fn key<'a>(&self, auths: &'a [RegistryAuth]) -> Option<&'a PullSecret> {
+        let mut own = auths.iter().filter_map(|it| it.secret.as_ref());
         own.find(|own| {
-            let mut known = self.secrets.iter();
-            known.any(|known| known.hash == own.hash || known.is_same(own))
+            let mut existing = self.secrets.iter();
+            existing.any(|existing| existing.hash == own.hash || existing.is_same(own))
         })
     }
 }
 
-/// The images that this node has pulled.
 #[derive(Default)]
-pub struct Pulled(Mutex<Option<Images>>);
+pub struct PullRecords(Mutex<Option<Images>>);
 
-impl Pulled {
-    /// An image was pulled, with the credentials of a secret or without: it is this node's to remove.
-    pub fn pulled(&self, node: &Node, reference: &str, image: &Image, by: Option<&PullSecret>) {
+impl PullRecords {
+    /// Records a pull and the secret that it used, if any. This makes the image eligible for garbage collection.
+    pub fn pulled(&self, node: &NodeInfo, reference: &str, image: &Image, by: Option<&PullSecret>) {
         self.change(node, |all| {
             let record = all.entry(image.id.clone()).or_default();
             record.used_ms = node.now_ms();
@@ -100,30 +95,30 @@ impl Pulled {
             access.or_default().add(by);
             let oldest = all.iter().min_by_key(|(_, record)| record.used_ms);
             let oldest = oldest.map(|(id, _)| id.clone());
-            if let Some(id) = oldest.filter(|_| all.len() > REMEMBERED) {
+            if let Some(id) = oldest.filter(|_| all.len() > MAX_IMAGES) {
                 all.remove(&id);
             }
             true
         });
     }
 
-    /// An image is used.
-    pub fn used(&self, node: &Node, reference: &str, image: &Image) {
+    /// Records the use of an image.
+    pub fn used(&self, node: &NodeInfo, reference: &str, image: &Image) {
         self.change(node, |all| {
             if let Some(old) = all.remove(reference) {
-                // An earlier version of the agent has pulled it.
-                all.entry(image.id.clone()).or_default().add_old(old);
+                // Migrate the legacy record.
+                all.entry(image.id.clone()).or_default().merge_legacy(old);
             }
             if let Some(record) = all.get_mut(&image.id) {
                 record.used_ms = node.now_ms();
             }
-            // Written with the next pull: a wrong time costs a pull and no more.
+            // Saved with the next pull, because a stale time costs at most one extra pull.
             false
         });
     }
 
     /// Whether the machine's users have built or loaded an image themselves.
-    pub fn is_preloaded(&self, node: &Node, reference: &str, image: &Image) -> bool {
+    pub fn is_preloaded(&self, node: &NodeInfo, reference: &str, image: &Image) -> bool {
         let mut is_preloaded = true;
         self.change(node, |all| {
             is_preloaded = access(all, reference, image).is_none();
@@ -133,35 +128,36 @@ impl Pulled {
     }
 
     /// Whether a pod with these credentials may use a local image without asking its registry.
-    pub fn admits(
+    pub fn may_use(
         &self,
-        node: &Node,
+        node: &NodeInfo,
         reference: &str,
         image: &Image,
-        identities: &[Identity],
+        auths: &[RegistryAuth],
     ) -> bool {
-        let mut does = true;
+        let mut is_allowed = true;
         self.change(node, |all| {
             let Some(access) = access(all, reference, image) else {
                 return false;
             };
-            let key = access.key(identities);
-            does = access.everyone || key.is_some();
-            // A secret with a known content stays good when its content changes, and the other way round.
-            let news = key.filter(|key| !access.everyone && !access.secrets.contains(key));
-            let record = all.get_mut(&image.id).filter(|_| news.is_some());
-            let Some(known) = record.and_then(|it| it.access.get_mut(&repository(reference)))
+            let key = access.key(auths);
+            is_allowed = access.everyone || key.is_some();
+            // Record a secret that matched only by content or only by identity, so that it still matches after the other
+            // changes.
+            let new_secret = key.filter(|key| !access.everyone && !access.secrets.contains(key));
+            let record = all.get_mut(&image.id).filter(|_| new_secret.is_some());
+            let Some(existing) = record.and_then(|it| it.access.get_mut(&repository(reference)))
             else {
                 return false;
             };
-            known.add(news);
+            existing.add(new_secret);
             true
         });
-        does
+        is_allowed
     }
 
     /// Images that have not been used since a time, the longest unused first, with the references that they were pulled by.
-    pub(super) fn unused(&self, node: &Node, since_ms: u64) -> Vec<(String, BTreeSet<String>)> {
+    pub(super) fn unused(&self, node: &NodeInfo, since_ms: u64) -> Vec<(String, BTreeSet<String>)> {
         let mut unused: Vec<(String, Record)> = Vec::new();
         self.change(node, |all| {
             let found = all.iter().filter(|(_, it)| it.used_ms <= since_ms);
@@ -173,33 +169,32 @@ impl Pulled {
         unused.map(|(id, record)| (id, record.references)).collect()
     }
 
-    /// An image is gone.
-    pub(super) fn removed(&self, node: &Node, id: &str) {
+    pub(super) fn removed(&self, node: &NodeInfo, id: &str) {
         self.change(node, |all| all.remove(id).is_some());
     }
 
-    fn change(&self, node: &Node, change: impl FnOnce(&mut Images) -> bool) {
+    fn change(&self, node: &NodeInfo, change: impl FnOnce(&mut Images) -> bool) {
         if !node.writes_files {
             return;
         }
         let path = node.data_dir.join(FILE);
-        let mut known = self.0.lock();
-        let all = known.get_or_insert_with(|| read(&fs::read(&path).unwrap_or_default()));
+        let mut existing = self.0.lock();
+        let all = existing.get_or_insert_with(|| read(&fs::read(&path).unwrap_or_default()));
         if change(all)
             && let Err(error) = write(&path, all)
         {
-            tracing::warn!(%error, path = %path.display(), "the list of pulled images cannot be written");
+            tracing::warn!(%error, path = %path.display(), "failed to write the record of pulled images");
         }
     }
 }
 
-/// Who may use an image by this name; `None` if that is for everyone, because this node has not pulled it.
+/// Who may use an image under this reference. `None` means everyone, because this node has not pulled it.
 fn access(all: &Images, reference: &str, image: &Image) -> Option<Access> {
     let record = all.get(&image.id)?;
-    let wanted = repository(reference);
-    let access = record.access.get(&wanted).cloned();
-    // The engine also finds images by their ids, which anyone may know. Other names come from the machine's users.
-    let is_named = image.tags.iter().any(|tag| repository(tag) == wanted);
+    let requested = repository(reference);
+    let access = record.access.get(&requested).cloned();
+    // The engine also resolves image ids, which anyone may know. Any other tag was added by a local user.
+    let is_named = image.tags.iter().any(|tag| repository(tag) == requested);
     access.or_else(|| (!is_named).then(Access::default))
 }
 
@@ -213,7 +208,7 @@ fn read(text: &[u8]) -> Images {
     let Ok(old) = serde_json::from_slice::<BTreeMap<String, u64>>(text) else {
         return serde_json::from_slice(text).unwrap_or_default();
     };
-    // Earlier versions only wrote the time of the last use, and let all pods use an image.
+    // The legacy format has only the time of the last use, and lets all pods use an image.
     let records = old.into_iter().map(|(reference, used_ms)| {
         let mut access = Access::default();
         access.add(None);
@@ -227,7 +222,7 @@ fn read(text: &[u8]) -> Images {
     records.collect()
 }
 
-/// Replaces the file as a whole. The digests of credentials in it are only for the agent.
+/// Replaces the file atomically. Only the agent may read it, because it contains digests of credentials.
 fn write(path: &Path, all: &Images) -> io::Result<()> {
     let fresh = path.with_extension("new");
     let mut options = fs::OpenOptions::new();
@@ -241,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_of_an_earlier_version_are_for_everyone() {
+    fn legacy_records_allow_all_pods() {
         let old = read(br#"{"reg.example/a:1":5}"#);
         let record = &old["reg.example/a:1"];
         assert_eq!(record.used_ms, 5);
@@ -251,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_record_does_not_open_an_image_that_was_pulled_with_a_secret_since() {
+    fn legacy_record_does_not_override_private_access() {
         let old = || {
             read(br#"{"reg.example/a:1":5}"#)
                 .remove("reg.example/a:1")
@@ -260,10 +255,10 @@ mod tests {
         let mut record = Record::default();
         let private = Access::default();
         record.access.insert("reg.example/a".into(), private);
-        record.add_old(old());
+        record.merge_legacy(old());
         assert!(!record.access["reg.example/a"].everyone);
         let mut unknown = Record::default();
-        unknown.add_old(old());
+        unknown.merge_legacy(old());
         assert!(unknown.access["reg.example/a"].everyone);
     }
 }

@@ -1,23 +1,21 @@
-//! One check of a probe or one call of a lifecycle hook: a command, an HTTP request, a TCP connection, a health service.
+//! Executes a probe or a lifecycle hook once: a command, an HTTP request, a TCP connection or a gRPC health check.
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Probe, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_runtime::Runtime;
 use tokio::net::TcpStream;
 
-use super::{Subject, grpc, http};
-use crate::node::Node;
+use super::{ProbeTarget, grpc, http};
+use crate::node::NodeInfo;
 
-/// One check: what was found may still deserve a warning; the error says what was wrong.
-pub async fn once(subject: &Subject, probe: &Probe) -> Result<Option<String>, String> {
-    let Subject {
-        node,
-        container,
-        container_id,
-        pod_ip,
-        ..
-    } = subject;
+/// Runs a probe once. A success may come with a warning.
+pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<String>, String> {
+    let (node, runtime, container) = (&target.node, &target.runtime, &target.container);
+    let (container_id, pod_ip) = (&target.container_id, &target.pod_ip);
     if let Some(action) = &probe.exec {
-        return exec(node, container_id, action).await.map(|()| None);
+        return exec(runtime.as_ref(), container_id, action)
+            .await
+            .map(|()| None);
     }
     if !node.writes_files {
         // Nothing listens on a hollow node.
@@ -36,16 +34,16 @@ pub async fn once(subject: &Subject, probe: &Probe) -> Result<Option<String>, St
     Ok(None)
 }
 
-/// Runs a lifecycle hook to its end.
 pub async fn hook(
-    node: &Node,
+    node: &NodeInfo,
+    runtime: &dyn Runtime,
     container: &Container,
     container_id: &str,
     pod_ip: &str,
     handler: &LifecycleHandler,
 ) -> Result<(), String> {
     if let Some(action) = &handler.exec {
-        return exec(node, container_id, action).await;
+        return exec(runtime, container_id, action).await;
     }
     if let Some(action) = &handler.sleep {
         tokio::time::sleep(std::time::Duration::from_secs(action.seconds.max(0) as u64)).await;
@@ -57,9 +55,13 @@ pub async fn hook(
     }
 }
 
-async fn exec(node: &Node, container_id: &str, action: &ExecAction) -> Result<(), String> {
+async fn exec(
+    runtime: &dyn Runtime,
+    container_id: &str,
+    action: &ExecAction,
+) -> Result<(), String> {
     let argv = action.command.as_deref().unwrap_or_default();
-    match node.runtime.exec(container_id, argv).await {
+    match runtime.exec(container_id, argv).await {
         Ok(result) if result.code == 0 => Ok(()),
         Ok(result) => Err(result.output.trim_end().to_owned()),
         Err(error) => Err(error.to_string()),
@@ -80,11 +82,11 @@ async fn tcp(container: &Container, ip: &str, action: &TCPSocketAction) -> Resul
 pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
     let host = if host.is_empty() { "127.0.0.1" } else { host };
     let connected = TcpStream::connect((host, port)).await;
-    connected.map_err(|error| format!("dial tcp {host}:{port}: connect: {}", words(&error)))
+    connected.map_err(|error| format!("dial tcp {host}:{port}: connect: {}", describe(&error)))
 }
 
-/// The system's words for an error, as other implementations print them.
-fn words(error: &std::io::Error) -> String {
+/// Formats an error as Go does.
+fn describe(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
         std::io::ErrorKind::HostUnreachable => "no route to host".into(),
@@ -98,14 +100,15 @@ pub(super) fn port(container: &Container, port: &IntOrString) -> Result<u16, Str
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => {
             let ports = container.ports.as_deref().unwrap_or_default();
-            let named = ports.iter().find(|port| port.name.as_ref() == Some(name));
-            named
+            ports
+                .iter()
+                .find(|port| port.name.as_ref() == Some(name))
                 .map(|port| port.container_port)
                 .or_else(|| name.parse().ok())
         }
     };
-    let number = number
+    number
         .and_then(|number| u16::try_from(number).ok())
-        .filter(|port| *port > 0);
-    number.ok_or_else(|| format!("couldn't find port: {port:?}"))
+        .filter(|port| *port > 0)
+        .ok_or_else(|| format!("couldn't find port: {port:?}"))
 }

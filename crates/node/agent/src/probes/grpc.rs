@@ -6,7 +6,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Asks for a service, or with an empty name for the whole server.
+/// Checks the health of a service, or of the whole server if `service` is empty.
 pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), String> {
     let address = format!("{ip}:{port}");
     let failed = |error: tonic::transport::Error| {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_is_asked_for_its_health_and_not_only_reached() {
+    async fn grpc_probe_checks_the_serving_status() {
         let (reporter, service) = tonic_health::server::health_reporter();
         reporter
             .set_service_status("down", tonic_health::ServingStatus::NotServing)

@@ -1,7 +1,7 @@
 //! HTTP and HTTPS probes: a single GET request on a new connection, as a kubelet sends it.
 //!
-//! Written by hand and not by a client library: a server that closes without a proper end has still answered. Redirects are
-//! followed within the same host; one that leads elsewhere is good, with a warning.
+//! No client library is used, because a response must count even if the server closes the connection abruptly. Redirects are
+//! followed within the same host. One to another host is a success with a warning.
 
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -10,17 +10,15 @@ use url::Url;
 use super::check::{connect, port};
 use super::tls;
 
-/// Bytes of an answer that are read.
-const ANSWER_BYTES: u64 = 10 * 1024;
-/// Redirects that are followed.
-const REDIRECTS: usize = 10;
+const MAX_RESPONSE_BYTES: u64 = 10 * 1024;
+const MAX_REDIRECTS: usize = 10;
 
-struct Answer {
+struct HttpResponse {
     code: u16,
     location: Option<String>,
 }
 
-/// Probes; good answers may come with a warning, bad ones are an error.
+/// Runs an HTTP probe. A success may come with a warning.
 pub async fn probe(
     container: &Container,
     ip: &str,
@@ -28,8 +26,8 @@ pub async fn probe(
 ) -> Result<Option<String>, String> {
     let first = target(container, ip, action)?;
     let mut url = first.clone();
-    for _ in 0..REDIRECTS {
-        let answer = ask(&url, action).await?;
+    for _ in 0..MAX_REDIRECTS {
+        let answer = get(&url, action).await?;
         let next = answer.location.as_deref().map(|to| url.join(to));
         match (answer.code, next) {
             (301 | 302 | 303 | 307 | 308, Some(Ok(next))) => {
@@ -43,14 +41,14 @@ pub async fn probe(
         }
     }
     Err(format!(
-        "Get \"{url}\": stopped after {REDIRECTS} redirects"
+        "Get \"{url}\": stopped after {MAX_REDIRECTS} redirects"
     ))
 }
 
-/// Calls a lifecycle hook: whatever is answered is an answer.
+/// Calls a lifecycle hook. Any response is a success.
 pub async fn call(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<(), String> {
     let url = target(container, ip, action)?;
-    ask(&url, action).await.map(drop)
+    get(&url, action).await.map(drop)
 }
 
 fn target(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<Url, String> {
@@ -70,17 +68,17 @@ fn target(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<Url
     Url::parse(&url).map_err(|error| format!("{url}: {error}"))
 }
 
-async fn ask(url: &Url, action: &HTTPGetAction) -> Result<Answer, String> {
-    let said = |why: String| format!("Get \"{url}\": {why}");
+async fn get(url: &Url, action: &HTTPGetAction) -> Result<HttpResponse, String> {
+    let with_url = |reason: String| format!("Get \"{url}\": {reason}");
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let port = url.port_or_known_default().unwrap_or(80);
-    let stream = connect(host, port).await.map_err(said)?;
+    let stream = connect(host, port).await.map_err(with_url)?;
     let request = request(url, action);
     if url.scheme() == "https" {
-        let stream = tls::over(stream, host).await.map_err(said)?;
-        exchange(stream, &request).await.map_err(said)
+        let stream = tls::handshake(stream, host).await.map_err(with_url)?;
+        exchange(stream, &request).await.map_err(with_url)
     } else {
-        exchange(stream, &request).await.map_err(said)
+        exchange(stream, &request).await.map_err(with_url)
     }
 }
 
@@ -90,8 +88,9 @@ fn request(url: &Url, action: &HTTPGetAction) -> String {
     let mut request = format!("GET {path} HTTP/1.1\r\n");
     let headers = action.http_headers.as_deref().unwrap_or_default();
     let is_given = |name: &str| {
-        let mut all = headers.iter();
-        all.any(|header| header.name.eq_ignore_ascii_case(name))
+        headers
+            .iter()
+            .any(|header| header.name.eq_ignore_ascii_case(name))
     };
     for (name, value) in [
         ("Host", host),
@@ -114,17 +113,17 @@ fn request(url: &Url, action: &HTTPGetAction) -> String {
 async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     request: &str,
-) -> Result<Answer, String> {
+) -> Result<HttpResponse, String> {
     let failed = |error: std::io::Error| error.to_string();
     stream.write_all(request.as_bytes()).await.map_err(failed)?;
     stream.flush().await.map_err(failed)?;
     let mut head = Vec::new();
-    let mut limited = stream.take(ANSWER_BYTES);
+    let mut limited = stream.take(MAX_RESPONSE_BYTES);
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
         match limited.read_buf(&mut head).await {
             Ok(0) => break,
             Ok(_) => {}
-            // The status line decides.
+            // The status line is enough.
             Err(_) if head.contains(&b'\n') => break,
             Err(error) => return Err(failed(error)),
         }
@@ -132,17 +131,18 @@ async fn exchange(
     read(&String::from_utf8_lossy(&head)).ok_or_else(|| "malformed HTTP response".to_owned())
 }
 
-fn read(head: &str) -> Option<Answer> {
+fn read(head: &str) -> Option<HttpResponse> {
     let mut lines = head.lines();
     let mut first = lines.next()?.split(' ');
     first
         .next()
         .filter(|version| version.starts_with("HTTP/"))?;
     let code = first.next()?.parse().ok()?;
-    let headers = lines.take_while(|line| !line.is_empty());
-    let mut headers = headers.filter_map(|line| line.split_once(':'));
+    let mut headers = lines
+        .take_while(|line| !line.is_empty())
+        .filter_map(|line| line.split_once(':'));
     let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));
-    Some(Answer {
+    Some(HttpResponse {
         code,
         location: location.map(|(_, value)| value.trim().to_owned()),
     })
@@ -156,7 +156,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that answers paths by their name.
+    /// A server whose response depends on the path.
     async fn server() -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -12,8 +12,10 @@ use tokio_rustls::client::TlsStream;
 static CONFIG: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> =
     LazyLock::new(|| to_anyone().map(Arc::new));
 
-/// A connection within one; an error in words.
-pub(super) async fn over(stream: TcpStream, host: &str) -> Result<TlsStream<TcpStream>, String> {
+pub(super) async fn handshake(
+    stream: TcpStream,
+    host: &str,
+) -> Result<TlsStream<TcpStream>, String> {
     let config = CONFIG.clone().map_err(|error| error.to_string())?;
     let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
     let connected = TlsConnector::from(config).connect(name, stream).await;

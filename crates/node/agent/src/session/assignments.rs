@@ -1,9 +1,7 @@
-//! Puts the parts of an assignment together and notices when one is missing. Knows no connection, so that the simulation runs
-//! it too.
+//! Reassembles assignments from their parts and detects gaps. It does no I/O, so that the simulation can use it too.
 
 use kontiki_proto::node::{Assignment, AssignmentChange};
 
-/// The assignments of one session.
 #[derive(Debug, Default)]
 pub struct Assignments {
     last: Option<u64>,
@@ -11,41 +9,39 @@ pub struct Assignments {
     parts: Option<Vec<AssignmentChange>>,
 }
 
-/// What an agent is to take over.
 #[derive(Debug, PartialEq)]
-pub struct News {
+pub struct AssignmentUpdate {
     /// These are all objects, not only the changed ones.
     pub complete: bool,
-    /// Changes in order.
     pub changes: Vec<AssignmentChange>,
 }
 
-/// An assignment does not follow the last one: the session has to begin anew.
+/// An assignment does not follow the previous one, so the session has to be reopened.
 #[derive(Debug, PartialEq, Eq)]
 pub struct OutOfSequence;
 
 impl Assignments {
-    /// Takes a message. `None` means that further parts follow.
-    pub fn take(&mut self, message: Assignment) -> Result<Option<News>, OutOfSequence> {
+    /// Accepts a message. Returns `None` if further parts follow.
+    pub fn take(&mut self, message: Assignment) -> Result<Option<AssignmentUpdate>, OutOfSequence> {
         let follows = |last: u64| message.sequence == last + 1;
         if !message.complete && !self.last.is_some_and(follows) {
             return Err(OutOfSequence);
         }
         self.last = Some(message.sequence);
-        let begun = self.parts.take();
-        let begun = if message.complete {
+        let earlier_parts = self.parts.take();
+        let earlier_parts = if message.complete {
             Some(Vec::new())
         } else {
-            begun
+            earlier_parts
         };
-        let complete = begun.is_some();
-        let mut changes = begun.unwrap_or_default();
+        let complete = earlier_parts.is_some();
+        let mut changes = earlier_parts.unwrap_or_default();
         changes.extend(message.changes);
         if message.more {
             self.parts = Some(changes);
             return Ok(None);
         }
-        Ok(Some(News { complete, changes }))
+        Ok(Some(AssignmentUpdate { complete, changes }))
     }
 }
 
@@ -66,14 +62,14 @@ mod tests {
         }
     }
 
-    fn names(taken: Result<Option<News>, OutOfSequence>) -> (bool, String) {
-        let news = taken.unwrap().unwrap();
-        let names = news.changes.into_iter().map(|change| change.name);
-        (news.complete, names.collect())
+    fn names(taken: Result<Option<AssignmentUpdate>, OutOfSequence>) -> (bool, String) {
+        let update = taken.unwrap().unwrap();
+        let names = update.changes.into_iter().map(|change| change.name);
+        (update.complete, names.collect())
     }
 
     #[test]
-    fn parts_become_one_and_a_gap_ends_the_session() {
+    fn parts_are_joined_and_a_gap_is_an_error() {
         let mut assignments = Assignments::default();
         let early = assignments.take(message(1, false, false, "a"));
         assert_eq!(early, Err(OutOfSequence), "the first one is complete");
@@ -88,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complete_assignment_replaces_one_that_is_not_finished() {
+    fn complete_assignment_replaces_a_partial_one() {
         let mut assignments = Assignments::default();
         assert_eq!(assignments.take(message(1, true, true, "a")), Ok(None));
         let all = assignments.take(message(2, true, false, "b"));

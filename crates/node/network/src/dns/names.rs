@@ -8,7 +8,7 @@
 //! | `HOST.SERVICE.NAMESPACE.svc` | one endpoint |
 //! | `1-2-3-4.NAMESPACE.pod` | the address itself |
 //!
-//! Where there are two families of addresses, each answers for its own services; then the answers are put together.
+//! In a dual-stack cluster, each address family answers from its own catalog, and the answers are merged.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -22,41 +22,36 @@ use crate::services::catalog::Catalog;
 use crate::services::{Host, Port, Service, Target};
 use crate::{Address, Cidr};
 
-/// Seconds that an answer may be remembered: names follow their services closely, and asking again costs little here.
+/// The TTL is short, so that names follow their Services closely. Repeated queries are cheap, because they stay on the node.
 const TTL: u32 = 5;
 /// Version of the specification that the names follow.
 const VERSION: &str = "1.1.0";
 
-/// What is known of a name and type.
+/// The result of a lookup in the zone.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// These records, and others that the client will ask for next.
+    /// The answer section and the additional section.
     Records(Vec<Record>, Vec<Record>),
-    /// The name is an alias.
     Alias(Name),
     /// The name exists, but has no such record.
     NoData,
-    /// No such name.
     NoName,
 }
 
-/// The cluster's part of the tree of names.
 #[derive(Debug, Clone)]
 pub struct Zone {
     /// `cluster.local`
     domain: String,
-    /// Address of the cluster's DNS.
     server: Ipv4Addr,
-    first: Family,
-    second: Option<Family<Ipv6Addr>>,
+    ipv4: Family,
+    ipv6: Option<Family<Ipv6Addr>>,
 }
 
-/// What there is in one family of addresses.
+/// The part of the zone for one address family.
 #[derive(Debug, Clone)]
 pub struct Family<A = Ipv4Addr> {
-    /// Addresses that only this cluster has names for.
+    /// The pod and Service networks, for whose reverse names this zone is authoritative.
     pub own: [Cidr<A>; 2],
-    /// Services.
     pub catalog: Arc<RwLock<Catalog<A>>>,
 }
 
@@ -71,24 +66,23 @@ impl<A: Address> Family<A> {
 }
 
 impl Zone {
-    /// The names below a domain.
     pub fn new(
         domain: &str,
         server: Ipv4Addr,
-        first: Family,
-        second: Option<Family<Ipv6Addr>>,
+        ipv4: Family,
+        ipv6: Option<Family<Ipv6Addr>>,
     ) -> Result<Self, SimpleDnsError> {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
         name(&domain)?;
         Ok(Self {
             domain,
             server,
-            first,
-            second,
+            ipv4,
+            ipv6,
         })
     }
 
-    /// What is known of a name; `None` when it is for others to know.
+    /// Looks a name up. Returns `None` if it is outside of the zone.
     pub fn answer(&self, query: &Query) -> Option<Answer> {
         let labels = query.labels();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
@@ -96,18 +90,18 @@ impl Zone {
         let Some(labels) = labels.strip_suffix(domain.as_slice()) else {
             return self.reverse(query, &labels);
         };
-        let asked = Asked { zone: self, query };
+        let lookup = Lookup { zone: self, query };
         Some(match labels {
             [] => match query.kind {
-                QTYPE::TYPE(TYPE::SOA) => asked.one(RData::SOA(self.soa())),
-                QTYPE::TYPE(TYPE::NS) => asked.one(RData::NS(NS(self.below("ns.dns")))),
+                QTYPE::TYPE(TYPE::SOA) => lookup.one(RData::SOA(self.soa())),
+                QTYPE::TYPE(TYPE::NS) => lookup.one(RData::NS(NS(self.below("ns.dns")))),
                 _ => Answer::NoData,
             },
             ["dns-version"] => match (query.kind, TXT::new().with_string(VERSION)) {
-                (QTYPE::TYPE(TYPE::TXT), Ok(version)) => asked.one(RData::TXT(version)),
+                (QTYPE::TYPE(TYPE::TXT), Ok(version)) => lookup.one(RData::TXT(version)),
                 _ => Answer::NoData,
             },
-            ["ns", "dns"] => asked.addresses([self.server]),
+            ["ns", "dns"] => lookup.addresses([self.server]),
             ["svc" | "pod" | "dns"] | [_, "pod"] => Answer::NoData,
             [dashed, _, "pod"] => {
                 let ips = (
@@ -115,15 +109,15 @@ impl Zone {
                     dashed.replace('-', ":").parse::<Ipv6Addr>(),
                 );
                 match ips {
-                    (Ok(ip), _) => asked.addresses([ip]),
-                    (_, Ok(ip)) => asked.addresses([ip]),
+                    (Ok(ip), _) => lookup.addresses([ip]),
+                    (_, Ok(ip)) => lookup.addresses([ip]),
                     _ => Answer::NoName,
                 }
             }
             [namespace, "svc"] => {
-                let second = self.second.as_ref();
-                let is_there = self.first.has_namespace(namespace)
-                    || second.is_some_and(|second| second.has_namespace(namespace));
+                let ipv6 = self.ipv6.as_ref();
+                let is_there = self.ipv4.has_namespace(namespace)
+                    || ipv6.is_some_and(|ipv6| ipv6.has_namespace(namespace));
                 if is_there {
                     Answer::NoData
                 } else {
@@ -131,50 +125,49 @@ impl Zone {
                 }
             }
             [inner @ .., service, namespace, "svc"] => {
-                let first = self.first.service(namespace, service);
-                let second = self.second.as_ref();
-                let second = second.and_then(|second| second.service(namespace, service));
-                together(
-                    first.map(|found| asked.service(&found, inner)),
-                    second.map(|found| asked.service(&found, inner)),
+                let ipv4 = self.ipv4.service(namespace, service);
+                let ipv6 = self.ipv6.as_ref();
+                let ipv6 = ipv6.and_then(|ipv6| ipv6.service(namespace, service));
+                merge(
+                    ipv4.map(|found| lookup.service(&found, inner)),
+                    ipv6.map(|found| lookup.service(&found, inner)),
                 )
             }
             _ => Answer::NoName,
         })
     }
 
-    /// Names of addresses.
     fn reverse(&self, query: &Query, labels: &[&str]) -> Option<Answer> {
         match labels {
             [d, c, b, a, "in-addr", "arpa"] => {
                 let ip = [*a, *b, *c, *d].join(".").parse().ok()?;
-                self.names(query, &self.first, ip)
+                self.names(query, &self.ipv4, ip)
             }
             [digits @ .., "ip6", "arpa"] => {
-                let ip = of_digits(digits)?;
-                self.names(query, self.second.as_ref()?, ip)
+                let ip = parse_nibbles(digits)?;
+                self.names(query, self.ipv6.as_ref()?, ip)
             }
             _ => None,
         }
     }
 
-    /// Names of an address.
+    /// The PTR records of an address.
     fn names<A: Address>(&self, query: &Query, family: &Family<A>, ip: A) -> Option<Answer> {
         let catalog = family.catalog.read();
         let names = catalog.at(ip).filter_map(|service| {
             if service.target == Target::Virtual(ip) {
-                return Some(self.of_service(service));
+                return Some(self.service_name(service));
             }
             let host = service.hosts.iter().find(|host| host.ip == ip)?;
             let has_name = service.target == Target::Headless || host.name.is_some();
-            has_name.then(|| self.of_host(service, host))
+            has_name.then(|| self.host_name(service, host))
         });
         let names: Vec<Name> = names.collect();
-        let asked = Asked { zone: self, query };
+        let lookup = Lookup { zone: self, query };
         match names.is_empty() {
             false if query.kind == QTYPE::TYPE(TYPE::PTR) => {
                 let records = names.into_iter().map(|name| RData::PTR(PTR(name)));
-                Some(asked.records(records))
+                Some(lookup.records(records))
             }
             false => Some(Answer::NoData),
             true if family.own.iter().any(|own| own.contains(ip)) => Some(Answer::NoName),
@@ -182,18 +175,18 @@ impl Zone {
         }
     }
 
-    /// A name below the domain. Its labels are objects' names, so it fits; one that does not is the domain.
+    /// A name below the cluster's domain. Object names are always valid labels; anything else yields the domain itself.
     fn below(&self, labels: &str) -> Name {
-        let full = name(&format!("{labels}.{}", self.domain));
-        full.unwrap_or_else(|_| simple_dns::Name::new_unchecked(&self.domain).into_owned())
+        name(&format!("{labels}.{}", self.domain))
+            .unwrap_or_else(|_| simple_dns::Name::new_unchecked(&self.domain).into_owned())
     }
 
-    fn of_service<A: Address>(&self, service: &Service<A>) -> Name {
+    fn service_name<A: Address>(&self, service: &Service<A>) -> Name {
         let name = &service.name;
         self.below(&format!("{}.{}.svc", name.name, name.namespace))
     }
 
-    fn of_host<A: Address>(&self, service: &Service<A>, host: &Host<A>) -> Name {
+    fn host_name<A: Address>(&self, service: &Service<A>, host: &Host<A>) -> Name {
         let name = &service.name;
         let label = host.label();
         self.below(&format!("{label}.{}.{}.svc", name.name, name.namespace))
@@ -211,34 +204,34 @@ impl Zone {
         }
     }
 
-    /// What goes with an answer without records: how long that may be remembered.
+    /// The SOA record of a negative answer, which says how long it may be cached.
     pub fn authority(&self) -> Option<Record> {
         let domain = name(&self.domain).ok()?;
         Some(record(domain, RData::SOA(self.soa())))
     }
 }
 
-/// The address with these digits, in reverse order.
-fn of_digits(labels: &[&str]) -> Option<Ipv6Addr> {
+/// Parses the reversed nibbles of an `ip6.arpa` name.
+fn parse_nibbles(labels: &[&str]) -> Option<Ipv6Addr> {
     let digits: String = labels.iter().rev().copied().collect();
     let is_whole = labels.len() == 32 && labels.iter().all(|label| label.len() == 1);
     let number = u128::from_str_radix(&digits, 16).ok();
     number.filter(|_| is_whole).map(Ipv6Addr::from)
 }
 
-/// What two families know of one name.
-fn together(first: Option<Answer>, second: Option<Answer>) -> Answer {
+/// Merges the answers of both address families.
+fn merge(ipv4: Option<Answer>, ipv6: Option<Answer>) -> Answer {
     use Answer::{Alias, NoData, NoName, Records};
-    match (first, second) {
-        (Some(Records(mut records, mut more)), Some(Records(other, others))) => {
-            for (all, new) in [(&mut records, other), (&mut more, others)] {
+    match (ipv4, ipv6) {
+        (Some(Records(mut records, mut additional)), Some(Records(other, others))) => {
+            for (all, new) in [(&mut records, other), (&mut additional, others)] {
                 for record in new {
                     if !all.contains(&record) {
                         all.push(record);
                     }
                 }
             }
-            Records(records, more)
+            Records(records, additional)
         }
         (Some(found @ (Records(..) | Alias(_))), _) => found,
         (_, Some(found @ (Records(..) | Alias(_)))) => found,
@@ -247,7 +240,6 @@ fn together(first: Option<Answer>, second: Option<Answer>) -> Answer {
     }
 }
 
-/// A name that owns its labels.
 fn name(text: &str) -> Result<Name, SimpleDnsError> {
     simple_dns::Name::new(text).map(simple_dns::Name::into_owned)
 }
@@ -256,18 +248,16 @@ fn record(name: Name, data: RData<'static>) -> Record {
     Record::new(name, CLASS::IN, TTL, data)
 }
 
-/// A CNAME record.
 pub fn alias(name: Name, target: Name) -> Record {
     record(name, RData::CNAME(CNAME(target)))
 }
 
-/// One question to the zone.
-struct Asked<'a> {
+struct Lookup<'a> {
     zone: &'a Zone,
     query: &'a Query,
 }
 
-impl Asked<'_> {
+impl Lookup<'_> {
     fn records(&self, data: impl IntoIterator<Item = RData<'static>>) -> Answer {
         let name = &self.query.name;
         let records = data.into_iter().map(|data| record(name.clone(), data));
@@ -286,7 +276,7 @@ impl Asked<'_> {
         }
     }
 
-    /// A service's name, or one below it.
+    /// Looks up a Service's name, or a name below it.
     fn service<A: Address>(&self, service: &Service<A>, inner: &[&str]) -> Answer {
         if let Target::External(other) = &service.target {
             return match (inner, name(other)) {
@@ -314,24 +304,28 @@ impl Asked<'_> {
             [port, protocol] => {
                 let (port, protocol) = (port.strip_prefix('_'), protocol.strip_prefix('_'));
                 self.ports(service, |found| {
-                    port == Some(found.name.as_str()) && protocol == Some(found.protocol.word())
+                    port == Some(found.name.as_str()) && protocol == Some(found.protocol.as_str())
                 })
             }
             _ => Answer::NoName,
         }
     }
 
-    /// Ports as SRV records, with the addresses of what they name.
-    fn ports<A: Address>(&self, service: &Service<A>, wanted: impl Fn(&Port<A>) -> bool) -> Answer {
+    /// SRV records of ports, with the addresses of their targets as additional records.
+    fn ports<A: Address>(
+        &self,
+        service: &Service<A>,
+        matches: impl Fn(&Port<A>) -> bool,
+    ) -> Answer {
         let mut targets = Vec::new();
-        for port in service.ports.iter().filter(|port| wanted(port)) {
+        for port in service.ports.iter().filter(|port| matches(port)) {
             if let Target::Virtual(ip) = service.target {
-                targets.push((port.port, self.zone.of_service(service), ip));
+                targets.push((port.port, self.zone.service_name(service), ip));
                 continue;
             }
             for end in port.endpoints.iter().filter(|end| end.ready) {
                 let host = service.hosts.iter().find(|host| host.ip == end.ip);
-                let host = host.map(|host| self.zone.of_host(service, host));
+                let host = host.map(|host| self.zone.host_name(service, host));
                 targets.extend(host.map(|host| (end.port, host, end.ip)));
             }
         }
@@ -343,7 +337,7 @@ impl Asked<'_> {
         }
         let weight = 100 / targets.len().min(100) as u16;
         let mut records = Vec::new();
-        let mut more = Vec::new();
+        let mut additional = Vec::new();
         for (port, target, ip) in targets {
             let srv = SRV {
                 priority: 0,
@@ -353,10 +347,10 @@ impl Asked<'_> {
             };
             records.push(record(self.query.name.clone(), RData::SRV(srv)));
             let address = record(target, ip.record());
-            if !more.contains(&address) {
-                more.push(address);
+            if !additional.contains(&address) {
+                additional.push(address);
             }
         }
-        Answer::Records(records, more)
+        Answer::Records(records, additional)
     }
 }

@@ -1,4 +1,4 @@
-//! The server as clients see it, on loopback.
+//! Tests of the DNS server over loopback.
 
 use std::net::Ipv6Addr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS};
 use super::names::Family;
 use super::*;
 use crate::services::catalog::Catalog;
-use crate::services::{Endpoint, Host, Port, Protocol, Service, ServiceName, Target};
+use crate::services::{Endpoint, Host, Service, Target};
 
 const HOME: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
@@ -19,35 +19,8 @@ fn service(name: &str, target: Target, n_hosts: u8) -> Service {
     let ips: Vec<Ipv4Addr> = (1..=n_hosts)
         .map(|n| Ipv4Addr::new(10, 244, 1, n))
         .collect();
-    let endpoint = |ip: &Ipv4Addr| Endpoint {
-        ip: *ip,
-        port: 8080,
-        ready: true,
-        serving: true,
-        terminating: false,
-        local: true,
-        near: true,
-    };
+    let endpoint = |ip: &Ipv4Addr| Endpoint::for_test(*ip, 8080);
     Service {
-        name: ServiceName {
-            namespace: "shop".into(),
-            name: name.into(),
-        },
-        target,
-        ingress_ips: Vec::new(),
-        ingress_sources: Vec::new(),
-        external_ips: Vec::new(),
-        health_check_port: None,
-        affinity: None,
-        internal_local: false,
-        external_local: false,
-        ports: vec![Port {
-            name: "http".into(),
-            protocol: Protocol::Tcp,
-            port: 80,
-            node_port: None,
-            endpoints: ips.iter().map(endpoint).collect(),
-        }],
         hosts: ips
             .iter()
             .map(|ip| Host {
@@ -55,14 +28,15 @@ fn service(name: &str, target: Target, n_hosts: u8) -> Service {
                 name: (ip.octets()[3] == 1).then(|| "db-0".into()),
             })
             .collect(),
+        ..Service::for_test("shop", name, target, 80, ips.iter().map(endpoint).collect())
     }
 }
 
 async fn server(services: Vec<Service>) -> Server {
-    with_second(services, None).await
+    with_ipv6(services, None).await
 }
 
-async fn with_second(services: Vec<Service>, second: Option<Family<Ipv6Addr>>) -> Server {
+async fn with_ipv6(services: Vec<Service>, second: Option<Family<Ipv6Addr>>) -> Server {
     let mut catalog = Catalog::default();
     catalog.apply(services.into_iter().map(|it| (it.name.clone(), Some(it))));
     let own = ["10.244.0.0/16", "10.96.0.0/16"].map(|text| text.parse().unwrap());
@@ -76,8 +50,8 @@ async fn with_second(services: Vec<Service>, second: Option<Family<Ipv6Addr>>) -
 fn question(name: &str, kind: TYPE) -> Vec<u8> {
     let mut question = Packet::new_query(7);
     let class = QCLASS::CLASS(CLASS::IN);
-    let asked = simple_dns::Question::new(Name::new(name).unwrap(), kind.into(), class, false);
-    question.questions.push(asked);
+    let entry = simple_dns::Question::new(Name::new(name).unwrap(), kind.into(), class, false);
+    question.questions.push(entry);
     question.build_bytes_vec().unwrap()
 }
 
@@ -92,8 +66,8 @@ async fn ask(server: &Server, name: &str, kind: TYPE) -> Vec<u8> {
     buffer
 }
 
-/// Records of an answer as text, in order, or how it went.
-fn told(answer: &[u8]) -> String {
+/// The sorted records of a response as text, or its response code if it has none.
+fn answer_text(answer: &[u8]) -> String {
     let answer = Packet::parse(answer).unwrap();
     assert_eq!(answer.id(), 7);
     let records = answer.answers.iter().map(|record| match &record.rdata {
@@ -179,7 +153,7 @@ async fn names_follow_the_specification() {
         ("example.com", TYPE::A, "ServerFailure"),
     ] {
         assert_eq!(
-            told(&ask(&server, name, kind).await),
+            answer_text(&ask(&server, name, kind).await),
             expected,
             "{name} {kind:?}"
         );
@@ -187,26 +161,15 @@ async fn names_follow_the_specification() {
 }
 
 #[tokio::test]
-async fn names_have_addresses_of_both_families_where_there_are() {
+async fn dual_stack_names_have_a_and_aaaa_records() {
     let hosts = |n: u16| Host {
         ip: Ipv6Addr::new(0xfd00, 0, 0, 1, 0, 0, 0, n),
         name: None,
     };
     let second = |name: &str, target, n_hosts: u16| Service {
-        name: ServiceName {
-            namespace: "shop".into(),
-            name: name.into(),
-        },
-        target,
-        ingress_ips: Vec::new(),
-        ingress_sources: Vec::new(),
-        external_ips: Vec::new(),
-        health_check_port: None,
-        affinity: None,
-        internal_local: false,
-        external_local: false,
         ports: Vec::new(),
         hosts: (1..=n_hosts).map(hosts).collect(),
+        ..Service::for_test("shop", name, target, 80, Vec::new())
     };
     let ip: Ipv6Addr = "fd00:1::7".parse().unwrap();
     let services = [
@@ -225,7 +188,7 @@ async fn names_have_addresses_of_both_families_where_there_are() {
         service("web", virtual_ip, 2),
         service("db", Target::Headless, 1),
     ];
-    let server = with_second(first, Some(family)).await;
+    let server = with_ipv6(first, Some(family)).await;
     let reverse = |digits: &str| {
         let digits: Vec<String> = digits.chars().rev().map(String::from).collect();
         format!("{}.ip6.arpa", digits.join("."))
@@ -258,13 +221,13 @@ async fn names_have_addresses_of_both_families_where_there_are() {
         ),
         (&nobody, TYPE::PTR, "NameError"),
     ] {
-        let told = told(&ask(&server, name, kind).await);
-        assert_eq!(told, expected, "{name} {kind:?}");
+        let text = answer_text(&ask(&server, name, kind).await);
+        assert_eq!(text, expected, "{name} {kind:?}");
     }
 }
 
 #[tokio::test]
-async fn long_answers_are_cut_and_whole_on_a_stream() {
+async fn long_answers_are_truncated_over_udp_and_complete_over_tcp() {
     let services = vec![service("db", Target::Headless, 200)];
     let server = server(services).await;
     let name = "db.shop.svc.cluster.local";
@@ -281,14 +244,14 @@ async fn long_answers_are_cut_and_whole_on_a_stream() {
 }
 
 #[tokio::test]
-async fn what_is_no_question_gets_an_error_or_silence() {
+async fn malformed_queries_get_an_error_or_no_response() {
     let server = server(Vec::new()).await;
     let socket = UdpSocket::bind((HOME, 0)).await.unwrap();
     let mut two = question("web.shop.svc.cluster.local", TYPE::A);
     let second = two[12..].to_vec();
     two.extend(second);
     two[5] = 2;
-    // An answer, a scrap, then a header that promises a question and has none, and a message with two.
+    // A response, a fragment, a header that announces a missing question, and a message with two questions.
     for message in [
         &[0, 1, 0x80, 0, 0, 0][..],
         &[0],

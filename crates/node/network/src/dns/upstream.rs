@@ -15,25 +15,23 @@ use tokio::time::{Instant, timeout};
 
 use super::wire::{self, Query, Reply};
 
-/// Questions under way to the machine's resolvers.
-const ASKED: usize = 512;
-/// Longest wait for one resolver.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Resolvers that are tried, as many as libc does.
+/// The maximum number of concurrent upstream queries.
+const MAX_QUERIES: usize = 512;
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// At most this many resolvers are tried, like libc.
 const RESOLVERS: usize = 3;
-/// Bytes of answers that are remembered, in each of two generations.
+/// The size of each of the cache's two generations.
 const CACHE_BYTES: usize = 1024 * 1024;
-/// Longest time that an answer is remembered, in seconds (kubeadm's setting of CoreDNS).
+/// The maximum time that an answer is cached (as kubeadm configures CoreDNS).
 const CACHE_SECONDS: u32 = 30;
 
-/// A name's labels in small letters, and a type. Never joined: a label may hold dots.
+/// The lowercase labels of a name, and a record type. Labels are not joined, because they may contain dots.
 type Key = (Vec<String>, u16);
 
-/// The machine's resolvers and their latest answers.
 pub struct Upstream {
     /// The machine's `resolv.conf`. It is read for each query, because it may change at any time.
     config: PathBuf,
-    /// Addresses that lead back here.
+    /// Addresses of this server, which must not be used as resolvers.
     own: [Ipv4Addr; 2],
     slots: Semaphore,
     cache: Mutex<Cache>,
@@ -45,12 +43,12 @@ impl Upstream {
         Self {
             config,
             own,
-            slots: Semaphore::new(ASKED),
+            slots: Semaphore::new(MAX_QUERIES),
             cache: Mutex::default(),
         }
     }
 
-    /// The resolvers' answer; `None` when nobody answers.
+    /// Resolves a query from the cache or by the resolvers. `None` if none of them answers.
     pub async fn ask(&self, query: &Query) -> Option<Reply> {
         let key = (query.labels(), u16::from(query.kind));
         if let Some(found) = self.cache.lock().get(&key) {
@@ -59,7 +57,7 @@ impl Upstream {
         let _slot = self.slots.try_acquire().ok()?;
         let mut refusal = None;
         for server in self.servers() {
-            match timeout(PATIENCE, exchange(server, query)).await {
+            match timeout(TIMEOUT, exchange(server, query)).await {
                 Ok(Ok(bytes)) => {
                     let Ok(answer) = Packet::parse(&bytes) else {
                         continue;
@@ -71,8 +69,8 @@ impl Upstream {
                     }
                     refusal = Some(reply);
                 }
-                Ok(Err(error)) => tracing::debug!(%server, %error, "a resolver fails"),
-                Err(_) => tracing::debug!(%server, "a resolver is silent"),
+                Ok(Err(error)) => tracing::debug!(%server, %error, "a DNS resolver failed"),
+                Err(_) => tracing::debug!(%server, "a DNS resolver timed out"),
             }
         }
         refusal
@@ -80,10 +78,8 @@ impl Upstream {
 
     fn servers(&self) -> Vec<SocketAddr> {
         let text = std::fs::read_to_string(&self.config).unwrap_or_default();
-        let named = text
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("nameserver"));
-        named
+        text.lines()
+            .filter_map(|line| line.trim().strip_prefix("nameserver"))
             .filter_map(|rest| rest.trim().parse::<IpAddr>().ok())
             .filter(|ip| !self.own.iter().any(|own| IpAddr::V4(*own) == *ip))
             .take(RESOLVERS)
@@ -92,22 +88,23 @@ impl Upstream {
     }
 }
 
-/// One question to one resolver: by UDP, and by TCP when the answer does not fit.
+/// Sends a query to a resolver over UDP, and again over TCP if the response is truncated.
 async fn exchange(server: SocketAddr, query: &Query) -> std::io::Result<Vec<u8>> {
     let id = SystemRandom.bits() as u16;
     let mut packet = Packet::new_query(id);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
     let class = QCLASS::CLASS(CLASS::IN);
-    let asked = simple_dns::Question::new(query.name.clone(), query.kind, class, false);
-    packet.questions.push(asked);
+    let entry = simple_dns::Question::new(query.name.clone(), query.kind, class, false);
+    packet.questions.push(entry);
     *packet.opt_mut() = Some(OPT {
         opt_codes: Vec::new(),
         udp_packet_size: wire::PAYLOAD_BYTES,
         version: 0,
     });
-    let question = packet.build_bytes_vec();
-    let question = question.map_err(|error| std::io::Error::other(error.to_string()))?;
-    // Whether an answer is to this question, and whether it was cut.
+    let question = packet
+        .build_bytes_vec()
+        .map_err(|error| std::io::Error::other(error.to_string()))?;
+    // Returns whether a response is truncated, or `None` if it does not match the query.
     let check = |answer: &[u8]| {
         let answer = Packet::parse(answer).ok()?;
         let fits = answer.id() == id
@@ -126,7 +123,7 @@ async fn exchange(server: SocketAddr, query: &Query) -> std::io::Result<Vec<u8>>
     let mut answer = vec![0; usize::from(wire::PAYLOAD_BYTES)];
     let was_cut = loop {
         let length = socket.recv(&mut answer).await?;
-        // What is not ours may be forged: the answer may still come.
+        // Ignore other datagrams, which may be forged, and keep waiting.
         if let Some(was_cut) = check(&answer[..length]) {
             answer.truncate(length);
             break was_cut;
@@ -140,21 +137,23 @@ async fn exchange(server: SocketAddr, query: &Query) -> std::io::Result<Vec<u8>>
     let answer = wire::read(&mut stream).await?.unwrap_or_default();
     match check(&answer) {
         Some(_) => Ok(answer),
-        None => Err(std::io::Error::other("an answer to something else")),
+        None => Err(std::io::Error::other(
+            "the response does not match the query",
+        )),
     }
 }
 
-struct Remembered {
+struct CacheEntry {
     answer: Vec<u8>,
     since: Instant,
     seconds: u32,
 }
 
-/// Two generations: when the young one is full, the old one is forgotten.
+/// A cache with two generations. When the young one is full, it replaces the old one.
 #[derive(Default)]
 struct Cache {
-    young: HashMap<Key, Remembered>,
-    old: HashMap<Key, Remembered>,
+    young: HashMap<Key, CacheEntry>,
+    old: HashMap<Key, CacheEntry>,
     young_bytes: usize,
 }
 
@@ -166,14 +165,18 @@ impl Cache {
             return None;
         }
         let mut reply = Reply::from_packet(&Packet::parse(&found.answer).ok()?);
-        let sections = [&mut reply.answers, &mut reply.authorities, &mut reply.more];
+        let sections = [
+            &mut reply.answers,
+            &mut reply.authorities,
+            &mut reply.additional,
+        ];
         for record in sections.into_iter().flatten() {
             record.ttl = record.ttl.saturating_sub(age);
         }
         Some(reply)
     }
 
-    /// Remembers a reply, in the bytes that it came in: they take less room.
+    /// Caches a reply in its wire format, which is more compact.
     fn put(&mut self, key: Key, reply: &Reply, answer: Vec<u8>) {
         let seconds = seconds(reply);
         if seconds == 0 {
@@ -185,16 +188,16 @@ impl Cache {
             self.old = std::mem::take(&mut self.young);
             self.young_bytes = size_bytes;
         }
-        let remembered = Remembered {
+        let entry = CacheEntry {
             answer,
             since: Instant::now(),
             seconds,
         };
-        self.young.insert(key, remembered);
+        self.young.insert(key, entry);
     }
 }
 
-/// How long a reply may be remembered; one without records as long as its authority says (RFC 2308).
+/// How long a reply may be cached. For a negative answer, the SOA record decides (RFC 2308).
 fn seconds(reply: &Reply) -> u32 {
     let none = reply.authorities.iter();
     let none = none.filter_map(|record| match &record.rdata {
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_are_remembered_as_long_as_they_say_and_the_cache_is_bounded() {
+    async fn cache_respects_ttls_and_is_bounded() {
         let mut cache = Cache::default();
         put(&mut cache, 0, 20);
         put(&mut cache, 1, 0);

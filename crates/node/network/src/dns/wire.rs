@@ -5,48 +5,42 @@ use simple_dns::{CLASS, Packet, PacketFlag, QCLASS, QTYPE, RCODE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// A name that owns its labels.
 pub type Name = simple_dns::Name<'static>;
-/// A record that owns its data.
 pub type Record = simple_dns::ResourceRecord<'static>;
 
-/// Largest datagram that is taken or sent.
+/// The largest datagram that is received or sent.
 pub const PAYLOAD_BYTES: u16 = 4096;
-/// Largest datagram towards a client that says nothing of sizes (RFC 1035).
+/// The largest datagram for a client without EDNS (RFC 1035).
 const PLAIN_BYTES: u16 = 512;
-/// Bytes of a message's head.
 const HEAD_BYTES: usize = 12;
 
-/// What a client wants to know.
 #[derive(Debug, Clone)]
 pub struct Query {
     /// The name, in the client's spelling.
     pub name: Name,
-    /// The type of records.
     pub kind: QTYPE,
 }
 
 impl Query {
-    /// The labels of the name, in small letters.
+    /// The labels of the name, in lowercase.
     pub fn labels(&self) -> Vec<String> {
         let labels = self.name.as_bytes().map(String::from_utf8_lossy);
         labels.map(|label| label.to_ascii_lowercase()).collect()
     }
 }
 
-/// A client's message.
 #[derive(Debug, Clone)]
 pub struct Question {
     id: u16,
     wants_recursion: bool,
     /// The largest datagram that the client accepts, if specified.
     payload: Option<u16>,
-    /// What it asks, or why that is not answered.
+    /// The query, or the error code with which it is rejected.
     pub query: Result<Query, RCODE>,
 }
 
 impl Question {
-    /// Reads a message; `None` for one that deserves no answer.
+    /// Parses a message. Returns `None` if it should get no response.
     pub fn read(bytes: &[u8]) -> Option<Self> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
         if head[2] & 0x80 != 0 {
@@ -61,8 +55,8 @@ impl Question {
         if head[2] & 0x78 != 0 {
             return Some(wrong(RCODE::NotImplemented));
         }
-        // One question, and at most what speaks of the transport. A name may point to another, which points to one more: to
-        // read thousands of them takes as many steps as the square of their number.
+        // Accept one question and at most two additional records (EDNS). Compressed names can point to each other, so parsing
+        // thousands of records would take quadratic time.
         let counts = [4, 6, 8, 10].map(|at| u16::from_be_bytes([head[at], head[at + 1]]));
         let packet = match counts {
             [1, 0, 0, 0..=2] => Packet::parse(bytes).ok(),
@@ -85,41 +79,32 @@ impl Question {
         })
     }
 
-    /// The largest datagram for this client.
-    pub fn room(&self) -> usize {
+    pub fn max_size(&self) -> usize {
         let named = self.payload.unwrap_or(PLAIN_BYTES);
         usize::from(named.clamp(PLAIN_BYTES, PAYLOAD_BYTES))
     }
 }
 
-/// The answer to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
-    /// How it went.
     pub code: RCODE,
-    /// Whether we are the ones who know.
-    pub is_ours: bool,
-    /// What was asked for.
+    pub is_authoritative: bool,
     pub answers: Vec<Record>,
-    /// Who knows more, or how long "no" may be remembered.
     pub authorities: Vec<Record>,
-    /// What the client will ask for next.
-    pub more: Vec<Record>,
+    pub additional: Vec<Record>,
 }
 
 impl Reply {
-    /// Nothing but how it went.
-    pub fn of(code: RCODE) -> Self {
+    pub fn new(code: RCODE) -> Self {
         Self {
             code,
-            is_ours: false,
+            is_authoritative: false,
             answers: Vec::new(),
             authorities: Vec::new(),
-            more: Vec::new(),
+            additional: Vec::new(),
         }
     }
 
-    /// Parses the answer of another server.
     pub fn from_packet(packet: &Packet<'_>) -> Self {
         let owned = |records: &[simple_dns::ResourceRecord<'_>]| {
             let records = records.iter().cloned();
@@ -127,22 +112,23 @@ impl Reply {
         };
         Self {
             code: packet.rcode(),
-            is_ours: false,
+            is_authoritative: false,
             answers: owned(&packet.answers),
             authorities: owned(&packet.name_servers),
-            more: owned(&packet.additional_records),
+            additional: owned(&packet.additional_records),
         }
     }
 
-    /// Encodes the answer with at most `room` bytes. Records that don't fit are omitted, and the answer is marked as truncated.
-    pub fn encode(self, question: &Question, room: usize) -> Option<Vec<u8>> {
+    /// Encodes the answer with at most `max_size` bytes. Records that don't fit are omitted, and the answer is marked as
+    /// truncated.
+    pub fn encode(self, question: &Question, max_size: usize) -> Option<Vec<u8>> {
         let mut packet = Packet::new_reply(question.id);
         *packet.rcode_mut() = self.code;
         packet.set_flags(PacketFlag::RECURSION_AVAILABLE);
         if question.wants_recursion {
             packet.set_flags(PacketFlag::RECURSION_DESIRED);
         }
-        if self.is_ours {
+        if self.is_authoritative {
             packet.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
         }
         if question.payload.is_some() {
@@ -154,15 +140,15 @@ impl Reply {
         }
         if let Ok(Query { name, kind }) = &question.query {
             let class = QCLASS::CLASS(CLASS::IN);
-            let asked = simple_dns::Question::new(name.clone(), *kind, class, false);
-            packet.questions.push(asked);
+            let entry = simple_dns::Question::new(name.clone(), *kind, class, false);
+            packet.questions.push(entry);
         }
         packet.answers = self.answers;
         packet.name_servers = self.authorities;
-        packet.additional_records = self.more;
+        packet.additional_records = self.additional;
         loop {
             let bytes = packet.build_bytes_vec_compressed().ok()?;
-            if bytes.len() <= room || packet.answers.is_empty() {
+            if bytes.len() <= max_size || packet.answers.is_empty() {
                 return Some(bytes);
             }
             if packet.additional_records.is_empty() {
@@ -187,7 +173,6 @@ pub async fn read(stream: &mut TcpStream) -> std::io::Result<Option<Vec<u8>>> {
     Ok(Some(message))
 }
 
-/// Sends a message on a stream.
 pub async fn write(stream: &mut TcpStream, message: &[u8]) -> std::io::Result<()> {
     let length = u16::try_from(message.len()).map_err(std::io::Error::other)?;
     let framed = [&length.to_be_bytes(), message].concat();

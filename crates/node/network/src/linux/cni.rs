@@ -1,10 +1,10 @@
 //! Plugins of the Container Network Interface (specification 1.1), which can connect pods instead of our own links and routes.
 //!
-//! What a plugin did is kept in a note, with the configuration that it did it by: it is undone the same way, also by the next
-//! agent and after the configuration has changed. Until then the pod's network namespace is held, for plugins find some of what
-//! they did to the machine by what they did there. Ports of the node are theirs; Services, names and policies stay ours.
+//! The result of each ADD is recorded together with its configuration, so that DEL gets the same input even after a restart of
+//! the agent or a change of the configuration. The pod's network namespace is kept until then, because plugins need it to clean
+//! up the host. Plugins implement host ports; Services, DNS and NetworkPolicies remain in this crate.
 
-mod held;
+mod netns;
 mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,112 +23,111 @@ use tokio::process::Command;
 use tokio::sync::OwnedMutexGuard;
 
 use self::request::address;
-use crate::{Error, PodPort, Result};
+use crate::{Error, PodAttachment, Result};
 
-/// How long a plugin may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// What pods call their link.
+/// The name of the interface inside a pod.
 const LINK: &str = "eth0";
 
-/// Where plugins and their configuration are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cni {
-    /// The first configuration in this folder counts.
+    /// The first configuration file in this directory is used.
     pub config_dir: PathBuf,
-    /// The plugins' programs.
     pub bin_dir: PathBuf,
-    /// What was done is kept here.
+    /// The directory of the recorded results.
     pub state_dir: PathBuf,
 }
 
-/// Plugins at work.
 pub struct Plugins {
     paths: Cni,
-    /// By pod uid: they never work twice at once for a pod.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// One lock per pod uid, so that plugins never run concurrently for a pod.
+    pod_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-fn failed(why: impl std::fmt::Display) -> Error {
+fn failed(reason: impl std::fmt::Display) -> Error {
     Error::Program {
         program: "CNI plugin",
-        why: why.to_string(),
+        reason: reason.to_string(),
     }
 }
 
 impl Plugins {
-    /// Those of a node.
     pub fn new(paths: Cni) -> Self {
         Self {
             paths,
-            turns: Mutex::default(),
+            pod_locks: Mutex::default(),
         }
     }
 
-    async fn turn(&self, pod_uid: &str) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(turns.entry(pod_uid.to_owned()).or_default())
+    async fn lock_pod(&self, pod_uid: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut pod_locks = self.pod_locks.lock();
+            pod_locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(pod_locks.entry(pod_uid.to_owned()).or_default())
         };
-        turn.lock_owned().await
+        lock.lock_owned().await
     }
 
-    /// Whether pods can be connected.
+    /// Checks that a configuration exists, and that plugins which support `STATUS` are ready.
     pub async fn ready(&self) -> Result<()> {
         let network = request::network(&self.paths.config_dir)?;
         if !request::has_status(&network) {
             return Ok(());
         }
-        let about = json!({"network": network});
+        let record = json!({"network": network});
         for plugin in network["plugins"].as_array().into_iter().flatten() {
-            self.run("STATUS", plugin, &about, Path::new("")).await?;
+            self.run("STATUS", plugin, &record, Path::new("")).await?;
         }
         Ok(())
     }
 
-    /// What was done for a pod, by pause container.
-    pub fn notes(&self, pod_uid: &str) -> Vec<PathBuf> {
+    /// The record files of a pod, one per sandbox.
+    pub fn records(&self, pod_uid: &str) -> Vec<PathBuf> {
         let all = fs::read_dir(&self.paths.state_dir);
         let all = all.into_iter().flatten().flatten().map(|it| it.path());
-        let is_own = |note: &PathBuf| {
-            note.extension().is_some_and(|ending| ending == "json")
-                && pod_of(note).is_some_and(|uid| uid.starts_with(pod_uid))
+        let is_own = |record_path: &PathBuf| {
+            record_path
+                .extension()
+                .is_some_and(|extension| extension == "json")
+                && pod_of(record_path).is_some_and(|uid| uid.starts_with(pod_uid))
         };
         all.filter(is_own).collect()
     }
 
-    /// Uids of the pods that something was done for.
     pub fn pods(&self) -> BTreeSet<String> {
-        let notes = self.notes("");
-        notes.iter().filter_map(|note| pod_of(note)).collect()
+        let records = self.records("");
+        records
+            .iter()
+            .filter_map(|record_path| pod_of(record_path))
+            .collect()
     }
 
-    fn note(&self, port: &PodPort) -> PathBuf {
+    fn record_path(&self, port: &PodAttachment) -> PathBuf {
         let name = format!("{}_{}.json", port.pod_uid, port.sandbox);
         self.paths.state_dir.join(name)
     }
 
-    /// Whether plugins have opened a pod's ports. Earlier releases of the agent used nftables rules instead.
-    pub fn know_ports(&self, port: &PodPort) -> bool {
-        read(&self.note(port)).is_some_and(|kept| kept["ports"].is_array())
+    /// Whether the plugins were given a pod's host ports. If its record has no `ports`, nftables rules open them instead.
+    pub fn handles_ports(&self, port: &PodAttachment) -> bool {
+        read(&self.record_path(port)).is_some_and(|record| record["ports"].is_array())
     }
 
-    /// Connects a pod, unless that is done; its address.
-    pub async fn add(&self, port: &PodPort) -> Result<Ipv4Addr> {
-        let PodPort {
+    /// Connects a pod, unless it is connected already, and returns its address.
+    pub async fn add(&self, port: &PodAttachment) -> Result<Ipv4Addr> {
+        let PodAttachment {
             pod_uid, sandbox, ..
         } = port;
-        let _turn = self.turn(pod_uid).await;
-        let note = self.note(port);
-        if let Some(address) = read(&note).and_then(|kept| address(&kept["result"])) {
+        let _guard = self.lock_pod(pod_uid).await;
+        let record_path = self.record_path(port);
+        if let Some(address) = read(&record_path).and_then(|record| address(&record["result"])) {
             return Ok(address);
         }
-        // What is half done, or was an earlier pause container's.
-        for note in self.notes(pod_uid) {
-            self.remove(&note).await?;
+        // Undo an incomplete ADD, or that of a previous sandbox.
+        for record_path in self.records(pod_uid) {
+            self.remove(&record_path).await?;
         }
         let network = request::network(&self.paths.config_dir)?;
-        let mut kept = json!({
+        let mut record = json!({
             "sandbox": sandbox, "network": network, "ports": request::ports(&port.host_ports),
             "args": format!(
                 "IgnoreUnknown=1;K8S_POD_NAMESPACE={};K8S_POD_NAME={};K8S_POD_INFRA_CONTAINER_ID={sandbox};\
@@ -136,77 +135,81 @@ impl Plugins {
                 port.pod_namespace, port.pod_name
             ),
         });
-        // Before anything is done, so that half of it is undone too.
+        // Write the record first, so that an interrupted ADD is undone too.
         fs::create_dir_all(&self.paths.state_dir).map_err(failed)?;
-        keep(&note, &kept)?;
-        let namespace = held::hold(&note, port.pid);
-        let namespace = namespace
-            .map_err(|error| failed(format!("the pod's network namespace is not held: {error}")))?;
+        write_record(&record_path, &record)?;
+        let namespace = netns::hold(&record_path, port.pid).map_err(|error| {
+            failed(format!(
+                "failed to bind-mount the pod's network namespace: {error}"
+            ))
+        })?;
         for plugin in network["plugins"].as_array().into_iter().flatten() {
-            kept["result"] = self.run("ADD", plugin, &kept, &namespace).await?;
+            record["result"] = self.run("ADD", plugin, &record, &namespace).await?;
         }
-        keep(&note, &kept)?;
-        address(&kept["result"]).ok_or_else(|| failed("no IPv4 address was given"))
+        write_record(&record_path, &record)?;
+        address(&record["result"]).ok_or_else(|| failed("the result contains no IPv4 address"))
     }
 
-    /// Disconnects the pod of a record.
-    async fn remove(&self, note: &Path) -> Result<()> {
-        let kept = match fs::read(note) {
+    async fn remove(&self, record_path: &Path) -> Result<()> {
+        let record = match fs::read(record_path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             text => text.map_err(failed)?,
         };
-        // An incomplete record, which earlier releases could leave behind, contains nothing to revert.
-        let kept: Value = serde_json::from_slice(&kept).unwrap_or_default();
-        let namespace = held::find(note).unwrap_or_default();
-        let plugins = kept["network"]["plugins"].as_array();
+        // A truncated record contains nothing to revert.
+        let record: Value = serde_json::from_slice(&record).unwrap_or_default();
+        let namespace = netns::find(record_path).unwrap_or_default();
+        let plugins = record["network"]["plugins"].as_array();
         for plugin in plugins.into_iter().flatten().rev() {
-            self.run("DEL", plugin, &kept, &namespace).await?;
+            self.run("DEL", plugin, &record, &namespace).await?;
         }
-        held::let_go(note).map_err(failed)?;
-        fs::remove_file(note).map_err(failed)
+        netns::release(record_path).map_err(failed)?;
+        fs::remove_file(record_path).map_err(failed)
     }
 
-    /// Undoes what notes tell of, as far as the plugins do their part: of one that fails the note stays.
-    pub async fn undo(&self, notes: Vec<PathBuf>) {
-        for note in notes {
-            let _turn = self.turn(&pod_of(&note).unwrap_or_default()).await;
-            if let Err(error) = self.remove(&note).await {
-                tracing::warn!(%error, note = %note.display(), "a pod cannot be disconnected by its CNI plugins");
+    /// Runs DEL for records. If a plugin fails, its record is kept for another attempt.
+    pub async fn undo(&self, records: Vec<PathBuf>) {
+        for record_path in records {
+            let _guard = self
+                .lock_pod(&pod_of(&record_path).unwrap_or_default())
+                .await;
+            if let Err(error) = self.remove(&record_path).await {
+                tracing::warn!(%error, record_path = %record_path.display(), "CNI plugins failed to disconnect a pod");
             }
         }
     }
 
     /// Disconnects all pods. Their namespaces are released even if plugins fail.
     pub async fn clean_up(&self) {
-        self.undo(self.notes("")).await;
-        for note in self.notes("") {
-            if let Err(error) = held::let_go(&note) {
-                tracing::warn!(%error, note = %note.display(), "the network namespace of a pod cannot be released");
+        self.undo(self.records("")).await;
+        for record_path in self.records("") {
+            if let Err(error) = netns::release(&record_path) {
+                tracing::warn!(%error, record_path = %record_path.display(), "failed to release the network namespace of a pod");
             }
         }
     }
 
-    /// Runs one plugin; what it answers.
     async fn run(
         &self,
         command: &str,
         plugin: &Value,
-        kept: &Value,
+        record: &Value,
         namespace: &Path,
     ) -> Result<Value> {
         let kind = plugin["type"].as_str().unwrap_or_default();
         let is_name = !kind.is_empty() && Path::new(kind).components().count() == 1;
         if !is_name || kind.starts_with('.') {
-            return Err(failed(format!("{kind:?} is no plugin's name")));
+            return Err(failed(format!(
+                "invalid plugin type {kind:?}: expected a file name"
+            )));
         }
-        let request = request::request(plugin, kept).to_string();
+        let request = request::request(plugin, record).to_string();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let mut child = Command::new(self.paths.bin_dir.join(kind))
             .env("CNI_COMMAND", command)
-            .env("CNI_CONTAINERID", text(&kept["sandbox"]))
+            .env("CNI_CONTAINERID", text(&record["sandbox"]))
             .env("CNI_NETNS", namespace)
             .env("CNI_IFNAME", LINK)
-            .env("CNI_ARGS", text(&kept["args"]))
+            .env("CNI_ARGS", text(&record["args"]))
             .env("CNI_PATH", &self.paths.bin_dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -215,36 +218,39 @@ impl Plugins {
             .spawn()
             .map_err(|error| failed(format!("{kind}: {error}")))?;
         if let Some(mut stdin) = child.stdin.take() {
-            // One that reads nothing says by its end what is wrong.
+            // If the plugin does not read its input, its exit status reports the problem.
             let _ = stdin.write_all(request.as_bytes()).await;
         }
         let output = tokio::time::timeout(TIMEOUT, child.wait_with_output()).await;
-        let output = output.map_err(|_| failed(format!("{kind} does not end")))?;
-        let output = output.map_err(failed)?;
+        let output = output
+            .map_err(|_| failed(format!("{kind} timed out")))?
+            .map_err(failed)?;
         let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         if output.status.success() {
             return Ok(answer);
         }
-        let message = answer["msg"].as_str().unwrap_or("it failed without a word");
+        let message = answer["msg"]
+            .as_str()
+            .unwrap_or("failed without an error message");
         let details = answer["details"].as_str().unwrap_or_default();
         Err(failed(format!("{kind}: {message} {details}").trim_end()))
     }
 }
 
 /// Writes a record atomically, because the agent may stop at any moment.
-fn keep(note: &Path, kept: &Value) -> Result<()> {
-    let new = note.with_extension("new");
-    let written = fs::write(&new, kept.to_string());
-    let written = written.and_then(|()| fs::rename(&new, note));
-    written.map_err(failed)
+fn write_record(record_path: &Path, record: &Value) -> Result<()> {
+    let new = record_path.with_extension("new");
+    let written = fs::write(&new, record.to_string());
+    written
+        .and_then(|()| fs::rename(&new, record_path))
+        .map_err(failed)
 }
 
-fn read(note: &Path) -> Option<Value> {
-    serde_json::from_slice(&fs::read(note).ok()?).ok()
+fn read(record_path: &Path) -> Option<Value> {
+    serde_json::from_slice(&fs::read(record_path).ok()?).ok()
 }
 
-/// The pod of a record.
-fn pod_of(note: &Path) -> Option<String> {
-    let name = note.file_name()?.to_str()?;
+fn pod_of(record_path: &Path) -> Option<String> {
+    let name = record_path.file_name()?.to_str()?;
     Some(name.split_once('_')?.0.to_owned())
 }

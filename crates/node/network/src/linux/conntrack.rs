@@ -1,10 +1,10 @@
-//! Deletes entries of the kernel's connection tracking. An entry keeps sending a client's packets to the same endpoint, even after
-//! that endpoint is gone.
+//! Deletes entries of the kernel's connection tracking. An entry keeps sending a client's packets to the same endpoint, even
+//! after that endpoint is gone.
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
-use crate::{Address, End, Protocol};
+use crate::{Address, Protocol, SocketAddress};
 
 /// `NFNL_SUBSYS_CTNETLINK` with `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE`.
 const GET: u16 = 0x101;
@@ -21,17 +21,16 @@ const FAMILY: usize = 4;
 const TYPE: u16 = 0x3fff;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
-/// Bytes of one answer: the kernel sends no more at once.
+/// The kernel sends at most this much in one datagram.
 const ANSWER_BYTES: usize = 32 * 1024;
 
-/// A tracked connection, or exchange of datagrams.
 pub struct Flow<A> {
     pub protocol: Protocol,
-    pub client: End<A>,
-    /// The destination as the client names it.
-    pub destination: End<A>,
-    /// The address that answers.
-    pub endpoint: End<A>,
+    pub client: SocketAddress<A>,
+    /// The original destination, before DNAT.
+    pub destination: SocketAddress<A>,
+    /// The source of replies.
+    pub endpoint: SocketAddress<A>,
 }
 
 /// Deletes the TCP and UDP flows for which `is_stale` returns true, and returns them.
@@ -50,17 +49,17 @@ pub fn forget<A: Address>(is_stale: impl Fn(&Flow<A>) -> bool) -> std::io::Resul
                 break 'dump;
             }
             let attributes = body.get(FAMILY..).unwrap_or_default();
-            let (asked, answers) = (attribute(attributes, 1), attribute(attributes, 2));
-            let (Some(asked), Some(answers)) = (asked, answers) else {
+            let (original, reply) = (attribute(attributes, 1), attribute(attributes, 2));
+            let (Some(original), Some(reply)) = (original, reply) else {
                 continue;
             };
-            if let Some(flow) = flow(asked, answers).filter(&is_stale) {
-                stale.push((flow, nested(1, asked)));
+            if let Some(flow) = flow(original, reply).filter(&is_stale) {
+                stale.push((flow, nested(1, original)));
             }
         }
     }
     for (_, tuple) in &stale {
-        // One that has ended meanwhile is gone as well.
+        // It does not matter if the entry has expired meanwhile.
         socket.send(&message::<A>(DELETE, REQUEST, tuple), 0)?;
     }
     Ok(stale.into_iter().map(|(flow, _)| flow).collect())
@@ -72,21 +71,20 @@ fn message<A: Address>(kind: u16, flags: u16, attributes: &[u8]) -> Vec<u8> {
     message.extend(length.to_ne_bytes());
     message.extend(kind.to_ne_bytes());
     message.extend(flags.to_ne_bytes());
-    // Sequence and port; then the family and two fields that nobody reads.
+    // Sequence number and port id, then the family, version and resource id.
     message.extend([0; 8]);
     message.extend([A::FAMILY, 0, 0, 0]);
     message.extend(attributes);
     message
 }
 
-/// An attribute that holds others.
 fn nested(kind: u16, body: &[u8]) -> Vec<u8> {
     let length = (4 + body.len()) as u16;
     let head = [length.to_ne_bytes(), (kind | 0x8000).to_ne_bytes()].concat();
     [head.as_slice(), body].concat()
 }
 
-/// Splits what begins with a length and a type, and is padded to four bytes.
+/// Splits netlink messages or attributes, which start with a length and a type and are padded to four bytes.
 fn parts(
     bytes: &[u8],
     head: usize,
@@ -112,12 +110,12 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
     u32::from_ne_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize
 }
 
-fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+fn attribute(bytes: &[u8], attribute_type: u16) -> Option<&[u8]> {
     let read = |head: &[u8]| (usize::from(u16_at(head, 0)), u16_at(head, 2) & TYPE);
-    parts(bytes, 4, read).find_map(|(kind, body)| (kind == wanted).then_some(body))
+    parts(bytes, 4, read).find_map(|(kind, body)| (kind == attribute_type).then_some(body))
 }
 
-/// Reads a flow from the tuples of its first packet and of the answers.
+/// Parses a flow from its original and reply tuples.
 fn flow<A: Address>(original: &[u8], reply: &[u8]) -> Option<Flow<A>> {
     let (source, destination) = A::TRACKED;
     let protocol = match attribute(attribute(original, 2)?, 1)? {
@@ -133,12 +131,12 @@ fn flow<A: Address>(original: &[u8], reply: &[u8]) -> Option<Flow<A>> {
     })
 }
 
-/// One end of a tuple: address and port by their attributes' types.
-fn end<A: Address>(tuple: &[u8], ip: u16, port: u16) -> Option<End<A>> {
+/// Parses the address and port with these attribute types from a tuple.
+fn end<A: Address>(tuple: &[u8], ip: u16, port: u16) -> Option<SocketAddress<A>> {
     let (addresses, protocol) = (attribute(tuple, 1)?, attribute(tuple, 2)?);
     let port: [u8; 2] = attribute(protocol, port)?.try_into().ok()?;
-    Some(End {
-        ip: A::of_bytes(attribute(addresses, ip)?)?,
+    Some(SocketAddress {
+        ip: A::from_bytes(attribute(addresses, ip)?)?,
         port: u16::from_be_bytes(port),
     })
 }

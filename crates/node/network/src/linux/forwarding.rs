@@ -5,19 +5,17 @@
 use super::programs::{listed, tables};
 use crate::{Cidr, Error, Result};
 
-/// The program of IPv4.
 pub const IPV4: &str = "iptables";
-/// The program of IPv6.
 pub const IPV6: &str = "ip6tables";
 
-/// How rules know packets from a node's pods, and to them. Each has the name of the node's bridge in it.
+/// iptables matches for packets from and to a node's pods. Each contains the name of the node's bridge.
 pub struct Pods {
     from: String,
     to: String,
 }
 
 impl Pods {
-    /// Those on the bridge.
+    /// For pods on the bridge.
     pub fn behind(bridge: &str) -> Self {
         Self {
             from: format!("-i {bridge}"),
@@ -46,31 +44,30 @@ impl Pods {
     }
 }
 
-/// Does something with a rule; whether it succeeded.
+/// Runs an iptables command such as `-C` on a rule. Returns whether it succeeded.
 async fn with(program: &'static str, verb: &str, rule: &str) -> Result<bool> {
     let arguments: Vec<&str> = [verb].into_iter().chain(rule.split(' ')).collect();
     tables(program, &arguments).await
 }
 
-/// Lets pods' packets pass, by the program of a family.
+/// Adds the rules that accept the packets of pods.
 pub async fn ensure(program: &'static str, pods: &Pods) -> Result<()> {
-    if let Err(Error::Program { why, .. }) = tables(program, &["-n", "-L", "FORWARD"]).await {
-        tracing::debug!(why, program, "not here");
+    if let Err(Error::Program { reason, .. }) = tables(program, &["-n", "-L", "FORWARD"]).await {
+        tracing::debug!(reason, program, "the program is not installed");
         return Ok(());
     }
-    // Docker keeps what is in DOCKER-USER and puts it first, also when it restarts.
+    // Docker evaluates DOCKER-USER first, and preserves that chain when it restarts.
     let docker = tables(program, &["-n", "-L", "DOCKER-USER"]).await?;
     let forward = if docker { "DOCKER-USER" } else { "FORWARD" };
     for rule in pods.rules(forward) {
         if !with(program, "-C", &rule).await? && !with(program, "-I", &rule).await? {
-            let why = format!("cannot insert {rule}");
-            return Err(Error::Program { program, why });
+            let reason = format!("cannot insert {rule}");
+            return Err(Error::Program { program, reason });
         }
     }
     Ok(())
 }
 
-/// Takes a node's rules away.
 pub async fn remove(program: &'static str, bridge: &str) -> Result<()> {
     let Ok(rules) = listed(program).await else {
         return Ok(());

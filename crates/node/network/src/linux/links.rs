@@ -8,7 +8,7 @@ use rtnetlink::packet_route::address::AddressHeaderFlags;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
 
-use super::{errno, kernel, unless};
+use super::{check, errno, kernel};
 use crate::{Cidr, Result};
 
 /// A hardware address that is derived from the IP address, like the CNI bridge plugin does. So if a new pod gets the address of
@@ -18,7 +18,7 @@ pub fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
     vec![0x0a, 0x58, a, b, c, d]
 }
 
-/// The bridge with its address, up; returns its index.
+/// Creates the bridge with its address and brings it up. Returns its index.
 pub async fn ensure_bridge(
     handle: &Handle,
     name: &str,
@@ -26,21 +26,21 @@ pub async fn ensure_bridge(
     pod_cidr: Cidr,
     mtu: u32,
 ) -> Result<u32> {
-    // A fixed hardware address: one that follows the ports would leave pods with stale neighbours.
+    // Fix the hardware address. By default it changes with the ports, which would leave stale ARP entries in pods.
     let bridge = LinkBridge::new(name)
         .address(hardware_address(gateway))
         .mtu(mtu)
         .build();
     let added = handle.link().add(bridge).execute().await;
-    unless(added, &[Errno::EEXIST], format!("create bridge {name}"))?;
+    check(added, &[Errno::EEXIST], format!("create bridge {name}"))?;
     let index = index_of(handle, name).await?.unwrap_or(0);
-    add_address(handle, index, gateway.into(), pod_cidr.length()).await?;
+    add_address(handle, index, gateway.into(), pod_cidr.prefix_len()).await?;
     let up = handle
         .link()
         .set(LinkUnspec::new_with_index(index).up().build())
         .execute()
         .await;
-    unless(up, &[], format!("set {name} up"))?;
+    check(up, &[], format!("set {name} up"))?;
     Ok(index)
 }
 
@@ -52,10 +52,10 @@ pub async fn add_address(handle: &Handle, index: u32, address: IpAddr, length: u
         request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
     }
     let added = request.execute().await;
-    unless(added, &[Errno::EEXIST], format!("address {address}"))
+    check(added, &[Errno::EEXIST], format!("address {address}"))
 }
 
-/// Puts a pod's host end on the bridge, up, as one of a group of links.
+/// Adds the host end of a pod's veth to the bridge and to a link group, and brings it up.
 pub async fn join_bridge(handle: &Handle, link: &str, bridge: &str, group: u32) -> Result<()> {
     let bridge_index = index_of(handle, bridge).await?.unwrap_or(0);
     let what = format!("put {link} on {bridge}");
@@ -64,11 +64,11 @@ pub async fn join_bridge(handle: &Handle, link: &str, bridge: &str, group: u32) 
         .link_group(group)
         .up()
         .build();
-    unless(handle.link().set(message).execute().await, &[], &what)?;
-    // Where bridge netfilter is loaded, a pod that calls itself through a service leaves by the port it came from.
+    check(handle.link().set(message).execute().await, &[], &what)?;
+    // With bridge netfilter, a pod's packets to itself through a Service leave by the port that they came from.
     let index = index_of(handle, link).await?.unwrap_or(0);
     let hairpin = LinkBridgePort::new(index).hairpin(true).build();
-    unless(handle.link().set_port(hairpin).execute().await, &[], what)
+    check(handle.link().set_port(hairpin).execute().await, &[], what)
 }
 
 /// Deletes a link; an absent one is no error.
@@ -76,13 +76,12 @@ pub async fn delete(handle: &Handle, name: &str) -> Result<()> {
     match index_of(handle, name).await? {
         Some(index) => {
             let gone = handle.link().del(index).execute().await;
-            unless(gone, &[Errno::ENODEV], format!("delete {name}"))
+            check(gone, &[Errno::ENODEV], format!("delete {name}"))
         }
         None => Ok(()),
     }
 }
 
-/// Deletes all links on a bridge.
 pub async fn delete_ports(handle: &Handle, bridge: &str) -> Result<()> {
     let Some(bridge_index) = index_of(handle, bridge).await? else {
         return Ok(());
@@ -103,17 +102,15 @@ pub async fn delete_ports(handle: &Handle, bridge: &str) -> Result<()> {
     }
     for index in ports {
         let gone = handle.link().del(index).execute().await;
-        unless(gone, &[Errno::ENODEV], "delete a pod's link")?;
+        check(gone, &[Errno::ENODEV], "delete a pod's link")?;
     }
     Ok(())
 }
 
-/// A link's index by name.
 pub async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>> {
     Ok(find(handle, name).await?.map(|link| link.header.index))
 }
 
-/// A link by name.
 pub async fn find(handle: &Handle, name: &str) -> Result<Option<LinkMessage>> {
     let mut links = handle.link().get().match_name(name.to_owned()).execute();
     match links.try_next().await {

@@ -1,7 +1,6 @@
 //! Runs code in the network namespace of a pod.
 //!
-//! A thread that entered a namespace never comes back to serve others: each piece of work gets a thread of its own
-//! with a small executor, and the thread ends with it.
+//! A thread that has entered a namespace is never reused: each operation gets its own thread with a small executor.
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -17,47 +16,38 @@ use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-use super::{kernel, links, programs, routes, unless};
+use super::{check, kernel, links, programs, routes};
 use crate::Result;
 
-/// The pod's name for its link.
 const POD_LINK: &str = "eth0";
 
-/// Longest wait for a connection to a port within a pod; on loopback an answer is at once.
+/// Timeout for connecting to a port in a pod. On loopback, the answer is normally immediate.
 const DIAL: Duration = Duration::from_secs(10);
 
-/// What a pod's namespace is to get.
+/// The configuration of a pod's veth pair.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Name of the host's end.
     pub host_link: String,
-    /// The pod's address.
     pub address: Ipv4Addr,
-    /// The bridge's address.
     pub gateway: Ipv4Addr,
-    /// Both in IPv6, where there are such.
-    pub second: Option<(Ipv6Addr, Ipv6Addr)>,
-    /// Largest packet.
+    /// The pod's and the bridge's IPv6 addresses, on a dual-stack node.
+    pub ipv6: Option<(Ipv6Addr, Ipv6Addr)>,
     pub mtu: u32,
 }
 
-/// What a pod has of its link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Has {
-    /// Nothing that would do.
-    Nothing,
-    /// All but its IPv6 address.
-    First,
-    /// All.
-    All,
+pub enum PodLinkState {
+    Missing,
+    Ipv4Only,
+    Complete,
 }
 
-/// Whether the pod of a process has its link, addresses and host end.
-pub async fn has(pid: u32, plan: &Plan) -> Result<Has> {
-    let (first, second) = (plan.address, plan.second);
+/// Checks how much of its link a pod already has.
+pub async fn has(pid: u32, plan: &Plan) -> Result<PodLinkState> {
+    let (first, ipv6) = (plan.address, plan.ipv6);
     within(pid, move |handle, _host| async move {
         let Some(index) = links::index_of(&handle, POD_LINK).await? else {
-            return Ok(Has::Nothing);
+            return Ok(PodLinkState::Missing);
         };
         let addresses = handle
             .address()
@@ -68,25 +58,27 @@ pub async fn has(pid: u32, plan: &Plan) -> Result<Has> {
             .try_collect()
             .await
             .map_err(|error| kernel("list addresses", &error))?;
-        let has = |wanted: IpAddr| {
+        let has = |expected: IpAddr| {
             let attributes = addresses.iter().flat_map(|found| &found.attributes);
-            attributes.filter_map(routes::local).any(|it| it == wanted)
+            attributes
+                .filter_map(routes::local)
+                .any(|it| it == expected)
         };
-        Ok(match second {
-            _ if !has(first.into()) => Has::Nothing,
-            Some((second, _)) if !has(second.into()) => Has::First,
-            _ => Has::All,
+        Ok(match ipv6 {
+            _ if !has(first.into()) => PodLinkState::Missing,
+            Some((ipv6, _)) if !has(ipv6.into()) => PodLinkState::Ipv4Only,
+            _ => PodLinkState::Complete,
         })
     })
     .await
 }
 
-/// Makes the link between the pod of a process and the host, with address and routes on the pod's side.
+/// Creates the veth pair between a pod and the host, and the pod's addresses and routes.
 pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
     within(pid, move |handle, host| async move {
         if let Some(index) = links::index_of(&handle, POD_LINK).await? {
             let gone = handle.link().del(index).execute().await;
-            unless(gone, &[Errno::ENODEV], "delete a half-made link")?;
+            check(gone, &[Errno::ENODEV], "delete a half-made link")?;
         }
         let peer = LinkUnspec::new_with_name(&plan.host_link)
             .mtu(plan.mtu)
@@ -98,12 +90,12 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
             .mtu(plan.mtu)
             .build();
         let made = handle.link().add(pair).execute().await;
-        unless(made, &[], format!("create link {}", plan.host_link))?;
-        // A neighbour is reached through the gateway too: no redirects, please.
+        check(made, &[], format!("create link {}", plan.host_link))?;
+        // Pods on the same node must be reached through the gateway too, so ignore ICMP redirects.
         for scope in ["all", POD_LINK] {
             let setting = format!("net/ipv4/conf/{scope}/accept_redirects");
             if let Err(error) = programs::set_sysctl(&setting, "0") {
-                tracing::debug!(%error, "redirects stay accepted");
+                tracing::debug!(%error, "failed to disable ICMP redirects");
             }
         }
         up(&handle, "lo").await?;
@@ -115,38 +107,33 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
             .scope(RouteScope::Link)
             .build();
         let added = handle.route().add(gateway).execute().await;
-        unless(added, &[Errno::EEXIST], "a pod's route to its gateway")?;
+        check(added, &[Errno::EEXIST], "a pod's route to its gateway")?;
         let default = RouteMessageBuilder::<Ipv4Addr>::new()
             .gateway(plan.gateway)
             .output_interface(index)
             .build();
         let added = handle.route().add(default).execute().await;
-        unless(added, &[Errno::EEXIST], "a pod's default route")?;
-        match plan.second {
-            Some((address, gateway)) => add_second(&handle, index, address, gateway).await,
+        check(added, &[Errno::EEXIST], "a pod's default route")?;
+        match plan.ipv6 {
+            Some((address, gateway)) => add_ipv6(&handle, index, address, gateway).await,
             None => Ok(()),
         }
     })
     .await
 }
 
-/// Gives a pod that is connected its IPv6 address as well.
-pub async fn connect_second(pid: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Result<()> {
+/// Adds the IPv6 address to a pod that is already connected.
+pub async fn connect_ipv6(pid: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Result<()> {
     within(pid, move |handle, _host| async move {
         let index = links::index_of(&handle, POD_LINK).await?.unwrap_or(0);
-        add_second(&handle, index, address, gateway).await
+        add_ipv6(&handle, index, address, gateway).await
     })
     .await
 }
 
-async fn add_second(
-    handle: &Handle,
-    index: u32,
-    address: Ipv6Addr,
-    gateway: Ipv6Addr,
-) -> Result<()> {
-    // The engine switches IPv6 off in networks that it does not manage. Nobody else can have the address: it is there at
-    // once. Routers that announce themselves are none of a pod's.
+async fn add_ipv6(handle: &Handle, index: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Result<()> {
+    // The engine disables IPv6 in networks that it does not manage. Duplicate address detection is unnecessary, and a pod must
+    // ignore router advertisements.
     for (setting, value) in [
         ("disable_ipv6", "0"),
         ("accept_dad", "0"),
@@ -161,18 +148,18 @@ async fn add_second(
         .output_interface(index)
         .build();
     let added = handle.route().add(to_gateway).execute().await;
-    unless(added, &[Errno::EEXIST], "a pod's route to its IPv6 gateway")?;
+    check(added, &[Errno::EEXIST], "a pod's route to its IPv6 gateway")?;
     let default = RouteMessageBuilder::<Ipv6Addr>::new()
         .gateway(gateway)
         .output_interface(index)
         .build();
     let added = handle.route().add(default).execute().await;
-    unless(added, &[Errno::EEXIST], "a pod's default IPv6 route")
+    check(added, &[Errno::EEXIST], "a pod's default IPv6 route")
 }
 
 async fn up(handle: &Handle, name: &str) -> Result<u32> {
     let message = LinkUnspec::new_with_name(name).up().build();
-    unless(
+    check(
         handle.link().set(message).execute().await,
         &[],
         format!("set {name} up"),
@@ -200,7 +187,7 @@ pub async fn dial(pid: u32, port: u16) -> Result<TcpStream> {
     TcpStream::from_std(stream).map_err(failed)
 }
 
-/// Moves the thread into the network namespace of a process; gives the one that it came from.
+/// Moves the thread into the network namespace of a process, and returns its previous namespace.
 fn enter(pid: u32) -> Result<File> {
     let failed = |error: std::io::Error| kernel(format!("network of process {pid}"), &error);
     let host = File::open("/proc/thread-self/ns/net").map_err(failed)?;
@@ -210,7 +197,7 @@ fn enter(pid: u32) -> Result<File> {
     Ok(host)
 }
 
-/// Runs `work` on a thread within the network namespace of a process, with the host's namespace at hand.
+/// Runs `work` on a thread in the network namespace of a process. It also gets the host's namespace.
 async fn within<T, W, F>(pid: u32, work: W) -> Result<T>
 where
     T: Send + 'static,
@@ -229,7 +216,6 @@ where
     .await
 }
 
-/// Runs `body` on a thread that ends with it.
 async fn on_thread<T: Send + 'static>(
     body: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
@@ -237,7 +223,7 @@ async fn on_thread<T: Send + 'static>(
     std::thread::Builder::new()
         .name("pod-network".into())
         .spawn(move || {
-            // A caller that went away needs no answer.
+            // The caller may have been cancelled.
             let _ = sender.send(body());
         })
         .map_err(|error| kernel("start a thread", &error))?;

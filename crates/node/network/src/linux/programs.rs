@@ -10,9 +10,9 @@ use crate::{Error, Result};
 
 /// Runs one `nft` transaction.
 pub async fn nft(text: &str) -> Result<()> {
-    let failed = |why: String| Error::Program {
+    let failed = |reason: String| Error::Program {
         program: "nft",
-        why,
+        reason,
     };
     let mut child = Command::new("nft")
         .args(["-f", "-"])
@@ -33,20 +33,17 @@ pub async fn nft(text: &str) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    Err(failed(
-        complaint.lines().take(3).collect::<Vec<_>>().join(" "),
-    ))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(failed(stderr.lines().take(3).collect::<Vec<_>>().join(" ")))
 }
 
-/// Removes a table of a family.
 pub async fn remove_table(family: &str, table: &str) -> Result<()> {
     let name = format!("{family} {table}");
     // Adding first makes the deletion of an absent table no error.
     nft(&format!("add table {name}\ndelete table {name}\n")).await
 }
 
-/// Runs `iptables` or `ip6tables`; whether it succeeded.
+/// Runs `iptables` or `ip6tables`, and returns whether it succeeded.
 pub async fn tables(program: &'static str, arguments: &[&str]) -> Result<bool> {
     let status = Command::new(program)
         .arg("-w")
@@ -60,12 +57,12 @@ pub async fn tables(program: &'static str, arguments: &[&str]) -> Result<bool> {
         Ok(status) => Ok(status.success()),
         Err(error) => Err(Error::Program {
             program,
-            why: error.to_string(),
+            reason: error.to_string(),
         }),
     }
 }
 
-/// The rules of `iptables` or `ip6tables`, as the arguments that would make them.
+/// The output of `iptables -S` or `ip6tables -S`.
 pub async fn listed(program: &'static str) -> Result<String> {
     let output = Command::new(program)
         .args(["-w", "-S"])
@@ -74,12 +71,12 @@ pub async fn listed(program: &'static str) -> Result<String> {
         .await;
     let output = output.map_err(|error| Error::Program {
         program,
-        why: error.to_string(),
+        reason: error.to_string(),
     })?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Lets the machine pass packets of IPv6 on.
+/// Enables IPv6 forwarding.
 pub fn forward_ipv6() -> Result<()> {
     let all = "net/ipv6/conf/all/forwarding";
     if std::fs::read_to_string(format!("/proc/sys/{all}")).is_ok_and(|now| now.trim() == "1") {
@@ -97,7 +94,7 @@ pub fn forward_ipv6() -> Result<()> {
     set_sysctl(all, "1")
 }
 
-/// Sets a kernel setting, unless it is so already (then a read-only `/proc/sys` does no harm).
+/// Sets a sysctl unless it already has the value, so that a read-only `/proc/sys` does no harm then.
 pub fn set_sysctl(name: &str, value: &str) -> Result<()> {
     let path = format!("/proc/sys/{name}");
     if std::fs::read_to_string(&path).is_ok_and(|now| now.trim() == value) {

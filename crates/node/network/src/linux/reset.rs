@@ -16,14 +16,14 @@ use crate::Result;
 
 const TCP: u8 = 6;
 const TCP_HEADER_BYTES: u8 = 20;
-/// With ACK set, connection tracking takes the packet for invalid. A plain SYN would create an entry that diverts the client's answer.
+/// With ACK set, conntrack treats the packet as invalid. A plain SYN would create an entry that diverts the client's reply.
 const SYN_ACK: u8 = 0x12;
 
-/// Provokes the reset of connections, each given as server and client. A connection that is in order is not harmed.
+/// Provokes the reset of connections, each given as server and client. Healthy connections are not affected.
 pub fn provoke(connections: impl IntoIterator<Item = (SocketAddrV4, SocketAddrV4)>) -> Result<()> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Raw);
-    let raw = raw.map_err(|error| kernel("open a raw socket", &error))?;
+    let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Raw)
+        .map_err(|error| kernel("open a raw socket", &error))?;
     for (server, client) in connections {
         let (packet, to) = (packet(server, client), SockaddrIn::from(client));
         if let Err(error) = sendto(raw.as_raw_fd(), &packet, &to, MsgFlags::empty()) {

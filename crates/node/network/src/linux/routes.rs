@@ -14,65 +14,62 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::tunnel::Tunnel;
-use super::{kernel, unless};
+use super::{check, kernel};
 use crate::{Address, Cidr, NodeNetwork, Result};
 
 /// Marks a route as Kontiki's; any number that no routing daemon uses.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(107);
 
-/// Where the addresses of one family are.
-pub struct Ways<A> {
-    /// The bridge's address.
+pub struct RouteSet<A> {
     pub gateway: A,
-    /// Addresses of services.
     pub services: Cidr<A>,
-    /// Other nodes: their pods' addresses and their own.
+    /// The pod CIDR and the address of each other node.
     pub peers: Vec<(Cidr<A>, A)>,
 }
 
-/// Routes to peers by their address and to the services' prefix. Returns the peers that no link of ours leads to.
+/// Sets up the routes to the Service network and to peers. Returns the peers that are not on a directly attached link.
 pub async fn ensure<A: Address>(
     handle: &Handle,
     hash: &str,
     bridge: u32,
-    ways: Ways<A>,
+    route_set: RouteSet<A>,
 ) -> Result<Vec<(Cidr<A>, A)>> {
     let metric = metric(hash);
-    let mut wanted = BTreeSet::from([ways.services]);
-    // Services' addresses are always translated before they leave; without a route, a machine without a default
-    // route could not even try.
-    let services = builder(ways.services, metric)?
+    let mut desired = BTreeSet::from([route_set.services]);
+    // Service addresses are always translated before a packet leaves, but a machine without a default route could not even send
+    // one.
+    let services = builder(route_set.services, metric)?
         .output_interface(bridge)
-        .pref_source(ways.gateway.into())
+        .pref_source(route_set.gateway.into())
         .map_err(|error| kernel("route to services", &error))?
         .scope(RouteScope::Link)
         .build();
     let added = handle.route().add(services).replace().execute().await;
-    unless(added, &[Errno::EEXIST], "route to services")?;
+    check(added, &[Errno::EEXIST], "route to services")?;
 
     let mut behind_routers = Vec::new();
-    for (pods, node) in ways.peers {
-        wanted.insert(pods);
+    for (pods, node) in route_set.peers {
+        desired.insert(pods);
         let route = builder(pods, metric)?
             .gateway(node.into())
             .map_err(|error| kernel(format!("route to {pods}"), &error))?
             .build();
         let added = handle.route().add(route).replace().execute().await;
-        // The kernel takes no gateway that is not next to us.
-        if unless(added, &[Errno::EEXIST], format!("route to {pods}")).is_err() {
+        // The kernel rejects a gateway that is not on a directly attached link.
+        if check(added, &[Errno::EEXIST], format!("route to {pods}")).is_err() {
             behind_routers.push((pods, node));
         }
     }
     for (prefix, route) in ours(handle, metric).await? {
-        if !wanted.contains(&prefix) {
+        if !desired.contains(&prefix) {
             let gone = handle.route().del(route).execute().await;
-            unless(gone, &[Errno::ESRCH], format!("remove route to {prefix}"))?;
+            check(gone, &[Errno::ESRCH], format!("remove route to {prefix}"))?;
         }
     }
     Ok(behind_routers)
 }
 
-/// Leads to the pods of exactly these nodes through the tunnel.
+/// Routes the pod CIDRs of these peers through the tunnel.
 pub async fn ensure_by_tunnel(
     handle: &Handle,
     hash: &str,
@@ -85,22 +82,23 @@ pub async fn ensure_by_tunnel(
     }
     let end = tunnel.ensure(handle, network).await?;
     for (pods, node) in peers {
-        if let Err(error) = lead(handle, metric(hash), tunnel, end, (pods, node)).await {
-            // One node out of reach must not take the network from the others.
-            tracing::warn!(%error, %node, "the pods of a node cannot be reached");
+        if let Err(error) = add_tunnel_route(handle, metric(hash), tunnel, end, (pods, node)).await
+        {
+            // One unreachable node must not affect the others.
+            tracing::warn!(%error, %node, "failed to add a tunnel route to the pods of a node");
         }
     }
     Ok(())
 }
 
-async fn lead(
+async fn add_tunnel_route(
     handle: &Handle,
     metric: u32,
     tunnel: &Tunnel,
     end: u32,
     peer: (Cidr, Ipv4Addr),
 ) -> Result<()> {
-    let far_end = tunnel.meet(handle, end, peer).await?;
+    let far_end = tunnel.add_peer(handle, end, peer).await?;
     let what = format!("route to {} by the tunnel", peer.0);
     let route = builder(peer.0, metric)?
         .gateway(far_end.into())
@@ -109,26 +107,25 @@ async fn lead(
         .onlink()
         .build();
     let added = handle.route().add(route).replace().execute().await;
-    unless(added, &[Errno::EEXIST], what)
+    check(added, &[Errno::EEXIST], what)
 }
 
-/// Removes all routes of this node's agent.
 pub async fn remove_all<A: Address>(handle: &Handle, hash: &str) -> Result<()> {
     for (prefix, route) in ours::<A>(handle, metric(hash)).await? {
         let gone = handle.route().del(route).execute().await;
-        unless(gone, &[Errno::ESRCH], format!("remove route to {prefix}"))?;
+        check(gone, &[Errno::ESRCH], format!("remove route to {prefix}"))?;
     }
     Ok(())
 }
 
 fn builder<A: Address>(prefix: Cidr<A>, metric: u32) -> Result<RouteMessageBuilder> {
     let route = RouteMessageBuilder::<IpAddr>::new()
-        .destination_prefix(prefix.network().into(), prefix.length())
+        .destination_prefix(prefix.network().into(), prefix.prefix_len())
         .map_err(|error| kernel(format!("route to {prefix}"), &error))?;
     Ok(route.priority(metric).protocol(PROTOCOL))
 }
 
-/// Asks for all routes of a family.
+/// The request to dump all routes of a family.
 fn all<A: Address>() -> RouteMessage {
     match A::BITS {
         32 => RouteMessageBuilder::<Ipv4Addr>::new().build(),
@@ -136,7 +133,7 @@ fn all<A: Address>() -> RouteMessage {
     }
 }
 
-/// Between 1,000 and 66,535: after the kernel's own routes.
+/// Between 1,000 and 66,535, so that the kernel's own routes take precedence.
 fn metric(hash: &str) -> u32 {
     1000 + u32::from_str_radix(&hash[..4], 16).unwrap_or(0)
 }
@@ -151,8 +148,8 @@ async fn ours<A: Address>(handle: &Handle, metric: u32) -> Result<Vec<(Cidr<A>, 
             .attributes
             .iter()
             .find_map(|attribute| match attribute {
-                RouteAttribute::Destination(RouteAddress::Inet(it)) => A::of((*it).into()),
-                RouteAttribute::Destination(RouteAddress::Inet6(it)) => A::of((*it).into()),
+                RouteAttribute::Destination(RouteAddress::Inet(it)) => A::from_ip((*it).into()),
+                RouteAttribute::Destination(RouteAddress::Inet6(it)) => A::from_ip((*it).into()),
                 _ => None,
             });
         if let Some(address) = destination
@@ -168,7 +165,7 @@ async fn ours<A: Address>(handle: &Handle, metric: u32) -> Result<Vec<(Cidr<A>, 
     Ok(found)
 }
 
-/// The address of a link that an attribute has: the one of IPv4 that is called so, and IPv6's only one.
+/// The local address in an attribute: `IFA_LOCAL` for IPv4, `IFA_ADDRESS` for IPv6.
 pub fn local(attribute: &AddressAttribute) -> Option<IpAddr> {
     match attribute {
         AddressAttribute::Local(IpAddr::V4(address)) => Some((*address).into()),
@@ -187,7 +184,7 @@ fn is_reachable(address: IpAddr) -> bool {
 /// The machine's own address towards the default route, or the first one that others can reach.
 pub async fn default_address<A: Address>() -> Result<Option<A>> {
     let handle = super::connect()?;
-    // A socket carries one dump at a time: each is read to its end before the next.
+    // A socket carries one dump at a time, so read each to its end before the next.
     let routes = handle.route().get(all::<A>()).execute();
     let routes: Vec<RouteMessage> = routes
         .try_collect()
@@ -198,12 +195,9 @@ pub async fn default_address<A: Address>() -> Result<Option<A>> {
         .filter(|route| route.header.destination_prefix_length == 0);
     let default_link = default
         .flat_map(|route| &route.attributes)
-        .find_map(|attribute| {
-            if let RouteAttribute::Oif(index) = attribute {
-                Some(*index)
-            } else {
-                None
-            }
+        .find_map(|attribute| match attribute {
+            RouteAttribute::Oif(index) => Some(*index),
+            _ => None,
         });
     let addresses = handle.address().get().execute();
     let addresses: Vec<AddressMessage> = addresses
@@ -220,7 +214,7 @@ pub async fn default_address<A: Address>() -> Result<Option<A>> {
         })
         .filter_map(|(index, attribute)| {
             let address = local(attribute).filter(|it| is_reachable(*it))?;
-            Some((Some(index) == default_link, A::of(address)?))
+            Some((Some(index) == default_link, A::from_ip(address)?))
         })
         .collect();
     let best = candidates

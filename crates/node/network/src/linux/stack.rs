@@ -12,16 +12,14 @@ use crate::services::ServiceName;
 use crate::services::catalog::Catalog;
 use crate::services::frame::Frame;
 use crate::services::rules::Rules;
-use crate::services::table::{Moved, Table};
-use crate::{Address, Change, End, Protocol, Result};
+use crate::services::table::{ChangedPort, Table};
+use crate::{Address, Change, Protocol, Result, SocketAddress};
 
-/// The services of one family.
 pub struct Stack<A: Address> {
-    /// What the kernel has; none when that is not known. Held while `nft` runs.
+    /// The kernel's table; `None` if it is unknown. Held while `nft` runs.
     applied: tokio::sync::Mutex<Option<Table<A>>>,
-    /// Services that the kernel has not heard of yet.
+    /// Services that have changed since the last update of the kernel.
     touched: Mutex<BTreeSet<ServiceName>>,
-    /// What there is.
     pub catalog: Arc<RwLock<Catalog<A>>>,
 }
 
@@ -36,7 +34,7 @@ impl<A: Address> Default for Stack<A> {
 }
 
 impl<A: Address> Stack<A> {
-    /// Takes changes in, for the next update.
+    /// Applies changes to the catalog. The kernel follows with the next `update`.
     pub fn apply(&self, complete: bool, changes: Vec<Change<A>>) {
         let mut catalog = self.catalog.write();
         let mut touched = self.touched.lock();
@@ -48,19 +46,19 @@ impl<A: Address> Stack<A> {
         catalog.apply(changes);
     }
 
-    /// Brings the kernel in line.
+    /// Updates the kernel's table, incrementally if possible.
     pub async fn update(&self, frame: Frame<A>, isolation: impl Fn() -> Rules) -> Result<()> {
         let mut applied = self.applied.lock().await;
         if let Some(mut table) = applied.take_if(|table| *table.frame() == frame) {
             let touched = std::mem::take(&mut *self.touched.lock());
             // Adding an existing chain changes nothing, but fails if the table has been removed, which happens when a firewall
             // is reloaded.
-            let mut text = format!("add chain {} {} refuse\n", A::WORD, frame.table);
+            let mut text = format!("add chain {} {} refuse\n", A::NFT_FAMILY, frame.table);
             text += &table.update(&self.catalog.read(), touched);
             text += &table.isolate(isolation());
             match programs::nft(&text).await {
                 Ok(()) => {
-                    let moved = table.take_moved();
+                    let moved = table.take_changed_ports();
                     *applied = Some(table);
                     drop(applied);
                     forget(moved).await;
@@ -68,7 +66,7 @@ impl<A: Address> Stack<A> {
                 }
                 // Another program has changed the table, so it is created again.
                 Err(error) => {
-                    tracing::warn!(%error, "the rules of services cannot be updated; replacing all of them")
+                    tracing::warn!(%error, "failed to update the Service rules; recreating the table")
                 }
             }
         }
@@ -81,28 +79,27 @@ impl<A: Address> Stack<A> {
             text += &table.isolate(isolation());
         }
         programs::nft(&text).await?;
-        let moved = table.take_moved();
+        let moved = table.take_changed_ports();
         *applied = Some(table);
         drop(applied);
         forget(moved).await;
         Ok(())
     }
 
-    /// Removes a table of the kernel.
     pub async fn remove(&self, table: &str) -> Result<()> {
         let mut applied = self.applied.lock().await;
         *applied = None;
-        programs::remove_table(A::WORD, table).await
+        programs::remove_table(A::NFT_FAMILY, table).await
     }
 }
 
-/// Whether an address is the machine's: nobody can listen at another.
+/// Whether an address belongs to this machine, which is the case if a socket can be bound to it.
 fn is_own<A: Address>(ip: A) -> bool {
     UdpSocket::bind(SocketAddr::new(ip.into(), 0)).is_ok()
 }
 
 /// Ends the flows to endpoints that are gone.
-async fn forget<A: Address>(moved: Vec<Moved<A>>) {
+async fn forget<A: Address>(moved: Vec<ChangedPort<A>>) {
     if moved.is_empty() {
         return;
     }
@@ -112,15 +109,15 @@ async fn forget<A: Address>(moved: Vec<Moved<A>>) {
     }
 }
 
-fn forget_blocking<A: Address>(moved: &[Moved<A>]) -> Result<()> {
+fn forget_blocking<A: Address>(moved: &[ChangedPort<A>]) -> Result<()> {
     let is_stale = |flow: &Flow<A>| {
         let mut ports = moved.iter().filter(|port| port.protocol == flow.protocol);
         ports.any(|port| port.is_stale(flow.destination, flow.endpoint, is_own))
     };
-    let flows = conntrack::forget(is_stale);
-    let flows = flows.map_err(|error| kernel("delete conntrack entries", &error))?;
+    let flows =
+        conntrack::forget(is_stale).map_err(|error| kernel("delete conntrack entries", &error))?;
     tracing::debug!(n_entries = flows.len(), "deleted stale conntrack entries");
-    let ipv4 = |end: End<A>| match end.ip.into() {
+    let ipv4 = |end: SocketAddress<A>| match end.ip.into() {
         IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, end.port)),
         IpAddr::V6(_) => None,
     };

@@ -15,7 +15,7 @@ use nix::sys::socket::{
 use rtnetlink::AddressMessageBuilder;
 use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
 
-use super::{connect, kernel, unless};
+use super::{check, connect, kernel};
 use crate::Result;
 
 const PREFIX_LENGTH: u8 = 32;
@@ -30,20 +30,22 @@ pub struct VirtualIp {
 }
 
 impl VirtualIp {
-    /// Finds the link for an address.
     pub fn locate(address: Ipv4Addr) -> Result<Self> {
-        let unusable = |why: &str| kernel(format!("use {address} as a virtual IP"), &why);
-        let all = getifaddrs().map_err(|error| kernel("list addresses", &error))?;
-        let all: Vec<InterfaceAddress> = all.collect();
+        let unusable = |reason: &str| kernel(format!("use {address} as a virtual IP"), &reason);
+        let all: Vec<InterfaceAddress> = getifaddrs()
+            .map_err(|error| kernel("list addresses", &error))?
+            .collect();
         let ipv4 = |it: Option<SockaddrStorage>| Some(it?.as_sockaddr_in()?.ip());
-        let subnets = all.iter().filter_map(|entry| {
-            let (own, mask) = (ipv4(entry.address)?, ipv4(entry.netmask)?);
-            // An alias, such as `eth0:1`, belongs to the link before the colon.
-            let link = entry.interface_name.split(':').next()?;
-            (mask != Ipv4Addr::BROADCAST && own & mask == address & mask)
-                .then_some((link, own, mask))
-        });
-        let subnets: Vec<_> = subnets.collect();
+        let subnets: Vec<_> = all
+            .iter()
+            .filter_map(|entry| {
+                let (own, mask) = (ipv4(entry.address)?, ipv4(entry.netmask)?);
+                // An alias, such as `eth0:1`, belongs to the link before the colon.
+                let link = entry.interface_name.split(':').next()?;
+                (mask != Ipv4Addr::BROADCAST && own & mask == address & mask)
+                    .then_some((link, own, mask))
+            })
+            .collect();
         let Some(&(link, _, mask)) = subnets.iter().max_by_key(|(_, _, mask)| *mask) else {
             return Err(unusable("it is in no subnet of this machine"));
         };
@@ -54,14 +56,15 @@ impl VirtualIp {
             return Err(unusable("it is the first or last address of its subnet"));
         }
         let mut of_link = all.iter().filter(|entry| entry.interface_name == link);
-        let found = of_link.find_map(|entry| {
-            Some(Self {
-                address,
-                hardware_address: entry.address?.as_link_addr()?.addr()?,
-                broadcast: *entry.broadcast?.as_link_addr()?,
+        of_link
+            .find_map(|entry| {
+                Some(Self {
+                    address,
+                    hardware_address: entry.address?.as_link_addr()?.addr()?,
+                    broadcast: *entry.broadcast?.as_link_addr()?,
+                })
             })
-        });
-        found.ok_or_else(|| unusable(&format!("{link} is not an Ethernet link")))
+            .ok_or_else(|| unusable(&format!("{link} is not an Ethernet link")))
     }
 
     /// Adds the address or renews its lifetime, and tells the neighbours that it is here.
@@ -76,12 +79,11 @@ impl VirtualIp {
         attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
         attributes.push(AddressAttribute::CacheInfo(lifetimes));
         let added = request.replace().execute().await;
-        unless(added, &[], format!("add the address {}", self.address))?;
-        let announced = self.announce();
-        announced.map_err(|error| kernel(format!("announce {}", self.address), &error))
+        check(added, &[], format!("add the address {}", self.address))?;
+        self.announce()
+            .map_err(|error| kernel(format!("announce {}", self.address), &error))
     }
 
-    /// Removes the address before its lifetime is over.
     pub async fn release(&self) -> Result<()> {
         let message = AddressMessageBuilder::<Ipv4Addr>::new()
             .index(self.index())
@@ -89,7 +91,7 @@ impl VirtualIp {
             .build();
         let removed = connect()?.address().del(message).execute().await;
         let what = format!("remove the address {}", self.address);
-        unless(removed, &[Errno::EADDRNOTAVAIL, Errno::ENODEV], what)
+        check(removed, &[Errno::EADDRNOTAVAIL, Errno::ENODEV], what)
     }
 
     fn index(&self) -> u32 {

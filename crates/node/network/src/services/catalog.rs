@@ -10,7 +10,6 @@ use crate::Address;
 /// A service that changed; `None` once it is gone.
 pub type Change<A = Ipv4Addr> = (ServiceName, Option<Service<A>>);
 
-/// Services by name, with an index by address.
 #[derive(Debug)]
 pub struct Catalog<A = Ipv4Addr> {
     by_name: BTreeMap<ServiceName, Arc<Service<A>>>,
@@ -27,7 +26,6 @@ impl<A> Default for Catalog<A> {
 }
 
 impl<A: Address> Catalog<A> {
-    /// Takes changes in.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = Change<A>>) {
         for (name, service) in changes {
             if let Some(old) = self.by_name.remove(&name) {
@@ -43,7 +41,6 @@ impl<A: Address> Catalog<A> {
         }
     }
 
-    /// A service by name.
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Service<A>>> {
         self.by_name.get(&ServiceName {
             namespace: namespace.to_owned(),
@@ -51,7 +48,6 @@ impl<A: Address> Catalog<A> {
         })
     }
 
-    /// Whether a namespace has a service.
     pub fn has_namespace(&self, namespace: &str) -> bool {
         let first = ServiceName {
             namespace: namespace.to_owned(),
@@ -61,7 +57,7 @@ impl<A: Address> Catalog<A> {
         next.is_some_and(|(name, _)| name.namespace == namespace)
     }
 
-    /// Services that have to do with an address, by name.
+    /// The Services that have an address as cluster IP, endpoint or external address, ordered by name.
     pub fn at(&self, ip: A) -> impl Iterator<Item = &Arc<Service<A>>> {
         let first = ServiceName {
             namespace: String::new(),
@@ -73,7 +69,6 @@ impl<A: Address> Catalog<A> {
             .filter_map(|(_, name)| self.by_name.get(name))
     }
 
-    /// All services, by name.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Service<A>>> {
         self.by_name.values()
     }

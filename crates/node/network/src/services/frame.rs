@@ -3,32 +3,28 @@
 use std::net::Ipv4Addr;
 
 use super::pick::{MARK, MARK_INVERSE, MASQUERADED, PICKED};
-use crate::{Address, Cidr, End};
+use crate::{Address, Cidr, SocketAddress};
 
-/// What the fixed part depends on.
+/// The parameters of the fixed part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame<A = Ipv4Addr> {
-    /// Table name.
     pub table: String,
-    /// The node's bridge.
     pub bridge: String,
-    /// Addresses of this node's pods.
     pub pod_cidr: Cidr<A>,
-    /// How many of those pods may have; none where plugins give them others.
+    /// The size of the pod CIDR; 0 if CNI plugins assign addresses.
     pub n_pods: u64,
-    /// Addresses of all pods.
     pub cluster_cidr: Cidr<A>,
-    /// The address of the cluster's DNS, and where this node answers for it, if it has one of this family.
-    pub dns: Option<(A, End<A>)>,
+    /// The cluster's DNS address and this node's DNS server, if the family has them.
+    pub dns: Option<(A, SocketAddress<A>)>,
 }
 
-/// What a packet of a pod to itself has for its source and destination.
+/// The `hairpin` element that matches a pod's packets to itself.
 pub(super) fn to_itself<A: Address>(ip: A) -> String {
     format!("{ip} . {ip}")
 }
 
 impl<A: Address> Frame<A> {
-    /// The whole table, as it is before any service has added something.
+    /// The definition of the table without any Services.
     pub fn text(&self) -> String {
         let parts = [
             self.maps(),
@@ -39,17 +35,17 @@ impl<A: Address> Frame<A> {
         ];
         format!(
             "table {} {} {{\n{}}}\n",
-            A::WORD,
+            A::NFT_FAMILY,
             self.table,
             parts.concat()
         )
     }
 
-    /// The sets and maps. They are empty, but for what lets pods reach themselves.
+    /// The sets and maps. All are empty, except for `hairpin`.
     fn maps(&self) -> String {
         let kind = A::TYPE;
         // A pod that connects to itself through a service must see another source address.
-        let own = (0..self.n_pods).filter_map(|offset| self.pod_cidr.at(offset));
+        let own = (0..self.n_pods).filter_map(|offset| self.pod_cidr.nth(offset));
         let own: Vec<String> = own.map(to_itself).collect();
         let own = if own.is_empty() {
             String::new()
@@ -74,15 +70,15 @@ impl<A: Address> Frame<A> {
 
     /// The chains that look up where a packet goes: to an endpoint, to a host port, or nowhere.
     fn lookups(&self) -> String {
-        let (ip, loopback) = (A::WORD, A::LOOPBACK);
+        let (ip, loopback) = (A::NFT_FAMILY, A::LOOPBACK);
         let to_dns = match &self.dns {
             Some((address, end)) => format!(
                 "{ip} daddr {address} meta l4proto {{ tcp, udp }} th dport 53 dnat to {end}"
             ),
             None => String::new(),
         };
-        // Host ports are open at 127.0.0.1 too. The machine's resolver and the like have the loopback addresses behind it, and
-        // from a pod no way leads back to IPv6's.
+        // Host ports are open at 127.0.0.1 too. The rest of the loopback range is left to local programs such as the machine's
+        // resolver, and a pod's reply cannot be routed back to `::1`.
         let others = match A::BITS {
             32 => "127.0.0.2-127.255.255.255",
             _ => loopback,
@@ -110,14 +106,9 @@ impl<A: Address> Frame<A> {
     /// The hooks that rewrite packets: destinations on the way in, sources on the way out. Before them, packets with forged
     /// loopback addresses are dropped.
     fn translation(&self) -> String {
-        let Frame {
-            bridge,
-            pod_cidr,
-            cluster_cidr,
-            ..
-        } = self;
-        let (ip, loopback) = (A::WORD, A::LOOPBACK);
-        // What plugins make for pods has any name, and their host ports open the same way as ours.
+        let (bridge, pod_cidr, cluster_cidr) = (&self.bridge, self.pod_cidr, self.cluster_cidr);
+        let (ip, loopback) = (A::NFT_FAMILY, A::LOOPBACK);
+        // Links that CNI plugins create can have any name, and their host ports need the same protection as ours.
         let from_pods = match self.n_pods {
             0 => "iifname != \"lo\"".to_owned(),
             _ => format!("iifname \"{bridge}\""),
@@ -150,7 +141,7 @@ impl<A: Address> Frame<A> {
         )
     }
 
-    /// The hooks that answer for services without endpoints.
+    /// The hooks that reject connections to Services without endpoints.
     fn refusals(&self) -> String {
         let bridge = &self.bridge;
         format!(
@@ -173,8 +164,8 @@ impl<A: Address> Frame<A> {
 
     /// The hooks that apply network policies: to what pods send, to what they receive, and to what they send to the node.
     fn isolation(&self) -> String {
-        let ip = A::WORD;
-        // IPv6 finds neighbours by packets that come by here: without them even what is allowed fails.
+        let ip = A::NFT_FAMILY;
+        // IPv6 neighbour discovery passes this hook. Without it, even allowed traffic would fail.
         let neighbours = match A::BITS {
             32 => "",
             _ => "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",

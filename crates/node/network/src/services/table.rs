@@ -1,7 +1,7 @@
 //! Compares the rules in the kernel with the desired ones, and creates the smallest `nft -f` transaction that updates them.
 //!
-//! Chains and sets are made before anything points at them and removed after nothing does. Established connections
-//! are the connection tracker's and feel none of it.
+//! Chains and sets are created before anything refers to them, and removed after nothing does. Established connections are not
+//! affected, because conntrack keeps their translation.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
@@ -10,91 +10,92 @@ use std::sync::Arc;
 
 use super::catalog::Catalog;
 use super::frame::Frame;
-use super::pick::{Pick, Place};
-use super::place::Slots;
+use super::pick::{FrontendKind, Pick};
 use super::rules::Rules;
+use super::slots::Slots;
 use super::{Port, Protocol, Service, ServiceName, Target};
-use crate::{Address, End};
+use crate::{Address, SocketAddress};
 
-/// Elements of one command: `nft` takes many of them faster than many commands.
+/// Elements per command. `nft` is faster with many elements in one command than with many commands.
 const ELEMENTS: usize = 4096;
 
-/// The table of a node in the kernel.
 pub struct Table<A = Ipv4Addr> {
     frame: Frame<A>,
     /// Its family and name.
     name: String,
-    /// Shared chains: they stay, for there are never many.
+    /// Shared chains are never removed, because there are only a few.
     picks: BTreeSet<Pick>,
-    placed: HashMap<ServiceName, Placed<A>>,
+    applied: HashMap<ServiceName, ServiceRules<A>>,
     isolation: Rules,
-    moved: Vec<Moved<A>>,
+    moved: Vec<ChangedPort<A>>,
 }
 
 /// A port whose endpoints have changed, and whose flows must follow.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Moved<A = Ipv4Addr> {
-    /// The port's protocol.
+pub struct ChangedPort<A = Ipv4Addr> {
     pub protocol: Protocol,
-    place: Place<A>,
+    kind: FrontendKind<A>,
     port: u16,
-    /// Those of now.
-    ends: Vec<End<A>>,
+    ends: Vec<SocketAddress<A>>,
 }
 
-impl<A: Address> Moved<A> {
+impl<A: Address> ChangedPort<A> {
     /// Whether a tracked exchange through this port is with an address that is no longer, or never was, an endpoint. `is_own`
     /// recognizes the machine's own addresses.
-    pub fn is_stale(&self, to: End<A>, from: End<A>, is_own: impl Fn(A) -> bool) -> bool {
+    pub fn is_stale(
+        &self,
+        to: SocketAddress<A>,
+        from: SocketAddress<A>,
+        is_own: impl Fn(A) -> bool,
+    ) -> bool {
         if self.port != to.port || self.ends.contains(&from) {
             return false;
         }
-        match self.place {
-            Place::Address(ip) => ip == to.ip,
-            Place::Node => is_own(to.ip),
+        match self.kind {
+            FrontendKind::Address(ip) => ip == to.ip,
+            FrontendKind::Node => is_own(to.ip),
         }
     }
 }
 
-/// A service as its rules were made.
-struct Placed<A> {
+/// The inputs from which a Service's current rules were generated.
+struct ServiceRules<A> {
     service: Arc<Service<A>>,
     slots: Vec<Slots<A>>,
-    /// Addresses and ports besides its own that it has; others may have asked for them first.
+    /// For each external address and port, whether this Service owns it. Another one may take precedence.
     external: Vec<bool>,
 }
 
 impl<A: Address> Table<A> {
-    /// A table that has nothing but its frame, and the transaction that makes it, whatever was there.
+    /// A table without Services, and the transaction that creates it, replacing any existing one.
     pub fn new(frame: Frame<A>) -> (Self, String) {
-        let name = format!("{} {}", A::WORD, frame.table);
+        let name = format!("{} {}", A::NFT_FAMILY, frame.table);
         let text = format!("add table {name}\ndelete table {name}\n{}", frame.text());
         let table = Self {
             frame,
             name,
             picks: BTreeSet::new(),
-            placed: HashMap::new(),
+            applied: HashMap::new(),
             isolation: Rules::default(),
             moved: Vec::new(),
         };
         (table, text)
     }
 
-    /// The frame that it was made with.
     pub fn frame(&self) -> &Frame<A> {
         &self.frame
     }
 
-    /// Brings services in line with the catalogue: the transaction for it, empty when there is nothing to do.
+    /// Updates Services from the catalog. Returns the transaction, which is empty if nothing has changed.
     pub fn update(
         &mut self,
         catalog: &Catalog<A>,
         touched: impl IntoIterator<Item = ServiceName>,
     ) -> String {
         let mut touched: BTreeSet<ServiceName> = touched.into_iter().collect();
-        // Who asked for an address that others have too may get or lose it.
+        // Other Services that claim the same external address may gain or lose it.
         for name in touched.clone() {
-            let before = self.placed.get(&name).map(|placed| &placed.service);
+            let before = self.applied.get(&name).map(|applied| &applied.service);
             let now = catalog.get(&name.namespace, &name.name);
             let addresses = before.into_iter().chain(now);
             let rivals = addresses
@@ -104,15 +105,15 @@ impl<A: Address> Table<A> {
         }
         let (mut old, mut new) = (Rules::default(), Rules::default());
         for name in touched {
-            let before = self.placed.remove(&name);
+            let before = self.applied.remove(&name);
             if let Some(before) = &before {
                 old.extend(before.rules(&self.frame));
             }
             if let Some(service) = catalog.get(&name.namespace, &name.name) {
-                let now = Placed::new(catalog, service, before.as_ref());
+                let now = ServiceRules::new(catalog, service, before.as_ref());
                 new.extend(now.rules(&self.frame));
                 self.moved.extend(now.moved(before.as_ref()));
-                self.placed.insert(name, now);
+                self.applied.insert(name, now);
             }
         }
         let mut text = String::new();
@@ -121,12 +122,11 @@ impl<A: Address> Table<A> {
         text
     }
 
-    /// What moved since this was asked last.
-    pub fn take_moved(&mut self) -> Vec<Moved<A>> {
+    pub fn take_changed_ports(&mut self) -> Vec<ChangedPort<A>> {
         std::mem::take(&mut self.moved)
     }
 
-    /// Brings the rules of NetworkPolicies in line: the transaction for it.
+    /// Replaces the rules of NetworkPolicies. Returns the transaction.
     pub fn isolate(&mut self, rules: Rules) -> String {
         let mut text = String::new();
         difference(&mut text, &self.name, &self.isolation, &rules);
@@ -134,10 +134,10 @@ impl<A: Address> Table<A> {
         text
     }
 
-    fn add_picks(&mut self, text: &mut String, wanted: &BTreeSet<Pick>) {
+    fn add_picks(&mut self, text: &mut String, desired: &BTreeSet<Pick>) {
         let table = &self.name;
-        for pick in wanted {
-            // What a chain leads to comes first.
+        for pick in desired {
+            // Create a chain's jump target first.
             for pick in pick.next().into_iter().chain([*pick]) {
                 if self.picks.insert(pick) {
                     let _ = writeln!(text, "add chain {table} {pick}");
@@ -150,11 +150,11 @@ impl<A: Address> Table<A> {
     }
 }
 
-impl<A: Address> Placed<A> {
+impl<A: Address> ServiceRules<A> {
     fn new(catalog: &Catalog<A>, service: &Arc<Service<A>>, before: Option<&Self>) -> Self {
         let slots = |port: &Port<A>| {
             let before = before.and_then(|before| before.slots_of(port));
-            Slots::of(port, before)
+            Slots::new(port, before)
         };
         let has = |(ip, port): (_, &Port<A>)| {
             let wants = |it: &Port<A>| it.protocol == port.protocol && it.port == port.port;
@@ -172,10 +172,10 @@ impl<A: Address> Placed<A> {
         }
     }
 
-    /// The ports that lost an endpoint or have their first, as far as their flows must follow. Those of UDP must, because they have
-    /// no end. Connections to pods may outlast their endpoint. But a replica leaves the Service `kubernetes` because it does not
-    /// serve, and its clients would wait in vain.
-    fn moved(&self, before: Option<&Self>) -> Vec<Moved<A>> {
+    /// The ports that have lost an endpoint or gained their first, and whose flows must be moved. That applies to UDP, whose
+    /// flows never close. TCP connections to pods may outlast their endpoint, but a replica leaves the Service `kubernetes`
+    /// because it does not serve, so its clients would wait in vain.
+    fn moved(&self, before: Option<&Self>) -> Vec<ChangedPort<A>> {
         let mut moved = Vec::new();
         let Target::Virtual(cluster_ip) = self.service.target else {
             return moved;
@@ -193,13 +193,14 @@ impl<A: Address> Placed<A> {
             if !lost && (slots.all.is_empty() || !before.is_empty()) {
                 continue;
             }
-            let addresses = std::iter::once(cluster_ip).chain(self.service.external_addresses());
-            let addresses = addresses.map(|ip| (Place::Address(ip), port.port));
-            let node = port.node_port.map(|port| (Place::Node, port));
+            let addresses = std::iter::once(cluster_ip)
+                .chain(self.service.external_addresses())
+                .map(|ip| (FrontendKind::Address(ip), port.port));
+            let node = port.node_port.map(|port| (FrontendKind::Node, port));
             let protocol = port.protocol;
-            moved.extend(addresses.chain(node).map(|(place, port)| Moved {
+            moved.extend(addresses.chain(node).map(|(kind, port)| ChangedPort {
                 protocol,
-                place,
+                kind,
                 port,
                 ends: slots.all.clone(),
             }));
@@ -222,7 +223,7 @@ impl<A: Address> Placed<A> {
     }
 }
 
-/// Each port at each address besides the service's own.
+/// All combinations of an external address and a port.
 fn external<A: Address>(service: &Service<A>) -> impl Iterator<Item = (A, &Port<A>)> {
     let at = |ip| service.ports.iter().map(move |port| (ip, port));
     service.external_addresses().flat_map(at)
@@ -237,7 +238,7 @@ impl Rules {
     }
 }
 
-/// Only what differs.
+/// Appends the commands that turn `old` into `new`.
 fn difference(text: &mut String, table: &str, old: &Rules, new: &Rules) {
     let mut line = |arguments: std::fmt::Arguments<'_>| {
         let _ = writeln!(text, "{arguments}");

@@ -10,12 +10,12 @@ use bollard::models::{
 use kontiki_base::limits::CONTAINER_LOG_BYTES;
 
 use crate::types::{
-    ContainerSpec, Device, ImageMount, Mount, Namespace, Recursion, Seccomp, Share,
+    ContainerResources, ContainerSpec, Device, ImageMount, Mount, Namespace, RecursiveReadOnly,
+    Seccomp,
 };
 
 const CPU_PERIOD_US: i64 = 100_000;
 
-/// The create body.
 pub fn body(spec: &ContainerSpec) -> ContainerCreateBody {
     ContainerCreateBody {
         hostname: spec.hostname.clone(),
@@ -65,14 +65,14 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
             Namespace::Private => String::new(),
             other => mode(other),
         }),
-        cpu_shares: spec.share.cpu_shares,
-        cpu_period: spec.share.cpu_quota_us.map(|_| CPU_PERIOD_US),
-        cpu_quota: spec.share.cpu_quota_us,
-        memory: spec.share.memory_bytes,
-        memory_swap: spec.share.memory_bytes,
+        cpu_shares: spec.resources.cpu_shares,
+        cpu_period: spec.resources.cpu_quota_us.map(|_| CPU_PERIOD_US),
+        cpu_quota: spec.resources.cpu_quota_us,
+        memory: spec.resources.memory_bytes,
+        memory_swap: spec.resources.memory_bytes,
         oom_score_adj: Some(spec.oom_score_adj),
         privileged: Some(spec.privileged),
-        // With version 2 of control groups engines would hide the machine's from these too.
+        // With cgroup v2, the engine would otherwise hide the host's cgroups from privileged containers too.
         cgroupns_mode: spec.privileged.then_some(HostConfigCgroupnsModeEnum::HOST),
         cap_add: Some(spec.cap_add.clone()),
         cap_drop: Some(spec.cap_drop.clone()),
@@ -95,15 +95,15 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
     }
 }
 
-/// What changes with another share. Docker leaves what is absent as it is. That a container is to have all processor time
-/// can be said; all memory cannot, and no resize takes such a limit away.
-pub fn update(share: Share) -> ContainerUpdateBody {
+/// The request for an in-place resize. Docker keeps absent values as they are. A CPU limit can be removed with -1; a memory
+/// limit cannot, but no resize removes one.
+pub fn update(resources: ContainerResources) -> ContainerUpdateBody {
     ContainerUpdateBody {
-        cpu_shares: share.cpu_shares,
+        cpu_shares: resources.cpu_shares,
         cpu_period: Some(CPU_PERIOD_US),
-        cpu_quota: Some(share.cpu_quota_us.unwrap_or(-1)),
-        memory: share.memory_bytes,
-        memory_swap: share.memory_bytes,
+        cpu_quota: Some(resources.cpu_quota_us.unwrap_or(-1)),
+        memory: resources.memory_bytes,
+        memory_swap: resources.memory_bytes,
         ..ContainerUpdateBody::default()
     }
 }
@@ -122,13 +122,13 @@ fn mounts(spec: &ContainerSpec) -> Vec<DockerMount> {
     spec.mounts.iter().map(mount).chain(images).collect()
 }
 
-/// Docker 28 takes each name of an image once in a container. All beginnings of an id are names of it: each mount has one of
-/// another length.
+/// Docker 28 rejects a second mount of the same image name in a container. Any prefix of an id names the image, so each mount
+/// uses a prefix of a different length.
 fn image_mount(idx: usize, mount: &ImageMount) -> DockerMount {
-    /// Digits that tell an image from others, come what may.
-    const ENOUGH: usize = 32;
+    /// Enough digits to identify an image.
+    const MIN_ID_DIGITS: usize = 32;
     let id = mount.image.trim_start_matches("sha256:");
-    let length = id.len().saturating_sub(idx).max(ENOUGH);
+    let length = id.len().saturating_sub(idx).max(MIN_ID_DIGITS);
     DockerMount {
         typ: Some(MountType::IMAGE),
         source: Some(id.get(..length).unwrap_or(id).to_owned()),
@@ -146,8 +146,9 @@ fn mount(mount: &Mount) -> DockerMount {
         "rshared" => Some(MountBindOptionsPropagationEnum::RSHARED),
         _ => None,
     };
-    let is_to_be =
-        |recursion: Recursion| (mount.read_only && mount.recursion == recursion).then_some(true);
+    let is_mode = |recursion: RecursiveReadOnly| {
+        (mount.read_only && mount.recursion == recursion).then_some(true)
+    };
     DockerMount {
         typ: Some(MountType::BIND),
         source: Some(mount.source.clone()),
@@ -155,9 +156,9 @@ fn mount(mount: &Mount) -> DockerMount {
         read_only: Some(mount.read_only),
         bind_options: Some(MountBindOptions {
             propagation,
-            // Without either, Docker 25 and newer ones refuse writes below too if they can.
-            read_only_non_recursive: is_to_be(Recursion::Disabled),
-            read_only_force_recursive: is_to_be(Recursion::Enabled),
+            // With neither option, Docker 25 and newer make submounts read-only if they can.
+            read_only_non_recursive: is_mode(RecursiveReadOnly::Disabled),
+            read_only_force_recursive: is_mode(RecursiveReadOnly::Enabled),
             ..MountBindOptions::default()
         }),
         ..DockerMount::default()
@@ -193,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_that_is_mounted_twice_has_two_names() {
+    fn image_mounted_twice_uses_two_names() {
         let image = |sub_path: &str| ImageMount {
             image: format!("sha256:{}", "0123456789abcdef".repeat(4)),
             sub_path: sub_path.into(),
@@ -213,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mounted_below_is_as_told() {
-        let options = |read_only: bool, recursion: Recursion| {
+    fn recursive_read_only_maps_to_bind_options() {
+        let options = |read_only: bool, recursion: RecursiveReadOnly| {
             let made = mount(&Mount {
                 source: "/a".into(),
                 target: "/b".into(),
@@ -228,27 +229,33 @@ mod tests {
                 options.read_only_force_recursive,
             )
         };
-        assert_eq!(options(false, Recursion::Disabled), (None, None));
-        assert_eq!(options(true, Recursion::Disabled), (Some(true), None));
-        assert_eq!(options(true, Recursion::IfPossible), (None, None));
-        assert_eq!(options(true, Recursion::Enabled), (None, Some(true)));
+        assert_eq!(options(false, RecursiveReadOnly::Disabled), (None, None));
+        assert_eq!(
+            options(true, RecursiveReadOnly::Disabled),
+            (Some(true), None)
+        );
+        assert_eq!(options(true, RecursiveReadOnly::IfPossible), (None, None));
+        assert_eq!(
+            options(true, RecursiveReadOnly::Enabled),
+            (None, Some(true))
+        );
     }
 
     #[test]
-    fn another_share_says_nothing_of_memory_that_has_no_limit() {
-        let share = Share {
+    fn update_omits_an_absent_memory_limit() {
+        let resources = ContainerResources {
             cpu_shares: Some(512),
-            ..Share::default()
+            ..ContainerResources::default()
         };
-        let changed = update(share);
+        let changed = update(resources);
         assert_eq!(
             (changed.cpu_shares, changed.cpu_quota),
             (Some(512), Some(-1))
         );
         assert_eq!((changed.memory, changed.memory_swap), (None, None));
-        let limited = update(Share {
+        let limited = update(ContainerResources {
             memory_bytes: Some(64 << 20),
-            ..share
+            ..resources
         });
         assert_eq!(limited.memory, limited.memory_swap);
         assert_eq!(limited.memory, Some(64 << 20));

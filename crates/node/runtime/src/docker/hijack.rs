@@ -22,19 +22,21 @@ use tokio::net::UnixStream;
 
 use crate::{Error, Output, Result, Streams};
 
-/// Longest wait for the engine to switch.
-const SWITCH: Duration = Duration::from_secs(60);
-/// Bytes of an error's text.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum size of an error response.
 const MESSAGE_BYTES: usize = 64 * 1024;
 /// A frame's header: the stream, three unused bytes, the length.
 const HEADER_BYTES: usize = 8;
 const STDERR: u8 = 2;
 
-/// Opens the streams behind a path. `is_raw`: a terminal's output, which has no frames.
+/// Opens the streams at an API path. `is_raw` is for a terminal, whose output is not framed.
 pub(super) async fn open(socket: &str, path: &str, body: String, is_raw: bool) -> Result<Streams> {
-    let switched = tokio::time::timeout(SWITCH, switch(socket, path, body)).await;
-    let (stream, early) = switched
-        .unwrap_or_else(|_| Err(Error::Unreachable("the engine does not answer".into())))?;
+    let switched = tokio::time::timeout(UPGRADE_TIMEOUT, upgrade(socket, path, body)).await;
+    let (stream, early) = switched.unwrap_or_else(|_| {
+        Err(Error::Unreachable(
+            "the engine did not respond in time".into(),
+        ))
+    })?;
     let (read, write) = stream.into_split();
     let reader = Reader {
         read,
@@ -47,11 +49,13 @@ pub(super) async fn open(socket: &str, path: &str, body: String, is_raw: bool) -
     })
 }
 
-async fn switch(socket: &str, path: &str, body: String) -> Result<(UnixStream, Bytes)> {
-    let away = |error: &dyn std::fmt::Display| Error::Unreachable(error.to_string());
-    let stream = UnixStream::connect(socket).await.map_err(|e| away(&e))?;
+async fn upgrade(socket: &str, path: &str, body: String) -> Result<(UnixStream, Bytes)> {
+    let unreachable = |error: &dyn std::fmt::Display| Error::Unreachable(error.to_string());
+    let stream = UnixStream::connect(socket)
+        .await
+        .map_err(|e| unreachable(&e))?;
     let handshake = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(|e| away(&e))?;
+    let (mut sender, connection) = handshake.map_err(|e| unreachable(&e))?;
     // The task ends after the upgrade, or after the response that refuses it.
     drop(spawn(TaskKind::Request, connection.with_upgrades()));
     let request = Request::post(path)
@@ -61,14 +65,19 @@ async fn switch(socket: &str, path: &str, body: String) -> Result<(UnixStream, B
         .header(UPGRADE, "tcp")
         .body(Full::new(Bytes::from(body)))
         .map_err(|error| Error::Refused(error.to_string()))?;
-    let response = sender.send_request(request).await.map_err(|e| away(&e))?;
+    let response = sender
+        .send_request(request)
+        .await
+        .map_err(|e| unreachable(&e))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(refusal(response).await);
     }
-    let upgraded = hyper::upgrade::on(response).await.map_err(|e| away(&e))?;
+    let upgraded = hyper::upgrade::on(response)
+        .await
+        .map_err(|e| unreachable(&e))?;
     let parts = upgraded
         .downcast::<TokioIo<UnixStream>>()
-        .map_err(|_| Error::Unreachable("the engine's connection is of another kind".into()))?;
+        .map_err(|_| Error::Unreachable("unexpected type of the upgraded connection".into()))?;
     Ok((parts.io.into_inner(), parts.read_buf))
 }
 
@@ -76,10 +85,10 @@ async fn refusal(response: Response<Incoming>) -> Error {
     let status = response.status();
     let body = Limited::new(response.into_body(), MESSAGE_BYTES).collect();
     let body = body.await.map(|body| body.to_bytes()).unwrap_or_default();
-    let told: Option<serde_json::Value> = serde_json::from_slice(&body).ok();
-    let message = told
+    let json: Option<serde_json::Value> = serde_json::from_slice(&body).ok();
+    let message = json
         .as_ref()
-        .and_then(|told| told["message"].as_str())
+        .and_then(|json| json["message"].as_str())
         .map_or_else(|| format!("the engine answered {status}"), str::to_owned);
     match status {
         StatusCode::NOT_FOUND => Error::NotFound(message),
@@ -126,7 +135,7 @@ impl<R: AsyncRead + Send + Unpin + 'static> Reader<R> {
     }
 }
 
-/// Takes frames apart.
+/// Splits Docker's multiplexed stream into standard output and standard error.
 #[derive(Default)]
 struct Demux {
     stream: u8,
@@ -138,7 +147,7 @@ impl Demux {
     /// Takes the output of one stream from the beginning of the buffer. Consecutive frames are combined, because the engine
     /// creates small ones, and every piece has a cost on its way to the client. `None` if there is only an incomplete header.
     fn take(&mut self, buffer: &mut BytesMut) -> Option<Output> {
-        // Where the content is, and how far the buffer was looked at.
+        // The range of the collected content, and the position up to which the buffer has been parsed.
         let (mut start, mut end, mut seen) = (0, 0, 0);
         while seen < buffer.len() {
             if self.n_left == 0 {
@@ -195,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_taken_apart_wherever_reads_cut_them() {
+    fn frames_are_demultiplexed_across_reads() {
         let all = [
             frame(1, "out"),
             frame(1, ""),
@@ -224,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_of_one_stream_are_one_piece_and_streams_keep_their_order() {
+    async fn consecutive_frames_are_merged_in_order() {
         let all = [
             frame(1, "o"),
             frame(1, ""),
@@ -243,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_terminals_bytes_are_never_read_as_headers() {
+    async fn terminal_output_is_not_demultiplexed() {
         let text = vec![1, 0, 0, 0, 0, 0, 0, 9, b'$', b' '];
         let mut output = reader(text.clone(), true).into_stream();
         let first = output.next().await.unwrap().unwrap();

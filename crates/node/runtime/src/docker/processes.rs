@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{CONTROL, Docker, explain, hijack};
+use super::{CALL_TIMEOUT, Docker, convert_error, hijack};
 use crate::{AttachSpec, ExecSpec, Result, Size, Streams};
 
 /// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells use. Kubernetes has no such
@@ -17,13 +17,13 @@ const DETACH_KEYS: &str = "ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^";
 
 /// A command whose caller waits for its result. Docker would let it continue without the caller, for example after the timeout
 /// of a probe, so dropping this kills it.
-pub(super) struct Awaited {
+pub(super) struct KillOnDrop {
     client: bollard::Docker,
     exec: String,
     pub(super) has_ended: bool,
 }
 
-impl Awaited {
+impl KillOnDrop {
     pub(super) fn new(client: bollard::Docker, exec: String) -> Self {
         Self {
             client,
@@ -33,7 +33,7 @@ impl Awaited {
     }
 }
 
-impl Drop for Awaited {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // Without an executor the agent itself is ending.
         if self.has_ended || Handle::try_current().is_err() {
@@ -43,12 +43,12 @@ impl Drop for Awaited {
         drop(spawn(TaskKind::Command, async move {
             let found = client.inspect_exec(&exec).await.unwrap_or_default();
             let pid = found.pid.filter(|_| found.running == Some(true));
-            // Nothing below is a process: it would mean a group of them, or all.
+            // Never signal a pid below 2: that would hit init, a process group or all processes.
             let pid = pid.and_then(|pid| i32::try_from(pid).ok());
             if let Some(pid) = pid.filter(|pid| *pid > 1)
                 && let Err(error) = kill(Pid::from_raw(pid), Signal::SIGKILL)
             {
-                tracing::debug!(%error, pid, "a command runs on that nobody waits for");
+                tracing::debug!(%error, pid, "failed to kill an abandoned command");
             }
         }));
     }
@@ -65,8 +65,11 @@ impl Docker {
             cmd: Some(spec.argv.clone()),
             ..ExecConfig::default()
         };
-        let client = self.client(CONTROL).await?;
-        let created = client.create_exec(id, config).await.map_err(explain)?;
+        let client = self.client(CALL_TIMEOUT).await?;
+        let created = client
+            .create_exec(id, config)
+            .await
+            .map_err(convert_error)?;
         Ok(created.id)
     }
 
@@ -81,13 +84,16 @@ impl Docker {
             w: size.width.into(),
             h: size.height.into(),
         };
-        let client = self.client(CONTROL).await?;
-        client.resize_exec(exec, options).await.map_err(explain)
+        let client = self.client(CALL_TIMEOUT).await?;
+        client
+            .resize_exec(exec, options)
+            .await
+            .map_err(convert_error)
     }
 
     pub(super) async fn exec_code_inner(&self, exec: &str) -> Result<Option<i32>> {
-        let client = self.client(CONTROL).await?;
-        let found = client.inspect_exec(exec).await.map_err(explain)?;
+        let client = self.client(CALL_TIMEOUT).await?;
+        let found = client.inspect_exec(exec).await.map_err(convert_error)?;
         let code = found.exit_code.filter(|_| found.running != Some(true));
         Ok(code.map(|code| code as i32))
     }
@@ -107,8 +113,8 @@ impl Docker {
             w: size.width.into(),
             h: size.height.into(),
         };
-        let client = self.client(CONTROL).await?;
+        let client = self.client(CALL_TIMEOUT).await?;
         let resized = client.resize_container_tty(id, options).await;
-        resized.map_err(explain)
+        resized.map_err(convert_error)
     }
 }

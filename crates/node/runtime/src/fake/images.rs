@@ -6,18 +6,15 @@ use super::Fake;
 use crate::types::{Credentials, Image};
 use crate::{Error, Result};
 
-/// What is known about images.
 #[derive(Default)]
 pub(super) struct Images {
     /// References that neither the engine nor the registry has.
     absent: BTreeSet<String>,
-    /// References that were pulled.
     pulled: BTreeSet<String>,
-    /// Ids of images that were removed.
     removed: BTreeSet<String>,
     /// How often the images of references were replaced in their registry, and which of these versions was pulled last.
     versions: BTreeMap<String, (u32, u32)>,
-    /// The users who may pull images, of those that are not public.
+    /// The registry user who may pull each private image.
     owners: BTreeMap<String, String>,
 }
 
@@ -26,17 +23,21 @@ impl Images {
     pub(super) fn find(&self, name: &str, has_all: bool) -> Option<Image> {
         let is_there = has_all || self.pulled.contains(name);
         let is_present = is_there && !self.absent.contains(name);
-        let image = Some(self.image(name));
-        image.filter(|it| is_present && !self.removed.contains(&it.id))
+        Some(self.image(name)).filter(|it| is_present && !self.removed.contains(&it.id))
     }
 
-    /// The registry's answer to a pull.
-    pub(super) fn pull(&mut self, reference: &str, by: Option<&Credentials>) -> Result<Image> {
+    pub(super) fn pull(
+        &mut self,
+        reference: &str,
+        credentials: Option<&Credentials>,
+    ) -> Result<Image> {
         if self.absent.contains(reference) {
             return Err(not_found(reference));
         }
         let owner = self.owners.get(reference);
-        if owner.is_some_and(|owner| by.is_none_or(|by| by.username != *owner)) {
+        if owner.is_some_and(|owner| {
+            credentials.is_none_or(|credentials| credentials.username != *owner)
+        }) {
             let message = format!("pull access denied for {reference}");
             return Err(Error::Refused(message));
         }
@@ -48,19 +49,16 @@ impl Images {
         Ok(image)
     }
 
-    /// A pull is complete.
     pub(super) fn pulled(&mut self, reference: &str) {
         self.pulled.insert(reference.to_owned());
     }
 
-    /// Removes an image. Returns its id.
     pub(super) fn remove(&mut self, name: &str) -> String {
         let id = self.image(name).id;
         self.removed.insert(id.clone());
         id
     }
 
-    /// The image of a reference or an id.
     fn image(&self, name: &str) -> Image {
         let newest = |reference: &str| match self.versions.get(reference) {
             Some((_, pulled)) if *pulled > 0 => format!("{}+{pulled}", id(reference)),
@@ -102,7 +100,6 @@ impl Fake {
         }
     }
 
-    /// Replaces an image in its registry.
     pub fn publish(&self, reference: &str) {
         let mut state = self.0.state.lock();
         let versions = &mut state.images.versions;

@@ -9,22 +9,22 @@ use serde_json::{Value, json};
 use super::failed;
 use crate::{HostPort, Result};
 
-/// Names of configurations end so.
-const ENDINGS: [&str; 3] = ["conflist", "conf", "json"];
+const EXTENSIONS: [&str; 3] = ["conflist", "conf", "json"];
 /// The newest supported version of the specification, which is also the first with the command `STATUS`.
 const NEWEST: [u32; 3] = [1, 1, 0];
 
-/// The first configuration in a folder, as a list of plugins.
-pub fn network(folder: &Path) -> Result<Value> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// The first configuration in a directory, as a list of plugins.
+pub fn network(dir: &Path) -> Result<Value> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let is_config = |path: &PathBuf| {
-        let ending = path.extension().and_then(|ending| ending.to_str());
-        ending.is_some_and(|ending| ENDINGS.contains(&ending))
+        let extension = path.extension().and_then(|extension| extension.to_str());
+        extension.is_some_and(|extension| EXTENSIONS.contains(&extension))
     };
     let mut found: Vec<PathBuf> = entries.map(|it| it.path()).filter(is_config).collect();
     found.sort();
-    let path = found.first();
-    let path = path.ok_or_else(|| failed(format!("no configuration in {}", folder.display())))?;
+    let path = found
+        .first()
+        .ok_or_else(|| failed(format!("no configuration in {}", dir.display())))?;
     let text = fs::read(path).map_err(failed)?;
     let network: Value = serde_json::from_slice(&text)
         .map_err(|error| failed(format!("{}: {error}", path.display())))?;
@@ -35,7 +35,7 @@ pub fn network(folder: &Path) -> Result<Value> {
             "cniVersion": network["cniVersion"], "name": network["name"], "plugins": [network],
         })
     };
-    // Of the versions that it is written for, the newest that is known here.
+    // Use the newest version that both the configuration and this client support.
     let versions = network["cniVersions"].as_array().into_iter().flatten();
     let versions = versions.chain([&network["cniVersion"]]);
     let known = versions.filter(|it| numbers(it).is_some_and(|it| it <= NEWEST));
@@ -52,41 +52,42 @@ fn numbers(version: &Value) -> Option<[u32; 3]> {
     parts?.try_into().ok()
 }
 
-/// Whether plugins of a network can be asked for their `STATUS`.
 pub fn has_status(network: &Value) -> bool {
     numbers(&network["cniVersion"]) >= Some(NEWEST)
 }
 
-/// A pod's ports of the node, as plugins know them.
+/// A pod's host ports as `portMappings`.
 pub fn ports(open: &[HostPort]) -> Value {
     let one = |port: &HostPort| {
         json!({
             "hostPort": port.port,
             "containerPort": port.pod_port,
-            "protocol": port.protocol.word(),
+            "protocol": port.protocol.as_str(),
             "hostIP": port.ip.map(|ip| ip.to_string()).unwrap_or_default(),
         })
     };
     open.iter().map(one).collect()
 }
 
-/// What a plugin is asked, given what is kept of the pod.
-pub fn request(plugin: &Value, kept: &Value) -> Value {
-    let mut asked = plugin.clone();
+/// The standard input of a plugin, built from the pod's record.
+pub fn request(plugin: &Value, record: &Value) -> Value {
+    let mut input = plugin.clone();
     for field in ["cniVersion", "name"] {
-        asked[field] = kept["network"][field].clone();
+        input[field] = record["network"][field].clone();
     }
-    if !kept["result"].is_null() {
-        asked["prevResult"] = kept["result"].clone();
+    if !record["result"].is_null() {
+        input["prevResult"] = record["result"].clone();
     }
     // A plugin only gets the runtime settings for which it declares a capability.
-    let able = asked
+    let capabilities = input
         .as_object_mut()
         .and_then(|it| it.remove("capabilities"));
-    if able.is_some_and(|able| able["portMappings"] == true) && kept["ports"].is_array() {
-        asked["runtimeConfig"] = json!({"portMappings": kept["ports"]});
+    if capabilities.is_some_and(|capabilities| capabilities["portMappings"] == true)
+        && record["ports"].is_array()
+    {
+        input["runtimeConfig"] = json!({"portMappings": record["ports"]});
     }
-    asked
+    input
 }
 
 /// The first IPv4 address of a result. Before version 0.3 there was only one.

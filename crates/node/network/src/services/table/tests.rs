@@ -1,10 +1,10 @@
-//! Transactions as text.
+//! Tests of the generated `nft` transactions.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use super::*;
-use crate::services::{Endpoint, Port, Protocol, Service, ServiceName, Target};
+use crate::services::{Endpoint, Service, ServiceName, Target};
 
 fn frame() -> Frame {
     Frame {
@@ -15,7 +15,7 @@ fn frame() -> Frame {
         n_pods: 256,
         dns: Some((
             Ipv4Addr::new(10, 96, 0, 10),
-            End {
+            SocketAddress {
                 ip: Ipv4Addr::new(10, 244, 1, 1),
                 port: 53,
             },
@@ -24,42 +24,15 @@ fn frame() -> Frame {
 }
 
 fn endpoint(node: u8, host: u8) -> Endpoint {
-    let ip = Ipv4Addr::new(10, 244, node, host);
-    let local = node == 1;
     Endpoint {
-        ip,
-        port: 80,
-        ready: true,
-        serving: true,
-        terminating: false,
-        local,
-        near: true,
+        local: node == 1,
+        ..Endpoint::for_test(Ipv4Addr::new(10, 244, node, host), 80)
     }
 }
 
 fn service(endpoints: Vec<Endpoint>) -> Service {
-    Service {
-        name: ServiceName {
-            namespace: "default".into(),
-            name: "web".into(),
-        },
-        target: Target::Virtual(Ipv4Addr::new(10, 96, 0, 7)),
-        ingress_ips: Vec::new(),
-        ingress_sources: Vec::new(),
-        external_ips: Vec::new(),
-        health_check_port: None,
-        affinity: None,
-        internal_local: false,
-        external_local: false,
-        ports: vec![Port {
-            name: "http".into(),
-            protocol: Protocol::Tcp,
-            port: 8080,
-            node_port: None,
-            endpoints,
-        }],
-        hosts: Vec::new(),
-    }
+    let target = Target::Virtual(Ipv4Addr::new(10, 96, 0, 7));
+    Service::for_test("default", "web", target, 8080, endpoints)
 }
 
 /// The transactions that lead from one state of the services to the next.
@@ -79,8 +52,8 @@ fn steps(states: impl IntoIterator<Item = Vec<Service>>) -> Vec<String> {
 }
 
 #[test]
-fn a_service_is_a_few_elements_and_a_change_fewer() {
-    let [web, more, same] = steps([
+fn service_changes_produce_minimal_transactions() {
+    let [web, additional, same] = steps([
         vec![service(vec![endpoint(1, 2), endpoint(2, 2)])],
         vec![service(vec![endpoint(1, 3), endpoint(2, 2)])],
         vec![service(vec![endpoint(2, 2), endpoint(1, 3)])],
@@ -98,7 +71,7 @@ fn a_service_is_a_few_elements_and_a_change_fewer() {
          add element ip t services { 10.96.0.7 . tcp . 8080 : goto any_2 }\n"
     );
     similar_asserts::assert_eq!(
-        more,
+        additional,
         "delete element ip t endpoints { 10.96.0.7 . tcp . 8080 . 4194304 }\n\
          add element ip t endpoints { 10.96.0.7 . tcp . 8080 . 4194304 : 10.244.1.3 . 80 }\n"
     );
@@ -106,7 +79,7 @@ fn a_service_is_a_few_elements_and_a_change_fewer() {
 }
 
 #[test]
-fn without_endpoints_the_address_moves_to_the_refused() {
+fn service_without_endpoints_is_rejected() {
     let texts = steps([vec![service(vec![endpoint(2, 2)])], vec![service(vec![])]]);
     for part in [
         "delete element ip t services { 10.96.0.7 . tcp . 8080 }",
@@ -117,7 +90,7 @@ fn without_endpoints_the_address_moves_to_the_refused() {
 }
 
 #[test]
-fn ending_endpoints_serve_only_when_none_is_ready() {
+fn terminating_endpoints_serve_only_when_none_is_ready() {
     let mut ending = endpoint(2, 9);
     (ending.ready, ending.terminating) = (false, true);
     let usable = |ends: Vec<Endpoint>| {
@@ -132,7 +105,7 @@ fn ending_endpoints_serve_only_when_none_is_ready() {
 }
 
 #[test]
-fn local_policy_keeps_the_client_address_and_drops_where_nobody_is() {
+fn local_policy_preserves_the_client_address_and_drops_without_local_endpoints() {
     let mut local = service(vec![endpoint(1, 2), endpoint(2, 2)]);
     local.external_local = true;
     local.ports[0].node_port = Some(30080);
@@ -155,7 +128,7 @@ fn affinity_remembers_clients_per_endpoint() {
 }
 
 #[test]
-fn an_address_that_two_ask_for_goes_to_the_second_when_the_first_is_gone() {
+fn contested_external_address_moves_to_the_next_service() {
     let ip = Ipv4Addr::new(192, 0, 2, 1);
     let named = |name: &str, cluster_ip: u8| {
         let mut service = service(vec![endpoint(2, cluster_ip)]);
@@ -171,7 +144,7 @@ fn an_address_that_two_ask_for_goes_to_the_second_when_the_first_is_gone() {
 }
 
 #[test]
-fn a_pod_with_an_address_of_a_plugin_reaches_itself() {
+fn cni_pod_gets_a_hairpin_element() {
     let (mut table, text) = Table::new(Frame {
         n_pods: 0,
         ..frame()
@@ -184,7 +157,7 @@ fn a_pod_with_an_address_of_a_plugin_reaches_itself() {
 }
 
 #[test]
-fn the_other_family_has_a_table_of_its_own() {
+fn ipv6_has_its_own_table() {
     let [client, dns] = ["fd00:0:0:1::2", "fd00:1::7"].map(|ip| ip.parse::<Ipv6Addr>().unwrap());
     let frame = Frame {
         table: "t".into(),
@@ -198,33 +171,9 @@ fn the_other_family_has_a_table_of_its_own() {
     assert!(text.starts_with("add table ip6 t\ndelete table ip6 t\ntable ip6 t {\n"));
     assert!(text.contains("fd00:0:0:1::3 . fd00:0:0:1::3 }") && !text.contains("ip daddr"));
     let v4 = service(Vec::new());
-    let service = Service {
-        name: v4.name.clone(),
-        target: Target::Virtual(dns),
-        ingress_ips: Vec::new(),
-        ingress_sources: Vec::new(),
-        external_ips: Vec::new(),
-        health_check_port: None,
-        affinity: Some(Duration::from_secs(60)),
-        internal_local: false,
-        external_local: false,
-        ports: vec![Port {
-            name: "http".into(),
-            protocol: Protocol::Tcp,
-            port: 80,
-            node_port: None,
-            endpoints: vec![Endpoint {
-                ip: client,
-                port: 8080,
-                ready: true,
-                serving: true,
-                terminating: false,
-                local: true,
-                near: true,
-            }],
-        }],
-        hosts: Vec::new(),
-    };
+    let endpoints = vec![Endpoint::for_test(client, 8080)];
+    let mut service = Service::for_test("default", "web", Target::Virtual(dns), 80, endpoints);
+    service.affinity = Some(Duration::from_secs(60));
     let mut catalog = Catalog::default();
     catalog.apply([(service.name.clone(), Some(service))]);
     let text = table.update(&catalog, [v4.name]);

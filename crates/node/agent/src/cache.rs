@@ -1,0 +1,317 @@
+//! The cache of the objects that the control plane has assigned to this node, and of its static pods.
+//!
+//! Kept in memory only: secrets do not touch the disk here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kontiki_apimachinery::network_policy;
+use kontiki_apimachinery::scheduling::STANDING;
+use kontiki_base::resources;
+use kontiki_proto::node::AssignmentChange;
+use kontiki_routes::{CERTIFICATES, ROUTES};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+
+use crate::pod::{PodExt as _, is_static, static_pod_uid};
+
+type Key = (String, String, String);
+
+#[derive(Default)]
+pub struct ObjectCache {
+    /// By uid.
+    static_pods: Mutex<BTreeMap<String, Arc<Pod>>>,
+    objects: Mutex<BTreeMap<Key, CachedObject>>,
+    /// Volumes that the server has reported as deleted, until they are taken by `take_deleted_volumes`.
+    deleted_volumes: Mutex<Vec<Bytes>>,
+    /// Accumulates until `take_network_delta` is called.
+    delta: Mutex<NetworkDelta>,
+}
+
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct NetworkDelta {
+    /// A complete assignment has replaced all objects.
+    pub complete: bool,
+    pub services: BTreeSet<(String, String)>,
+    pub slices: BTreeSet<(String, String)>,
+    pub nodes: bool,
+    /// NetworkPolicies, or the pods that they isolate.
+    pub isolation: bool,
+}
+
+#[derive(Clone)]
+struct CachedObject {
+    uid: String,
+    json: Bytes,
+    /// Parsed once, for pods only.
+    pod: Option<Arc<Pod>>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct ChangedResources {
+    pub pods: bool,
+    /// ConfigMaps, secrets, or claims and their volumes.
+    pub config: bool,
+    pub services: bool,
+    pub nodes: bool,
+    pub volumes: bool,
+    pub routes: bool,
+}
+
+impl ObjectCache {
+    /// Applies an assignment. A complete one replaces all objects.
+    pub fn apply(&self, complete: bool, changes: Vec<AssignmentChange>) -> ChangedResources {
+        let mut changed = ChangedResources::default();
+        let mut objects = self.objects.lock();
+        let mut delta = self.delta.lock();
+        if complete {
+            objects.clear();
+            *delta = NetworkDelta {
+                complete,
+                nodes: true,
+                isolation: true,
+                ..NetworkDelta::default()
+            };
+            changed = ChangedResources {
+                pods: true,
+                config: true,
+                services: true,
+                nodes: true,
+                volumes: true,
+                routes: true,
+            };
+        }
+        for change in changes {
+            let name = || (change.namespace.clone(), change.name.clone());
+            match change.resource.as_str() {
+                resources::SERVICES => drop(delta.services.insert(name())),
+                resources::ENDPOINT_SLICES => drop(delta.slices.insert(name())),
+                resources::NODES | STANDING => delta.nodes = true,
+                resources::PODS | network_policy::RESOURCE => delta.isolation = true,
+                _ => {}
+            }
+            match change.resource.as_str() {
+                resources::PODS => changed.pods = true,
+                resources::CONFIG_MAPS
+                | resources::SECRETS
+                | resources::PERSISTENT_VOLUME_CLAIMS => {
+                    changed.config = true;
+                }
+                resources::PERSISTENT_VOLUMES => (changed.volumes, changed.config) = (true, true),
+                resources::SERVICES | resources::ENDPOINT_SLICES | network_policy::RESOURCE => {
+                    changed.services = true;
+                }
+                resources::NODES | STANDING => changed.nodes = true,
+                ROUTES | CERTIFICATES => changed.routes = true,
+                _ => {}
+            }
+            let is_pod = change.resource == resources::PODS;
+            let key = (change.resource, change.namespace, change.name);
+            if change.object_json.is_empty() {
+                // Compare the uid, because the object may already have been replaced by another with the same name.
+                if objects
+                    .get(&key)
+                    .is_some_and(|stored| change.uid.is_empty() || stored.uid == change.uid)
+                    && let Some(stored) = objects.remove(&key)
+                    && key.0 == resources::PERSISTENT_VOLUMES
+                {
+                    self.deleted_volumes.lock().push(stored.json);
+                }
+                continue;
+            }
+            let pod = is_pod.then(|| parse(&change.object_json)).flatten();
+            let stored = CachedObject {
+                uid: change.uid,
+                json: change.object_json,
+                pod: pod.map(Arc::new),
+            };
+            objects.insert(key, stored);
+        }
+        changed
+    }
+
+    /// The pods that the control plane has assigned, by uid. This includes mirror pods.
+    pub fn pods(&self) -> BTreeMap<String, Arc<Pod>> {
+        let objects = self.objects.lock();
+        in_resource(&objects, resources::PODS)
+            .filter_map(|(_, stored)| {
+                let pod = stored.pod.clone()?;
+                Some((pod.metadata.uid.clone()?, pod))
+            })
+            .collect()
+    }
+
+    /// The pods that should run on this node, by uid: the assigned ones except for mirror pods, and the static ones.
+    pub fn desired_pods(&self) -> BTreeMap<String, Arc<Pod>> {
+        let mut pods = self.pods();
+        pods.retain(|_, pod| static_pod_uid(pod).is_none());
+        pods.extend(self.static_pods());
+        pods
+    }
+
+    pub fn static_pods(&self) -> BTreeMap<String, Arc<Pod>> {
+        self.static_pods.lock().clone()
+    }
+
+    /// Returns the previous static pods.
+    pub fn replace_static_pods(
+        &self,
+        pods: BTreeMap<String, Arc<Pod>>,
+    ) -> BTreeMap<String, Arc<Pod>> {
+        std::mem::replace(&mut self.static_pods.lock(), pods)
+    }
+
+    /// The uid by which the API knows a pod. `None` for a static pod that has no mirror pod yet.
+    pub fn api_uid(&self, pod: &Pod) -> Option<String> {
+        if !is_static(pod) {
+            return Some(pod.uid().to_owned());
+        }
+        let mirror_pod: Pod = self.get(resources::PODS, pod.namespace(), pod.name())?;
+        let is_current = static_pod_uid(&mirror_pod) == Some(pod.uid());
+        mirror_pod.metadata.uid.filter(|_| is_current)
+    }
+
+    /// The inverse of [`Self::api_uid`].
+    pub fn running_uid(&self, api_uid: &str) -> String {
+        let pods = self.pods();
+        pods.get(api_uid)
+            .and_then(|pod| static_pod_uid(pod))
+            .unwrap_or(api_uid)
+            .to_owned()
+    }
+
+    pub fn has_tty(&self, pod_uid: &str, container: &str) -> bool {
+        self.pods()
+            .get(pod_uid)
+            .and_then(|pod| pod.any_container(container))
+            .is_some_and(|spec| spec.tty == Some(true))
+    }
+
+    pub fn has_policies(&self) -> bool {
+        in_resource(&self.objects.lock(), network_policy::RESOURCE)
+            .next()
+            .is_some()
+    }
+
+    /// Returns the volumes that were deleted since the last call.
+    pub fn take_deleted_volumes(&self) -> Vec<PersistentVolume> {
+        let texts = std::mem::take(&mut *self.deleted_volumes.lock());
+        texts.iter().filter_map(parse).collect()
+    }
+
+    /// Returns the changes for the network since the last call.
+    pub fn take_network_delta(&self) -> NetworkDelta {
+        std::mem::take(&mut *self.delta.lock())
+    }
+
+    pub fn get<T: DeserializeOwned>(&self, resource: &str, ns: &str, name: &str) -> Option<T> {
+        let key = (resource.to_owned(), ns.to_owned(), name.to_owned());
+        let json = self.objects.lock().get(&key)?.json.clone();
+        parse(&json)
+    }
+
+    pub fn list_json(&self, resource: &str) -> BTreeMap<(String, String), Bytes> {
+        let objects = self.objects.lock();
+        in_resource(&objects, resource)
+            .map(|((_, namespace, name), stored)| {
+                ((namespace.clone(), name.clone()), stored.json.clone())
+            })
+            .collect()
+    }
+
+    pub fn list<T: DeserializeOwned>(&self, resource: &str) -> Vec<T> {
+        let all = self.list_with_names(resource).into_iter();
+        all.map(|(_, object)| object).collect()
+    }
+
+    pub fn list_with_names<T: DeserializeOwned>(
+        &self,
+        resource: &str,
+    ) -> Vec<((String, String), T)> {
+        let texts: Vec<_> = in_resource(&self.objects.lock(), resource)
+            .map(|(key, stored)| ((key.1.clone(), key.2.clone()), stored.json.clone()))
+            .collect();
+        texts
+            .into_iter()
+            .filter_map(|(name, json)| Some((name, parse(&json)?)))
+            .collect()
+    }
+}
+
+fn in_resource<'a>(
+    objects: &'a BTreeMap<Key, CachedObject>,
+    resource: &'a str,
+) -> impl Iterator<Item = (&'a Key, &'a CachedObject)> {
+    let first = (resource.to_owned(), String::new(), String::new());
+    objects
+        .range(first..)
+        .take_while(move |(key, _)| key.0 == resource)
+}
+
+pub(crate) fn parse<T: DeserializeOwned>(json: &Bytes) -> Option<T> {
+    match serde_json::from_slice(json) {
+        Ok(object) => Some(object),
+        Err(error) => {
+            tracing::error!(%error, "failed to decode an assigned object");
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(name: &str, uid: &str, present: bool) -> AssignmentChange {
+        let json = format!(r#"{{"metadata":{{"name":"{name}","namespace":"d","uid":"{uid}"}}}}"#);
+        AssignmentChange {
+            resource: resources::PODS.into(),
+            namespace: "d".into(),
+            name: name.into(),
+            uid: uid.into(),
+            revision: 1,
+            object_json: if present { json.into() } else { Bytes::new() },
+        }
+    }
+
+    fn uids(cache: &ObjectCache) -> Vec<String> {
+        cache.pods().into_keys().collect()
+    }
+
+    #[test]
+    fn volume_counts_as_deleted_only_after_an_explicit_removal() {
+        let volume = |present| AssignmentChange {
+            resource: resources::PERSISTENT_VOLUMES.into(),
+            namespace: String::new(),
+            ..change("v", "1", present)
+        };
+        let cache = ObjectCache::default();
+        cache.apply(true, vec![volume(true)]);
+        cache.apply(true, Vec::new());
+        assert!(
+            cache.take_deleted_volumes().is_empty(),
+            "the rest may follow"
+        );
+        cache.apply(false, vec![volume(true)]);
+        cache.apply(false, vec![volume(false)]);
+        assert_eq!(cache.take_deleted_volumes().len(), 1);
+        assert!(cache.take_deleted_volumes().is_empty());
+    }
+
+    #[test]
+    fn complete_assignment_replaces_and_stale_removal_is_ignored() {
+        let cache = ObjectCache::default();
+        cache.apply(true, vec![change("a", "1", true), change("b", "2", true)]);
+        assert_eq!(uids(&cache), ["1", "2"]);
+        cache.apply(false, vec![change("a", "3", true)]);
+        cache.apply(
+            false,
+            vec![change("a", "1", false), change("b", "2", false)],
+        );
+        assert_eq!(uids(&cache), ["3"]);
+        let changed = cache.apply(true, Vec::new());
+        assert!(changed.services && uids(&cache).is_empty());
+    }
+}

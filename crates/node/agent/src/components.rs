@@ -1,0 +1,238 @@
+//! Builds the components of an agent, and hands each of them the others that it uses.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kontiki_base::clock::SharedClock;
+use kontiki_base::random::Random;
+use kontiki_network::PodNetwork;
+use kontiki_network::hollow::Hollow;
+use kontiki_network::linux::{Linux, routes};
+use kontiki_runtime::Runtime;
+use tokio::sync::watch;
+
+use crate::cache::ObjectCache;
+use crate::config::{AgentConfig, Capacity, NetworkConfig, Part};
+use crate::containers::log_links;
+use crate::containers::log_links::LogLinks;
+use crate::csi::{self, CsiDrivers, PluginWatcher};
+use crate::devices::DraDrivers;
+use crate::error::Error;
+use crate::events::EventRecorder;
+use crate::http_api::{HttpApi, StatsSampler};
+use crate::images::pulled::PullRecords;
+use crate::images::{ImageManager, PullTracker};
+use crate::ingress::Ingress;
+use crate::network::NetworkManager;
+use crate::node::NodeInfo;
+use crate::node_pressure::NodePressure;
+use crate::node_status::StatusReporter;
+use crate::pods::admission::PodAdmitter;
+use crate::pods::eviction::EvictionManager;
+use crate::pods::worker::WorkerDeps;
+use crate::session::SessionDeps;
+use crate::session::api_client::ApiClient;
+use crate::session::outbox::Outbox;
+use crate::streams::StreamServer;
+use crate::volumes::VolumeManager;
+use crate::volumes::tokens::TokenManager;
+use crate::{hollow, machine};
+
+/// Builds a component from clones of the named variables, or of the named fields of `self`. State that it owns follows a `;`.
+macro_rules! wire {
+    ($component:ident: $from:ident => $($field:ident),*) => { $component { $($field: $from.$field.clone()),* } };
+    ($component:ident: $($shared:ident),* $(; $($owned:ident: $value:expr),*)?) => {
+        $component { $($shared: $shared.clone(),)* $($($owned: $value),*)? }
+    };
+}
+
+/// The result of the wiring, for the entry points of the crate and for tests. No component refers to it.
+pub struct Components {
+    pub node: Arc<NodeInfo>,
+    pub runtime: Arc<dyn Runtime>,
+    pub cache: Arc<ObjectCache>,
+    pub events: Arc<EventRecorder>,
+    pub outbox: Arc<Outbox>,
+    pub api_client: Arc<ApiClient>,
+    pub csi: Arc<CsiDrivers>,
+    pub devices: Arc<DraDrivers>,
+    pub tokens: Arc<TokenManager>,
+    pub network: Arc<NetworkManager>,
+    pub images: Arc<ImageManager>,
+    pub pressure: Arc<NodePressure>,
+    pub sampler: Arc<StatsSampler>,
+    pub ingress: Arc<Ingress>,
+    pub status: Arc<StatusReporter>,
+    pub streams: Arc<StreamServer>,
+    pub workers: Arc<WorkerDeps>,
+    pub is_shutting_down: watch::Sender<bool>,
+}
+
+impl Components {
+    pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
+        let pod_network: Arc<dyn PodNetwork> = match &config.network {
+            NetworkConfig::Linux {
+                mtu,
+                plugins,
+                localhost,
+            } => {
+                let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone());
+                Arc::new(if *localhost {
+                    network.with_localhost()
+                } else {
+                    network
+                })
+            }
+            NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip))),
+        };
+        let log_dir = node.writes_files.then(|| log_links::ROOT.into());
+        Self::new(
+            node,
+            Arc::clone(&config.runtime),
+            pod_network,
+            csi::ROOT.into(),
+            log_dir,
+        )
+    }
+
+    /// `kubelet_dir` holds the sockets and mounts of CSI drivers, and `log_dir` the links for log collectors.
+    pub fn new(
+        node: NodeInfo,
+        runtime: Arc<dyn Runtime>,
+        pod_network: Arc<dyn PodNetwork>,
+        kubelet_dir: PathBuf,
+        log_dir: Option<PathBuf>,
+    ) -> Self {
+        let node = Arc::new(node);
+        let cache = Arc::new(ObjectCache::default());
+        let outbox = Arc::new(Outbox::default());
+        let api_client = Arc::new(ApiClient::default());
+        let tokens = Arc::new(TokenManager::default());
+        let devices = Arc::new(DraDrivers::default());
+        let pressure = Arc::new(NodePressure::default());
+        let sampler = Arc::new(StatsSampler::default());
+        let ingress = Arc::new(Ingress::default());
+        let csi = Arc::new(CsiDrivers::below(kubelet_dir));
+        let is_shutting_down = watch::Sender::new(false);
+        let events = Arc::new(EventRecorder::new(
+            node.name.clone(),
+            Arc::clone(&node.clock),
+            Arc::clone(&outbox),
+        ));
+        let admitter = Arc::new(PodAdmitter::new(
+            Arc::clone(&node),
+            Arc::clone(&cache),
+            Arc::clone(&pressure),
+            is_shutting_down.subscribe(),
+        ));
+        let network = Arc::new(NetworkManager::new(
+            Arc::clone(&node),
+            Arc::clone(&cache),
+            Arc::clone(&pod_network),
+        ));
+        let images = Arc::new(wire! {
+            ImageManager: node, runtime, cache, events;
+            pulls: PullTracker::default(), pulled: PullRecords::default()
+        });
+        let volumes = Arc::new(wire! { VolumeManager: node, cache, csi, tokens, api_client });
+        let http_api =
+            Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes });
+        let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
+        let status = Arc::new(wire! {
+            StatusReporter: node, runtime, outbox, pressure, csi, ingress, network, is_shutting_down
+        });
+        let workers = Arc::new(wire! {
+            WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, devices;
+            log_links: LogLinks::below(log_dir)
+        });
+        Self {
+            node,
+            runtime,
+            cache,
+            events,
+            outbox,
+            api_client,
+            csi,
+            devices,
+            tokens,
+            network,
+            images,
+            pressure,
+            sampler,
+            ingress,
+            status,
+            streams,
+            workers,
+            is_shutting_down,
+        }
+    }
+
+    pub fn eviction_manager(&self) -> EvictionManager {
+        wire! { EvictionManager: self => node, runtime, events, pressure, sampler, images }
+    }
+
+    pub fn plugin_watcher(&self) -> PluginWatcher {
+        wire! { PluginWatcher: self => node, cache, csi, devices, api_client }
+    }
+
+    pub fn session_deps(&self) -> SessionDeps {
+        wire! { SessionDeps: self => node, cache, outbox, tokens, api_client, network, ingress, status, streams }
+    }
+}
+
+/// Completes the configuration with the addresses and the capacity of the machine.
+pub async fn node_info(
+    config: &AgentConfig,
+    cluster_id: String,
+    clock: SharedClock,
+    random: Arc<dyn Random>,
+) -> Result<NodeInfo, Error> {
+    let is_hollow = config.network == NetworkConfig::Hollow;
+    let ip = match config.node_ip {
+        Some(ip) => ip,
+        None => routes::default_address::<Ipv4Addr>()
+            .await
+            .ok()
+            .flatten()
+            .ok_or(Error::NoAddress)?,
+    };
+    let ipv6 = match config.node_second_ip {
+        None => routes::default_address::<Ipv6Addr>().await.ok().flatten(),
+        configured => configured,
+    };
+    let capacity = config
+        .capacity
+        .unwrap_or_else(|| machine::capacity(&config.data_dir));
+    Ok(NodeInfo {
+        name: config.node_name.clone(),
+        cluster_id,
+        ip,
+        ipv6,
+        capacity,
+        allocatable: allocatable(capacity, config, is_hollow),
+        thresholds: config.thresholds,
+        unsafe_sysctls: config.unsafe_sysctls.clone(),
+        clock,
+        random,
+        data_dir: config.data_dir.clone(),
+        writes_files: !is_hollow,
+    })
+}
+
+/// The resources of the node that pods can use: its capacity, minus what is reserved for the system, minus what must stay free.
+fn allocatable(capacity: Capacity, config: &AgentConfig, hollow: bool) -> Capacity {
+    let least = |part: Part, size: u64| if hollow { 0 } else { part.resolve(size) };
+    let (reserved, thresholds) = (config.reserved, config.thresholds);
+    let (memory, disk) = (capacity.memory_bytes, capacity.ephemeral_storage_bytes);
+    Capacity {
+        cpu_milli: capacity.cpu_milli.saturating_sub(reserved.cpu_milli),
+        memory_bytes: memory
+            .saturating_sub(reserved.memory_bytes)
+            .saturating_sub(least(thresholds.memory, memory)),
+        ephemeral_storage_bytes: disk
+            .saturating_sub(reserved.ephemeral_storage_bytes)
+            .saturating_sub(least(thresholds.disk, disk)),
+        pods: capacity.pods,
+    }
+}

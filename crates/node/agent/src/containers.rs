@@ -1,0 +1,11 @@
+//! Translates the containers of a pod into what the container runtime creates.
+
+pub(crate) mod container_resources;
+pub(crate) mod downward_api;
+pub(crate) mod env;
+pub(crate) mod etc_files;
+pub(crate) mod log_links;
+pub(crate) mod mounts;
+pub(crate) mod recursive_read_only;
+pub(crate) mod security;
+pub(crate) mod spec;

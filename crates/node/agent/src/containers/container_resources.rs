@@ -1,0 +1,155 @@
+//! Translates a container's requests and limits into CPU shares, quotas and OOM scores (upstream `MilliCPUToShares`,
+//! `MilliCPUToQuota`, `GetContainerOOMScoreAdjust`).
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kontiki_apimachinery::quantity;
+use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
+use kontiki_runtime::ContainerResources;
+
+use crate::machine;
+use crate::node::NodeInfo;
+use crate::pod::{PodExt as _, has_critical_priority, qos_class};
+
+/// The OOM score of Guaranteed pods, which the kernel kills last.
+const GUARANTEED: i64 = -997;
+/// The OOM score of the pause container, without which its pod cannot continue.
+const PAUSE: i64 = -998;
+
+type Amounts = BTreeMap<String, Quantity>;
+type Read = fn(&str) -> Result<i128, quantity::Error>;
+
+/// A container's request. Containers without one split what is left of the pod-level request equally.
+fn request(pod: &Pod, container: &Container, name: &str, read: Read) -> Result<i128, String> {
+    let parse = |amounts: Option<&Amounts>| {
+        let amount = amounts.and_then(|amounts| amounts.get(name));
+        let amount = amount.map(|amount| read(&amount.0)).transpose();
+        amount.map_err(|error| error.to_string())
+    };
+    let own = |container: &Container| {
+        let resources = container.resources.as_ref();
+        let request = parse(resources.and_then(|it| it.requests.as_ref()))?;
+        let limit = parse(resources.and_then(|it| it.limits.as_ref()))?;
+        Ok::<_, String>(request.or(limit))
+    };
+    if let Some(amount) = own(container)? {
+        return Ok(amount);
+    }
+    let pod_level = pod.spec().resources.as_ref();
+    let Some(pod_level) = parse(pod_level.and_then(|it| it.requests.as_ref()))? else {
+        return Ok(0);
+    };
+    let (mut requested, mut n_without_request) = (0, 0);
+    for other in &pod.spec().containers {
+        match own(other)? {
+            Some(amount) => requested += amount,
+            None => n_without_request += 1,
+        }
+    }
+    Ok((pod_level - requested).max(0) / n_without_request.max(1))
+}
+
+/// Translates requests into weights and limits into quotas. Pod-level limits apply to containers without their own.
+pub fn compute(pod: &Pod, container: &Container) -> Result<ContainerResources, String> {
+    let own = container
+        .resources
+        .as_ref()
+        .and_then(|it| it.limits.as_ref());
+    let pod_level = pod
+        .spec()
+        .resources
+        .as_ref()
+        .and_then(|it| it.limits.as_ref());
+    let limit = |name: &str, read: Read| {
+        let limit = own
+            .and_then(|limits| limits.get(name))
+            .or_else(|| pod_level?.get(name));
+        let limit = limit.map(|limit| read(&limit.0)).transpose();
+        limit.map_err(|error| error.to_string())
+    };
+    let weight = request(pod, container, "cpu", cpu_milli)?;
+    Ok(ContainerResources {
+        cpu_shares: Some(((weight * 1024 / 1000) as i64).clamp(2, 262_144)),
+        cpu_quota_us: limit("cpu", cpu_milli)?
+            .filter(|limit| *limit > 0)
+            .map(|limit| ((limit * 100_000 / 1000) as i64).max(1000)),
+        memory_bytes: limit("memory", memory_bytes)?
+            .map(|bytes| bytes as i64)
+            .filter(|bytes| *bytes > 0),
+    })
+}
+
+pub fn oom_score(node: &NodeInfo, pod: &Pod, container: &Container) -> i64 {
+    let score = match qos_class(pod) {
+        _ if has_critical_priority(pod) => GUARANTEED,
+        "Guaranteed" => GUARANTEED,
+        "BestEffort" => 1000,
+        _ => {
+            let request = request(pod, container, "memory", memory_bytes).unwrap_or(0);
+            let permille = request * 1000 / i128::from(node.capacity.memory_bytes.max(1));
+            (1000 - permille).clamp(1000 + i128::from(GUARANTEED), 999) as i64
+        }
+    };
+    permitted(score)
+}
+
+pub fn pause_oom_score() -> i64 {
+    permitted(PAUSE)
+}
+
+/// Negative scores become 0 without the privilege to lower them, which is common in nested environments.
+fn permitted(score: i64) -> i64 {
+    if score < 0 && !machine::may_protect_processes() {
+        0
+    } else {
+        score
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn requests_become_shares_and_limits_become_quotas() {
+        let limits = |resources: serde_json::Value| {
+            let container = json!({"name": "c", "resources": resources});
+            let container = serde_json::from_value(container).unwrap();
+            let resources = compute(&Pod::default(), &container).unwrap();
+            (
+                resources.cpu_shares,
+                resources.cpu_quota_us,
+                resources.memory_bytes,
+            )
+        };
+        assert_eq!(limits(json!({})), (Some(2), None, None));
+        let both =
+            json!({"requests": {"cpu": "250m"}, "limits": {"cpu": "500m", "memory": "64Mi"}});
+        assert_eq!(limits(both), (Some(256), Some(50_000), Some(64 << 20)));
+        let limit = json!({"limits": {"cpu": "2"}});
+        assert_eq!(limits(limit), (Some(2048), Some(200_000), None));
+        let tiny = json!({"limits": {"cpu": "1m"}});
+        assert_eq!(limits(tiny), (Some(2), Some(1000), None));
+    }
+    #[test]
+    fn pod_level_resources_apply_to_containers_without_their_own() {
+        let pod = json!({"metadata": {}, "spec": {
+            "resources": {"requests": {"cpu": "1"}, "limits": {"memory": "64Mi"}},
+            "containers": [
+                {"name": "a", "resources": {"requests": {"cpu": "500m"}, "limits": {"memory": "1Mi"}}},
+                {"name": "b"}, {"name": "c"},
+            ],
+        }});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let of = |idx: usize| {
+            let resources = compute(&pod, &pod.spec().containers[idx]).unwrap();
+            (resources.cpu_shares, resources.memory_bytes)
+        };
+        assert_eq!(of(0), (Some(512), Some(1 << 20)));
+        assert_eq!(of(1), (Some(256), Some(64 << 20)));
+    }
+}

@@ -1,0 +1,56 @@
+//! Mounts that are read-only including everything mounted below them (`recursiveReadOnly`).
+
+use k8s_openapi::api::core::v1::{Container, VolumeMount, VolumeMountStatus};
+use kontiki_runtime::RecursiveReadOnly;
+
+pub fn mode_of(mount: &VolumeMount) -> RecursiveReadOnly {
+    match mount.recursive_read_only.as_deref() {
+        Some("Enabled") => RecursiveReadOnly::Enabled,
+        Some("IfPossible") => RecursiveReadOnly::IfPossible,
+        _ => RecursiveReadOnly::Disabled,
+    }
+}
+
+/// Whether any mount of a container is `Enabled` or `IfPossible`.
+pub fn is_requested(container: &Container) -> bool {
+    let mut mounts = container.volume_mounts.iter().flatten();
+    mounts.any(|mount| mode_of(mount) != RecursiveReadOnly::Disabled)
+}
+
+/// For runtimes without support: fails with upstream's message if a mount is `Enabled`.
+pub fn reject_unsupported(container: &Container) -> Result<(), String> {
+    let mut mounts = container.volume_mounts.iter().flatten();
+    match mounts.find(|mount| mode_of(mount) == RecursiveReadOnly::Enabled) {
+        None => Ok(()),
+        Some(mount) => Err(format!(
+            "failed to resolve recursive read-only mode: volume {:?} requested recursive read-only mode, \
+             but it is not supported by the runtime",
+            mount.name
+        )),
+    }
+}
+
+/// The mounts in a container's status. `is_applied` says whether the engine has made them recursively read-only.
+pub fn mount_statuses(container: &Container, is_applied: bool) -> Option<Vec<VolumeMountStatus>> {
+    let statuses: Vec<_> = container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .map(|mount| {
+            let is_read_only = mount.read_only == Some(true);
+            let mode = match mode_of(mount) {
+                RecursiveReadOnly::IfPossible | RecursiveReadOnly::Enabled if is_applied => {
+                    "Enabled"
+                }
+                _ => "Disabled",
+            };
+            VolumeMountStatus {
+                mount_path: mount.mount_path.clone(),
+                name: mount.name.clone(),
+                read_only: is_read_only.then_some(true),
+                recursive_read_only: is_read_only.then(|| mode.to_owned()),
+            }
+        })
+        .collect();
+    (!statuses.is_empty()).then_some(statuses)
+}

@@ -1,0 +1,177 @@
+//! The security settings of a container: users, groups, capabilities, seccomp, AppArmor.
+
+use std::path::{Component, Path};
+
+use k8s_openapi::api::core::v1::{
+    AppArmorProfile, Container, Pod, PodSecurityContext, SeccompProfile, SecurityContext,
+};
+use kontiki_runtime::{ContainerSpec, Image, Seccomp};
+
+use crate::node::NodeInfo;
+use crate::pod::PodExt as _;
+
+const PROFILES: &str = "seccomp";
+
+pub fn apply(
+    spec: &mut ContainerSpec,
+    node: &NodeInfo,
+    pod: &Pod,
+    container: &Container,
+    image: &Image,
+) -> Result<(), String> {
+    let own = container.security_context.clone().unwrap_or_default();
+    let of_pod = pod.spec().security_context.clone().unwrap_or_default();
+    spec.user = user(pod, &own, &of_pod, image, &container.name)?;
+    let groups = of_pod.supplemental_groups.iter().flatten();
+    let groups = groups.chain(&of_pod.fs_group);
+    spec.groups = groups.map(ToString::to_string).collect();
+    let capabilities = own.capabilities.clone().unwrap_or_default();
+    spec.privileged = own.privileged == Some(true);
+    spec.cap_add = capabilities.add.unwrap_or_default();
+    spec.cap_drop = capabilities.drop.unwrap_or_default();
+    spec.read_only_root = own.read_only_root_filesystem == Some(true);
+    spec.no_new_privileges = own.allow_privilege_escalation == Some(false);
+    spec.seccomp = seccomp(node, own.seccomp_profile.or(of_pod.seccomp_profile))?;
+    spec.apparmor = match own.app_armor_profile.or(of_pod.app_armor_profile) {
+        Some(profile) if is_enforced(&profile) => profile.localhost_profile.unwrap_or_default(),
+        Some(profile) if profile.type_ == "Unconfined" => "unconfined".into(),
+        _ => String::new(),
+    };
+    Ok(())
+}
+
+fn is_enforced(profile: &AppArmorProfile) -> bool {
+    profile.type_ == "Localhost"
+}
+
+pub fn needs_apparmor(pod: &Pod) -> bool {
+    let of_pod = pod
+        .spec()
+        .security_context
+        .as_ref()
+        .and_then(|context| context.app_armor_profile.as_ref());
+    pod.init_containers()
+        .iter()
+        .chain(&pod.spec().containers)
+        .any(|container| {
+            let own = container
+                .security_context
+                .as_ref()
+                .and_then(|context| context.app_armor_profile.as_ref());
+            own.or(of_pod).is_some_and(|it| it.type_ != "Unconfined")
+        })
+}
+
+fn user(
+    pod: &Pod,
+    own: &SecurityContext,
+    of_pod: &PodSecurityContext,
+    image: &Image,
+    name: &str,
+) -> Result<Option<String>, String> {
+    let uid = own.run_as_user.or(of_pod.run_as_user);
+    let gid = own.run_as_group.or(of_pod.run_as_group);
+    let image_user = image.user.split(':').next().unwrap_or("");
+    if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
+        let context = format!(
+            "(pod: \"{}_{}({})\", container: {name})",
+            pod.name(),
+            pod.namespace(),
+            pod.uid()
+        );
+        let is_number = image_user.bytes().all(|byte| byte.is_ascii_digit());
+        match uid {
+            Some(0) => {
+                return Err(format!(
+                    "container's runAsUser breaks non-root policy {context}"
+                ));
+            }
+            // An image without a user runs as root, and so does one with user `00`.
+            None if image_user.bytes().all(|byte| byte == b'0') => {
+                return Err(format!(
+                    "container has runAsNonRoot and image will run as root {context}"
+                ));
+            }
+            // A name could map to root in the image's `/etc/passwd`.
+            None if !is_number => {
+                return Err(format!(
+                    "container has runAsNonRoot and image has non-numeric user ({image_user}), \
+                     cannot verify user is non-root {context}"
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok(match (uid, gid) {
+        (Some(uid), Some(gid)) => Some(format!("{uid}:{gid}")),
+        (Some(uid), None) => Some(uid.to_string()),
+        (None, Some(gid)) if !image_user.is_empty() => Some(format!("{image_user}:{gid}")),
+        (None, Some(gid)) => Some(format!("0:{gid}")),
+        (None, None) => None,
+    })
+}
+
+/// Kubernetes defaults to unconfined. Docker's default profile would block system calls that images rely on.
+fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, String> {
+    let Some(profile) = profile else {
+        return Ok(Seccomp::Unconfined);
+    };
+    match profile.type_.as_str() {
+        "RuntimeDefault" => Ok(Seccomp::Default),
+        "Localhost" => {
+            let name = profile.localhost_profile.unwrap_or_default();
+            let is_within = Path::new(&name)
+                .components()
+                .all(|part| matches!(part, Component::Normal(_)));
+            let path = node.data_dir.join(PROFILES).join(&name);
+            let text = if is_within && !name.is_empty() {
+                std::fs::read_to_string(&path).map_err(|error| error.to_string())
+            } else {
+                Err("the path must stay within the profile directory".to_owned())
+            };
+            let text = text.map_err(|error| {
+                format!("cannot load seccomp profile {:?}: {error}", path.display())
+            })?;
+            Ok(Seccomp::Profile(text))
+        }
+        _ => Ok(Seccomp::Unconfined),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn run_as_non_root_requires_a_numeric_non_root_user() {
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"}})).unwrap();
+        let user = |own: serde_json::Value, image: &str| {
+            let own = serde_json::from_value(own).unwrap();
+            let image = Image {
+                user: image.into(),
+                ..Image::default()
+            };
+            user(&pod, &own, &PodSecurityContext::default(), &image, "c")
+        };
+        let strict = || json!({"runAsNonRoot": true});
+        assert!(user(strict(), "").unwrap_err().contains("will run as root"));
+        assert!(user(strict(), "0:5").is_err());
+        assert!(user(strict(), "00").is_err());
+        assert!(user(strict(), "nginx").unwrap_err().contains("non-numeric"));
+        assert_eq!(user(strict(), "101").unwrap(), None);
+        let as_root = json!({"runAsNonRoot": true, "runAsUser": 0});
+        assert!(
+            user(as_root, "101")
+                .unwrap_err()
+                .contains("breaks non-root")
+        );
+        let group = json!({"runAsGroup": 7});
+        assert_eq!(
+            user(group.clone(), "nginx:nginx").unwrap().unwrap(),
+            "nginx:7"
+        );
+        assert_eq!(user(group, "").unwrap().unwrap(), "0:7");
+    }
+}

@@ -1,0 +1,264 @@
+//! Translates a container of a pod into the container that the runtime creates.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use kontiki_runtime::images::PAUSE_IMAGE;
+use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, labels};
+
+use super::downward_api::PodAddresses;
+use super::env::{build, expand};
+use super::{container_resources, etc_files, mounts, recursive_read_only, security};
+use crate::devices;
+use crate::events::EventRecorder;
+use crate::network::NetworkManager;
+use crate::node::NodeInfo;
+use crate::pod::PodExt as _;
+use crate::volumes::VolumeManager;
+
+pub const MESSAGE_PATH: &str = "/dev/termination-log";
+
+/// A container's unique name: creating it twice is a conflict, not a second container.
+pub fn name(pod: &Pod, container: &str, attempt: u32) -> String {
+    format!(
+        "kontiki_{container}_{}_{}_{}_{attempt}",
+        pod.name(),
+        pod.namespace(),
+        pod.uid()
+    )
+}
+
+fn base_labels(
+    node: &NodeInfo,
+    pod: &Pod,
+    container: &str,
+    attempt: u32,
+) -> BTreeMap<String, String> {
+    let mut map: BTreeMap<String, String> = node
+        .label_selector()
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect();
+    for (name, value) in [
+        (labels::POD_UID, pod.uid().to_owned()),
+        (labels::POD_NAME, pod.name().to_owned()),
+        (labels::POD_NAMESPACE, pod.namespace().to_owned()),
+        (labels::CONTAINER, container.to_owned()),
+        (labels::ATTEMPT, attempt.to_string()),
+        (labels::GRACE, pod.grace_seconds().to_string()),
+    ] {
+        map.insert(name.to_owned(), value);
+    }
+    map
+}
+
+pub fn pause(
+    node: &NodeInfo,
+    pod: &Pod,
+    attempt: u32,
+    addresses: &PodAddresses,
+    hostname: &str,
+    runtime: &str,
+) -> ContainerSpec {
+    let spec = pod.spec();
+    let host_network = pod.on_host_network();
+    let mut labels = base_labels(node, pod, labels::PAUSE, attempt);
+    if !runtime.is_empty() {
+        labels.insert(labels::RUNTIME.to_owned(), runtime.to_owned());
+    }
+    if !host_network && !addresses.pod_ip.is_empty() {
+        labels.insert(labels::POD_IP.to_owned(), addresses.pod_ip.clone());
+    }
+    let host_or_private = |host: Option<bool>| match host {
+        Some(true) => Namespace::Host,
+        _ => Namespace::Private,
+    };
+    let context = spec.security_context.as_ref();
+    let sysctls = context.and_then(|context| context.sysctls.as_ref());
+    ContainerSpec {
+        name: name(pod, labels::PAUSE, attempt),
+        image: PAUSE_IMAGE.to_owned(),
+        labels,
+        network: host_or_private(spec.host_network),
+        ipc: host_or_private(spec.host_ipc),
+        pid: host_or_private(spec.host_pid),
+        hostname: (!host_network).then(|| hostname.to_owned()),
+        runtime: runtime.to_owned(),
+        resources: ContainerResources {
+            cpu_shares: Some(2),
+            ..ContainerResources::default()
+        },
+        oom_score_adj: container_resources::pause_oom_score(),
+        sysctls: sysctls
+            .into_iter()
+            .flatten()
+            .map(|sysctl| (sysctl.name.replace('/', "."), sysctl.value.clone()))
+            .collect(),
+        ..ContainerSpec::default()
+    }
+}
+
+/// A container of the pod, joined to the pause container `sandbox`. `can_recurse` says whether the engine can make mounts
+/// read-only including everything mounted below them.
+pub fn container(
+    volumes: &VolumeManager,
+    pod: &Pod,
+    container: &Container,
+    attempt: u32,
+    sandbox: &str,
+    addresses: &PodAddresses,
+    image: &Image,
+    can_recurse: bool,
+) -> Result<ContainerSpec, String> {
+    let env = build(&volumes.node, &volumes.cache, pod, container, addresses)?;
+    let lookup = |name: &str| env.get(name).cloned();
+    let expanded = |words: &Option<Vec<String>>| {
+        let words = words.as_ref().filter(|words| !words.is_empty())?;
+        let words = words.iter().map(|word| expand(word, lookup));
+        Some(words.collect::<Vec<_>>())
+    };
+    let host_or_sandbox = |is_host: bool| {
+        if is_host {
+            Namespace::Host
+        } else {
+            Namespace::Of(sandbox.to_owned())
+        }
+    };
+    let host_pid = pod.spec().host_pid == Some(true);
+    let shares_pid = host_pid || pod.spec().share_process_namespace == Some(true);
+    let mut spec = ContainerSpec {
+        name: name(pod, &container.name, attempt),
+        image: image.id.clone(),
+        labels: container_labels(&volumes.node, pod, container, attempt, image, can_recurse),
+        entrypoint: expanded(&container.command),
+        cmd: expanded(&container.args),
+        env: env
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect(),
+        working_dir: container.working_dir.clone(),
+        stdin: container.stdin == Some(true),
+        stdin_once: container.stdin_once == Some(true),
+        tty: container.tty == Some(true),
+        cdi_devices: devices::ids(&volumes.node, pod, container),
+        network: host_or_sandbox(pod.on_host_network()),
+        ipc: host_or_sandbox(pod.spec().host_ipc == Some(true)),
+        pid: if shares_pid {
+            host_or_sandbox(host_pid)
+        } else {
+            Namespace::Private
+        },
+        resources: container_resources::compute(pod, container)?,
+        oom_score_adj: container_resources::oom_score(&volumes.node, pod, container),
+        ..ContainerSpec::default()
+    };
+    security::apply(&mut spec, &volumes.node, pod, container, image)?;
+    if volumes.node.writes_files {
+        if !can_recurse {
+            recursive_read_only::reject_unsupported(container)?;
+        }
+        mounts::add_volumes(&mut spec, volumes, pod, container, lookup)?;
+        mounts::add_files(&mut spec, &volumes.node, pod, container, attempt)?;
+        spec.devices = mounts::block_devices(volumes, pod, container)?;
+    }
+    Ok(spec)
+}
+
+/// The labels by which a restarted agent recognizes a container and knows how it was started.
+fn container_labels(
+    node: &NodeInfo,
+    pod: &Pod,
+    container: &Container,
+    attempt: u32,
+    image: &Image,
+    can_recurse: bool,
+) -> BTreeMap<String, String> {
+    let reference = container.image.clone().unwrap_or_default();
+    let mut labels = base_labels(node, pod, &container.name, attempt);
+    if let Some(digest) = digest(image, &reference) {
+        labels.insert(labels::DIGEST.into(), digest.clone());
+    }
+    labels.insert(labels::IMAGE.into(), reference);
+    let message_path = message_path(container);
+    labels.insert(labels::MESSAGE_PATH.into(), message_path.to_owned());
+    if can_recurse && recursive_read_only::is_requested(container) {
+        labels.insert(labels::RECURSIVE_READ_ONLY.into(), "true".into());
+    }
+    labels
+}
+
+/// The image's digest in its registry, preferably for the repository that the pod uses.
+fn digest<'a>(image: &'a Image, reference: &str) -> Option<&'a String> {
+    let is_named = |digest: &&String| {
+        let name = digest.split('@').next().unwrap_or_default();
+        let rest = reference.strip_prefix(name);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
+    };
+    let mut all = image.digests.iter();
+    all.find(is_named).or(image.digests.first())
+}
+
+pub fn message_path(container: &Container) -> &str {
+    let path = container.termination_message_path.as_deref();
+    path.filter(|path| !path.is_empty()).unwrap_or(MESSAGE_PATH)
+}
+
+/// The file on the machine that is mounted at [`message_path`].
+pub fn message_file(node: &NodeInfo, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
+    node.pod_dir(pod.uid())
+        .join("containers")
+        .join(container)
+        .join(attempt.to_string())
+}
+
+/// Writes the files of `/etc` that all containers of the pod share.
+pub fn write_etc(
+    events: &EventRecorder,
+    network: &NetworkManager,
+    pod: &Pod,
+    addresses: &PodAddresses,
+    hostname: &str,
+) -> std::io::Result<()> {
+    let settings = network.settings();
+    let etc = network.node.pod_dir(pod.uid()).join("etc");
+    std::fs::create_dir_all(&etc)?;
+    let read_host_file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let hosts = etc_files::hosts(
+        pod,
+        addresses,
+        &settings.domain,
+        &read_host_file("/etc/hosts"),
+    );
+    std::fs::write(etc.join("hosts"), hosts)?;
+    let own = etc_files::resolvers(pod, read_host_file);
+    let (resolv, omitted) = etc_files::resolv_conf(pod, &settings, &own);
+    for text in omitted {
+        events.warning(pod, None, "DNSConfigForming", &text);
+    }
+    std::fs::write(etc.join("resolv.conf"), resolv)?;
+    std::fs::write(etc.join("hostname"), format!("{hostname}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_prefers_the_repository_in_the_pod_spec() {
+        let digests = ["mirror/web@sha256:1", "web@sha256:1"].map(str::to_owned);
+        let mut image = Image {
+            digests: digests.to_vec(),
+            ..Image::default()
+        };
+        for (reference, expected) in [
+            ("web:2", &digests[1]),
+            ("web@sha256:1", &digests[1]),
+            ("webs:2", &digests[0]),
+        ] {
+            assert_eq!(digest(&image, reference), Some(expected));
+        }
+        image.digests.clear();
+        assert_eq!(digest(&image, "web:2"), None);
+    }
+}

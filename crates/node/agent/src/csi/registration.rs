@@ -1,0 +1,201 @@
+//! Registers CSI and DRA drivers when their sockets appear in `plugins_registry`, and maintains the CSINode object.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::Node as NodeObject;
+use kontiki_base::resources;
+use serde_json::json;
+
+use super::messages::{Driver, Empty, PluginInfo, RegistrationStatus, call, connect};
+use crate::cache::ObjectCache;
+use crate::csi::CsiDrivers;
+use crate::devices::DraDrivers;
+use crate::node::NodeInfo;
+use crate::session::api_client::ApiClient;
+
+/// Interval at which the directory is scanned.
+const PERIOD: Duration = Duration::from_secs(5);
+/// The timeout of a registration, after which it is retried with the next scan. Other plugins have to wait in the meantime.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A socket and its creation time, which changes when a driver is restarted.
+type Socket = (PathBuf, SystemTime);
+
+/// Watches the directory in which kubelet plugins register.
+pub struct PluginWatcher {
+    pub node: Arc<NodeInfo>,
+    pub cache: Arc<ObjectCache>,
+    pub csi: Arc<CsiDrivers>,
+    pub devices: Arc<DraDrivers>,
+    pub api_client: Arc<ApiClient>,
+}
+
+impl PluginWatcher {
+    /// Registers drivers until the agent stops.
+    pub async fn run(self) {
+        if !self.node.writes_files {
+            return;
+        }
+        let dir = self.csi.root.join("plugins_registry");
+        let mut plugins: BTreeMap<Socket, Plugin> = BTreeMap::new();
+        // The uid of the Node whose CSINode object is up to date. After a restart, the object may list drivers that are gone.
+        let mut synced_uid: Option<String> = None;
+        loop {
+            let entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+            let sockets: Vec<Socket> = entries.filter_map(|entry| socket(entry.path())).collect();
+            if self.remove_gone(&mut plugins, &sockets) {
+                synced_uid = None;
+            }
+            let new = sockets.into_iter().filter(|it| !plugins.contains_key(it));
+            let registered = join_all(new.map(|socket| self.try_register(socket))).await;
+            for (socket, plugin) in registered.into_iter().flatten() {
+                if matches!(plugin, Plugin::Volumes(_)) {
+                    synced_uid = None;
+                }
+                plugins.insert(socket, plugin);
+            }
+            let own = self
+                .cache
+                .get::<NodeObject>(resources::NODES, "", &self.node.name);
+            let own = own.and_then(|own| own.metadata.uid);
+            if let Some(uid) = own.filter(|uid| synced_uid.as_ref() != Some(uid)) {
+                match self.update_csi_node(&uid).await {
+                    Ok(()) => synced_uid = Some(uid),
+                    Err(error) => tracing::warn!(error, "failed to update the CSINode object"),
+                }
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    /// Removes drivers whose sockets no longer exist. Returns whether any of them was a CSI driver.
+    fn remove_gone(&self, registered: &mut BTreeMap<Socket, Plugin>, sockets: &[Socket]) -> bool {
+        let gone = registered.keys().filter(|socket| !sockets.contains(socket));
+        let gone: Vec<Socket> = gone.cloned().collect();
+        let mut any = false;
+        for socket in gone {
+            match registered.remove(&socket) {
+                Some(Plugin::Volumes(name)) => {
+                    self.csi.registered.lock().remove(&name);
+                    // Another socket of the same driver has to register it again.
+                    registered
+                        .retain(|_, it| !matches!(it, Plugin::Volumes(other) if *other == name));
+                    any = true;
+                }
+                Some(Plugin::Devices) => self.devices.forget(&socket.0),
+                None => {}
+            }
+        }
+        any
+    }
+
+    /// Registers the plugin that listens on a socket; `None` if this has to be retried.
+    async fn try_register(&self, socket: Socket) -> Option<(Socket, Plugin)> {
+        let registered = tokio::time::timeout(REGISTRATION_TIMEOUT, self.register(&socket.0)).await;
+        let timed_out = |_| Err(format!("{}: registration timed out", socket.0.display()));
+        match registered.unwrap_or_else(timed_out) {
+            Ok(plugin) => {
+                tracing::info!(?plugin, socket = %socket.0.display(), "registered a driver");
+                Some((socket, plugin))
+            }
+            Err(error) => {
+                tracing::warn!(error, "failed to register a plugin; retrying");
+                None
+            }
+        }
+    }
+
+    async fn register(&self, socket: &Path) -> Result<Plugin, String> {
+        let channel = connect(socket).await?;
+        let path = "/pluginregistration.Registration/GetInfo";
+        let info: PluginInfo = call(channel.clone(), path, Empty {}).await?;
+        let result = self.add_plugin(socket, &info).await;
+        let answer = RegistrationStatus {
+            plugin_registered: result.is_ok(),
+            error: result.as_ref().err().cloned().unwrap_or_default(),
+        };
+        let path = "/pluginregistration.Registration/NotifyRegistrationStatus";
+        let _: Empty = call(channel, path, answer).await?;
+        result
+    }
+
+    async fn add_plugin(&self, socket: &Path, info: &PluginInfo) -> Result<Plugin, String> {
+        match info.kind.as_str() {
+            "CSIPlugin" => {
+                let driver =
+                    Driver::query(info.name.clone(), PathBuf::from(&info.endpoint)).await?;
+                let registered = &self.csi.registered;
+                registered
+                    .lock()
+                    .insert(info.name.clone(), Arc::new(driver));
+                Ok(Plugin::Volumes(info.name.clone()))
+            }
+            "DRAPlugin" => {
+                self.devices.register(socket, info)?;
+                Ok(Plugin::Devices)
+            }
+            other => Err(format!("unsupported plugin type {other}")),
+        }
+    }
+
+    /// Updates the CSINode object, which lists the drivers. It is owned by the node, which has this uid.
+    async fn update_csi_node(&self, own_uid: &str) -> Result<(), String> {
+        let registered = self.csi.registered.lock().clone();
+        let topologies = registered
+            .values()
+            .filter_map(|driver| driver.info.accessible_topology.clone());
+        let labels: BTreeMap<String, String> =
+            topologies.flat_map(|topology| topology.segments).collect();
+        if !labels.is_empty() {
+            // The scheduler uses these labels to find the nodes that can access a volume.
+            let object = json!({
+                "apiVersion": "v1",
+                "kind": "Node",
+                "metadata": {"name": self.node.name, "labels": labels},
+            });
+            self.api_client
+                .apply("", "nodes", &self.node.name, &object)
+                .await?;
+        }
+        let drivers = registered.iter().map(|(name, driver)| {
+            let topology = driver.info.accessible_topology.clone().unwrap_or_default();
+            let mut entry = json!({
+                "name": name,
+                "nodeID": driver.info.node_id,
+                "topologyKeys": topology.segments.keys().collect::<Vec<_>>(),
+            });
+            if driver.info.max_volumes_per_node > 0 {
+                entry["allocatable"]["count"] = driver.info.max_volumes_per_node.into();
+            }
+            entry
+        });
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Node", "name": self.node.name, "uid": own_uid});
+        let object = json!({
+            "apiVersion": "storage.k8s.io/v1",
+            "kind": "CSINode",
+            "metadata": {"name": self.node.name, "ownerReferences": [owner]},
+            "spec": {"drivers": drivers.collect::<Vec<_>>()},
+        });
+        self.api_client
+            .apply("storage.k8s.io", "csinodes", &self.node.name, &object)
+            .await
+    }
+}
+
+fn socket(path: PathBuf) -> Option<Socket> {
+    use std::os::unix::fs::FileTypeExt as _;
+    let found = std::fs::metadata(&path).ok()?;
+    let modified = found.modified().ok()?;
+    found.file_type().is_socket().then_some((path, modified))
+}
+
+#[derive(Debug)]
+enum Plugin {
+    Volumes(String),
+    Devices,
+}

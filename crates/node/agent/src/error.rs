@@ -1,0 +1,24 @@
+//! The errors that stop an agent.
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot use the data directory {path}: {reason}")]
+    DataDir {
+        path: String,
+        reason: std::io::Error,
+    },
+    #[error("this machine has no IPv4 address but loopback; set one with --node-address")]
+    NoAddress,
+    #[error(
+        "this node belongs to cluster {node_cluster}, the server to {server_cluster}; \
+         remove the agent's data directory to join another cluster"
+    )]
+    OtherCluster {
+        node_cluster: String,
+        server_cluster: String,
+    },
+    #[error("invalid TLS identity: {0}")]
+    Tls(String),
+    #[error("failed to clean up the node: {0}")]
+    Cleanup(String),
+}

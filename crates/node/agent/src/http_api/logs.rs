@@ -1,0 +1,160 @@
+//! `GET /logs/`: serves the machine's log directory, like a kubelet.
+//!
+//! Pods can write there through a `hostPath`, so symbolic links are not followed: they could expose any file.
+
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use http::StatusCode;
+use http::header::{CONTENT_LENGTH, HeaderValue};
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use tokio::io::AsyncReadExt as _;
+use tokio_util::io::ReaderStream;
+
+use super::{HTML, HttpResponse, TEXT, respond, streamed};
+
+const LOG_DIR: &str = "/var/log";
+const MAX_ENTRIES: usize = 10_000;
+const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+
+pub(super) async fn serve(path: &str) -> HttpResponse {
+    let relative = decoded(path.trim_matches('/'));
+    let found = tokio::task::spawn_blocking(move || open(Path::new(LOG_DIR), &relative)).await;
+    match found {
+        Ok(Ok(Entry::Folder(page))) => respond(StatusCode::OK, HTML, page),
+        Ok(Ok(Entry::File(file, n_bytes))) => {
+            // If the file grows meanwhile, serve only its original length.
+            let content = tokio::fs::File::from_std(file).take(n_bytes);
+            let mut answer = streamed(StatusCode::OK, TEXT, ReaderStream::new(content));
+            let headers = answer.headers_mut();
+            headers.insert(CONTENT_LENGTH, HeaderValue::from(n_bytes));
+            answer
+        }
+        Ok(Err(Errno::ENOENT | Errno::ENOTDIR)) => {
+            respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n")
+        }
+        Ok(Err(error)) => respond(StatusCode::FORBIDDEN, TEXT, format!("{}\n", error.desc())),
+        Err(_) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "cancelled\n"),
+    }
+}
+
+enum Entry {
+    Folder(String),
+    File(File, u64),
+}
+
+fn open(root: &Path, relative: &str) -> nix::Result<Entry> {
+    let io = |error: std::io::Error| Errno::from_raw(error.raw_os_error().unwrap_or(0));
+    let dir = File::open(root).map_err(io)?;
+    let within = if relative.is_empty() { "." } else { relative };
+    let how = OpenHow::new()
+        // Opening a FIFO without a writer must not block.
+        .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+    let found: OwnedFd = openat2(&dir, within, how)?;
+    let file = File::from(found);
+    let metadata = file.metadata().map_err(io)?;
+    if metadata.is_file() {
+        return Ok(Entry::File(file, metadata.len()));
+    }
+    if !metadata.is_dir() {
+        return Err(Errno::EACCES);
+    }
+    // List through the descriptor, because the path may have been replaced by now.
+    let open = PathBuf::from(format!(
+        "/proc/self/fd/{}",
+        std::os::fd::AsRawFd::as_raw_fd(&file)
+    ));
+    let mut names: Vec<String> = std::fs::read_dir(open)
+        .map_err(io)?
+        .flatten()
+        .take(MAX_ENTRIES)
+        .map(|entry| {
+            let slash = if entry.path().is_dir() { "/" } else { "" };
+            format!("{}{slash}", entry.file_name().to_string_lossy())
+        })
+        .collect();
+    names.sort();
+    Ok(Entry::Folder(page(relative, &names)))
+}
+
+/// A directory listing like that of Go's file server. Links are absolute, because the URL may lack its trailing slash.
+fn page(dir: &str, names: &[String]) -> String {
+    let mut page = String::from(
+        "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n<pre>\n",
+    );
+    let dir = if dir.is_empty() {
+        String::new()
+    } else {
+        format!("{dir}/")
+    };
+    for name in names {
+        let link = format!("/logs/{dir}{name}");
+        let link = utf8_percent_encode(&link, PATH_ESCAPES);
+        page.push_str(&format!("<a href=\"{link}\">{}</a>\n", escaped(name)));
+    }
+    page.push_str("</pre>\n");
+    page
+}
+
+fn decoded(path: &str) -> String {
+    percent_decode_str(path).decode_utf8_lossy().into_owned()
+}
+
+fn escaped(text: &str) -> String {
+    let text = text.replace('&', "&amp;").replace('<', "&lt;");
+    text.replace('>', "&gt;").replace('"', "&#34;")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[test]
+    fn serves_files_and_directories_without_following_symlinks() {
+        let root = std::env::temp_dir().join(format!("kontiki-logs-{}", std::process::id()));
+        std::fs::create_dir_all(root.join("pods")).unwrap();
+        std::fs::write(root.join("pods/<b>.log"), "line").unwrap();
+        std::os::unix::fs::symlink("/etc/shadow", root.join("innocent.log")).unwrap();
+        std::os::unix::fs::symlink("/etc", root.join("etc")).unwrap();
+        let Ok(Entry::Folder(page)) = open(&root, "") else {
+            panic!("a folder");
+        };
+        assert!(page.contains("<a href=\"/logs/pods/\">pods/</a>"), "{page}");
+        let Ok(Entry::Folder(page)) = open(&root, "pods") else {
+            panic!("a folder");
+        };
+        assert!(
+            page.contains("<a href=\"/logs/pods/%3Cb%3E.log\">&lt;b&gt;.log</a>"),
+            "{page}"
+        );
+        let Ok(Entry::File(mut file, 4)) = open(&root, "pods/<b>.log") else {
+            panic!("a file");
+        };
+        let mut text = String::new();
+        file.read_to_string(&mut text).unwrap();
+        assert_eq!(text, "line");
+        let link = utf8_percent_encode("/logs/<b>%.log", PATH_ESCAPES).to_string();
+        assert_eq!(decoded(&link), "/logs/<b>%.log");
+        for unsafe_path in [
+            "innocent.log",
+            "etc/shadow",
+            "../etc",
+            "pods/../../etc",
+            "/etc/shadow",
+        ] {
+            assert!(open(&root, unsafe_path).is_err(), "{unsafe_path}");
+        }
+        std::fs::remove_dir_all(&root).unwrap();
+    }
+}

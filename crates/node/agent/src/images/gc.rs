@@ -1,0 +1,87 @@
+//! Deletes unused images when the disk fills up (kubelet's image garbage collection).
+//!
+//! Only images that this node has pulled are removed, because the store of the engine may also contain images of the machine's
+//! users.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use kontiki_runtime::Result;
+
+use crate::images::ImageManager;
+use crate::machine;
+use crate::volumes::image_volume;
+
+/// Disk usage at which collection starts (`imageGCHighThresholdPercent`).
+const HIGH_PERCENT: u64 = 85;
+/// Disk usage at which collection stops (`imageGCLowThresholdPercent`).
+const LOW_PERCENT: u64 = 80;
+/// Images that were used more recently are kept (`imageMinimumGCAge`).
+const MIN_AGE_MS: u64 = 120_000;
+/// Interval between collections, unless there is disk pressure.
+const PERIOD_MS: u64 = 300_000;
+
+#[derive(Default)]
+pub struct ImageCollector {
+    last_ms: u64,
+}
+
+impl ImageCollector {
+    /// Removes unused images down to the low threshold, or all of them if disk space `is_low`.
+    pub async fn collect(&mut self, images: &ImageManager, is_low: bool) {
+        let now_ms = images.node.now_ms();
+        if !is_low && now_ms.saturating_sub(self.last_ms) < PERIOD_MS {
+            return;
+        }
+        self.last_ms = now_ms;
+        let info = images.runtime.info().await.unwrap_or_default();
+        let root = match info.root_dir.as_str() {
+            "" => images.node.data_dir.clone(),
+            root => PathBuf::from(root),
+        };
+        let used_percent = || {
+            let (size, free) = machine::disk(&root);
+            (size.saturating_sub(free) * 100)
+                .checked_div(size)
+                .unwrap_or(0)
+        };
+        if !is_low && used_percent() < HIGH_PERCENT {
+            return;
+        }
+        let pods = images.cache.desired_pods();
+        let mounted: Vec<&str> = pods
+            .values()
+            .flat_map(|pod| image_volume::references(pod))
+            .collect();
+        let since_ms = now_ms.saturating_sub(MIN_AGE_MS);
+        for (id, references) in images.pulled.unused(&images.node, since_ms) {
+            if references.iter().any(|it| mounted.contains(&it.as_str())) {
+                continue;
+            }
+            if !is_low && used_percent() <= LOW_PERCENT {
+                return;
+            }
+            // An image that a container uses is kept, and tried again in the next collection.
+            if remove(images, &id, &references).await == Ok(true) {
+                tracing::info!(id, ?references, "removed an unused image");
+                images.pulled.removed(&images.node, &id);
+            }
+        }
+    }
+}
+
+/// Removes an image, unless it has other tags or is in use. Returns whether it is gone.
+async fn remove(images: &ImageManager, id: &str, references: &BTreeSet<String>) -> Result<bool> {
+    for reference in references {
+        let named = images.runtime.image(reference).await?;
+        // The reference may point to a newer image by now. Legacy records are keyed by reference instead of id.
+        if named.is_some_and(|named| named.id == id || reference == id) {
+            images.runtime.remove_image(reference).await?;
+        }
+    }
+    let left = images.runtime.image(id).await?;
+    if left.is_some_and(|left| left.tags.is_empty()) {
+        images.runtime.remove_image(id).await?;
+    }
+    Ok(images.runtime.image(id).await?.is_none())
+}

@@ -1,0 +1,384 @@
+//! Translates Service, EndpointSlice and Node objects for the network crate.
+//!
+//! EndpointSlices are parsed once and kept in a compact form, so the cost of a change does not depend on the number of Services.
+//! Each address family is tracked separately, and ignores addresses of the other one.
+
+mod hints;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use hints::{Hints, Topology};
+use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apimachinery::network_policy;
+use kontiki_apimachinery::network_policy::Policy;
+use kontiki_apimachinery::scheduling::STANDING;
+use kontiki_apimachinery::selector::typed;
+use kontiki_base::resources;
+use kontiki_network::{
+    Address, Change, Cidr, Endpoint, Host, Ipv6Config, Isolation, NodeNetwork, Peer, Port,
+    Protocol, Service, ServiceName, Target,
+};
+
+use crate::cache::{NetworkDelta, ObjectCache};
+use crate::network::NetworkManager;
+use crate::pod::PodExt as _;
+
+/// The label that links an EndpointSlice to its Service.
+const SERVICE_NAME: &str = "kubernetes.io/service-name";
+const ZONE: &str = "topology.kubernetes.io/zone";
+const DEFAULT_AFFINITY: Duration = Duration::from_secs(10_800);
+
+/// The SHA-256 hash of the authorities that the node should trust, if the server has sent it.
+pub fn authorities(cache: &ObjectCache) -> Option<String> {
+    let service: ServiceObject = cache.get(resources::SERVICES, "default", "kubernetes")?;
+    service.metadata.annotations?.remove(AUTHORITIES)
+}
+
+#[derive(Debug)]
+pub struct Slices<A = Ipv4Addr> {
+    /// By service, and by the slice's name.
+    of_service: BTreeMap<ServiceName, BTreeMap<String, Slice<A>>>,
+    /// The service of each slice, by namespace and name.
+    services: BTreeMap<(String, String), ServiceName>,
+    topology: Topology,
+}
+
+impl<A> Default for Slices<A> {
+    fn default() -> Self {
+        Self {
+            of_service: BTreeMap::new(),
+            services: BTreeMap::new(),
+            topology: Topology::default(),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Slice<A> {
+    ports: Vec<(String, Protocol, u16)>,
+    endpoints: Vec<SliceEndpoint<A>>,
+}
+
+/// An endpoint of a slice. Its port is filled in for each port of the Service.
+#[derive(Debug)]
+struct SliceEndpoint<A> {
+    endpoint: Endpoint<A>,
+    /// Its `hostname`.
+    name: Option<Box<str>>,
+    hints: Hints,
+}
+
+impl<A: Address> Slices<A> {
+    /// Applies a delta, and returns the new state of all Services that it affects.
+    pub fn follow(
+        &mut self,
+        mut delta: NetworkDelta,
+        cache: &ObjectCache,
+        node_name: &str,
+    ) -> Vec<Change<A>> {
+        if delta.complete {
+            *self = Self::default();
+        }
+        if delta.nodes {
+            let topology = topology(cache, node_name);
+            if self.topology != topology {
+                self.topology = topology; // All hints have to be evaluated again.
+                delta.slices.extend(self.services.keys().cloned());
+            }
+        }
+        let mut touched: BTreeSet<ServiceName> = delta
+            .services
+            .into_iter()
+            .map(|(namespace, name)| ServiceName { namespace, name })
+            .collect();
+        for key in delta.slices {
+            let found = cache.get::<EndpointSlice>(resources::ENDPOINT_SLICES, &key.0, &key.1);
+            touched.extend(self.set(key, found));
+        }
+        let change = |name: ServiceName| {
+            let object =
+                cache.get::<ServiceObject>(resources::SERVICES, &name.namespace, &name.name);
+            let service = object.and_then(|object| self.service(&name, &object));
+            (name, service)
+        };
+        touched.into_iter().map(change).collect()
+    }
+
+    /// Replaces a slice. Returns the Services that it belonged to before and belongs to now.
+    fn set(&mut self, key: (String, String), slice: Option<EndpointSlice>) -> Vec<ServiceName> {
+        let mut touched = Vec::new();
+        if let Some(before) = self.services.remove(&key) {
+            if let Some(slices) = self.of_service.get_mut(&before) {
+                slices.remove(&key.1);
+                if slices.is_empty() {
+                    self.of_service.remove(&before);
+                }
+            }
+            touched.push(before);
+        }
+        let labels = slice
+            .as_ref()
+            .and_then(|slice| slice.metadata.labels.as_ref());
+        let owner = labels.and_then(|labels| labels.get(SERVICE_NAME)).cloned();
+        if let (Some(slice), Some(name)) = (slice, owner) {
+            let namespace = key.0.clone();
+            let service = ServiceName { namespace, name };
+            let slices = self.of_service.entry(service.clone()).or_default();
+            slices.insert(key.1.clone(), compact(&slice, &self.topology));
+            self.services.insert(key, service.clone());
+            touched.push(service);
+        }
+        touched
+    }
+
+    fn service(&self, name: &ServiceName, object: &ServiceObject) -> Option<Service<A>> {
+        let spec = object.spec.as_ref()?;
+        let target = match spec.cluster_ip.as_deref() {
+            _ if spec.type_.as_deref() == Some("ExternalName") => {
+                Target::External(spec.external_name.clone()?)
+            }
+            Some("None") => Target::Headless,
+            first => {
+                let all = spec.cluster_ips.iter().flatten().map(String::as_str);
+                let mut own = first.into_iter().chain(all);
+                Target::Virtual(own.find_map(|ip| ip.parse().ok())?)
+            }
+        };
+        let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
+            let config = spec.session_affinity_config.as_ref();
+            let seconds = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
+            seconds.map_or(DEFAULT_AFFINITY, |seconds| {
+                Duration::from_secs(seconds.max(1) as u64)
+            })
+        });
+        let status = object.status.as_ref();
+        let balancer = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
+        let slices = self.of_service.get(name);
+        let slices: Vec<&Slice<A>> = slices.into_iter().flat_map(BTreeMap::values).collect();
+        let ready = slices
+            .iter()
+            .flat_map(|slice| &slice.endpoints)
+            .filter(|served| served.endpoint.ready);
+        let hosts: BTreeSet<Host<A>> = ready
+            .map(|served| Host {
+                ip: served.endpoint.ip,
+                name: served.name.clone(),
+            })
+            .collect();
+        let ports = spec.ports.iter().flatten();
+        Some(Service {
+            name: name.clone(),
+            target,
+            // A load balancer in `Proxy` mode terminates connections, so its address never arrives here.
+            ingress_ips: balancer
+                .into_iter()
+                .flatten()
+                .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
+                .filter_map(|ingress| ingress.ip.as_deref()?.parse().ok())
+                .collect(),
+            ingress_sources: parsed(&spec.load_balancer_source_ranges),
+            external_ips: parsed(&spec.external_ips),
+            health_check_port: spec
+                .health_check_node_port
+                .and_then(|port| u16::try_from(port).ok())
+                .filter(|port| *port > 0),
+            affinity,
+            internal_local: local(&spec.internal_traffic_policy),
+            external_local: local(&spec.external_traffic_policy),
+            ports: ports.filter_map(|port| self::port(port, &slices)).collect(),
+            hosts: hosts.into_iter().collect(),
+        })
+    }
+}
+
+fn port<A: Address>(port: &ServicePort, slices: &[&Slice<A>]) -> Option<Port<A>> {
+    let protocol = protocol(port.protocol.as_deref())?;
+    let name = port.name.clone().unwrap_or_default();
+    let endpoints = slices.iter().flat_map(|slice| {
+        let served = slice
+            .ports
+            .iter()
+            .find(|it| it.0 == name && it.1 == protocol);
+        let at = |number: u16| {
+            slice.endpoints.iter().map(move |served| {
+                let endpoint = Endpoint {
+                    port: number,
+                    ..served.endpoint.clone()
+                };
+                (endpoint, served.hints)
+            })
+        };
+        served.map(|it| at(it.2)).into_iter().flatten()
+    });
+    Some(Port {
+        endpoints: hints::select(endpoints.collect()),
+        name,
+        protocol,
+        port: u16::try_from(port.port).ok()?,
+        node_port: port
+            .node_port
+            .and_then(|port| u16::try_from(port).ok())
+            .filter(|port| *port > 0),
+    })
+}
+
+/// The name and zone of this node.
+fn topology(cache: &ObjectCache, node_name: &str) -> Topology {
+    let node: Option<NodeObject> = cache.get(STANDING, "", node_name);
+    let labels = node.and_then(|node| node.metadata.labels);
+    Topology {
+        node: node_name.to_owned(),
+        zone: labels
+            .and_then(|mut it| it.remove(ZONE))
+            .unwrap_or_default(),
+    }
+}
+
+fn compact<A: Address>(slice: &EndpointSlice, topology: &Topology) -> Slice<A> {
+    let ports = slice.ports.iter().flatten().filter_map(|port| {
+        let number = u16::try_from(port.port?).ok()?;
+        let name = port.name.clone().unwrap_or_default();
+        Some((name, protocol(port.protocol.as_deref())?, number))
+    });
+    let mut endpoints = Vec::new();
+    for endpoint in &slice.endpoints {
+        let conditions = endpoint.conditions.clone().unwrap_or_default();
+        // An absent `ready` means true, and an absent `serving` defaults to `ready`.
+        let ready = conditions.ready != Some(false);
+        for ip in endpoint.addresses.iter().filter_map(|it| it.parse().ok()) {
+            let found = Endpoint {
+                ip,
+                port: 0,
+                ready,
+                serving: conditions.serving.unwrap_or(ready),
+                terminating: conditions.terminating == Some(true),
+                local: endpoint.node_name.as_deref() == Some(&*topology.node),
+                near: true,
+            };
+            let name = endpoint.hostname.as_deref().filter(|name| !name.is_empty());
+            endpoints.push(SliceEndpoint {
+                endpoint: found,
+                name: name.map(Box::from),
+                hints: Hints::new(endpoint.hints.as_ref(), topology),
+            });
+        }
+    }
+    Slice {
+        ports: ports.collect(),
+        endpoints,
+    }
+}
+
+fn parsed<T: std::str::FromStr>(texts: &Option<Vec<String>>) -> Vec<T> {
+    let texts = texts.iter().flatten();
+    texts.filter_map(|text| text.trim().parse().ok()).collect()
+}
+
+pub fn protocol(word: Option<&str>) -> Option<Protocol> {
+    match word.unwrap_or("TCP") {
+        "TCP" => Some(Protocol::Tcp),
+        "UDP" => Some(Protocol::Udp),
+        "SCTP" => Some(Protocol::Sctp),
+        _ => None,
+    }
+}
+
+pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
+    let policies = cache.list_with_names::<Policy>(network_policy::RESOURCE);
+    if policies.is_empty() {
+        return Vec::new();
+    }
+    let pods = cache.pods();
+    let isolation = |((namespace, name), policy): ((String, String), Policy)| {
+        let selected = pods.iter().filter(|(_, pod)| {
+            pod.namespace() == namespace
+                && !pod.on_host_network()
+                && typed::matches(&policy.pods, pod.metadata.labels.as_ref())
+        });
+        let selected = selected.map(|(uid, pod)| (uid.clone(), named_ports(pod)));
+        Isolation {
+            name: format!("{namespace}/{name}"),
+            pods: selected.collect(),
+            policy,
+        }
+    };
+    policies.into_iter().map(isolation).collect()
+}
+
+fn named_ports(pod: &Pod) -> Vec<(String, String, u16)> {
+    let ports = pod
+        .spec()
+        .containers
+        .iter()
+        .flat_map(|it| it.ports.iter().flatten());
+    ports
+        .filter_map(|port| {
+            let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
+            let number = u16::try_from(port.container_port).ok()?;
+            Some((protocol, port.name.clone()?, number))
+        })
+        .collect()
+}
+
+/// The network of the node according to the Node objects; `None` while this node has no pod CIDR.
+pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
+    let settings = network.settings();
+    let mut own = None;
+    let mut peers = Vec::new();
+    for object in network.cache.list::<NodeObject>(resources::NODES) {
+        let spec = object.spec.clone().unwrap_or_default();
+        let cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
+        let Some(pod_cidr) = first(cidrs.clone()) else {
+            continue;
+        };
+        let ipv6: Option<Cidr<Ipv6Addr>> = first(cidrs);
+        if object.metadata.name.as_deref() == Some(network.node.name.as_str()) {
+            own = Some((pod_cidr, ipv6));
+        } else if let Some(node_ip) = internal_ip(&object) {
+            peers.push(Peer {
+                pod_cidr,
+                node_ip,
+                ipv6: ipv6.zip(internal_ip(&object)),
+            });
+        }
+    }
+    peers.sort();
+    let (pod_cidr, ipv6) = own?;
+    let (cluster_cidr, service_cidr) = (settings.cluster_cidr?, settings.service_cidr?);
+    let ipv6 = || {
+        Some(Ipv6Config {
+            pod_cidr: ipv6?,
+            cluster_cidr: cluster_cidr.v6?,
+            service_cidr: service_cidr.v6?,
+            node_ip: network.node_ipv6()?,
+        })
+    };
+    Some(NodeNetwork {
+        pod_cidr,
+        ipv6: ipv6(),
+        cluster_cidr: cluster_cidr.v4,
+        service_cidr: service_cidr.v4,
+        dns_ip: settings.dns?,
+        domain: settings.domain,
+        node_ip: network.node.ip,
+        peers,
+    })
+}
+
+/// The first text that parses as `T`, which selects an address family.
+fn first<T: std::str::FromStr>(texts: impl IntoIterator<Item: AsRef<str>>) -> Option<T> {
+    texts
+        .into_iter()
+        .find_map(|text| text.as_ref().trim().parse().ok())
+}
+
+fn internal_ip<A: Address>(object: &NodeObject) -> Option<A> {
+    let addresses = object.status.as_ref()?.addresses.as_ref()?;
+    let internal = addresses.iter().filter(|it| it.type_ == "InternalIP");
+    first(internal.map(|address| &address.address))
+}

@@ -1,0 +1,520 @@
+//! Pod admission: decides whether this node accepts a pod, however it was bound (upstream `pkg/kubelet/lifecycle`).
+//!
+//! The scheduler makes the same checks, but pods with `spec.nodeName` bypass it, and two schedulers can overcommit a node. A pod
+//! keeps its allocation until it terminates. Pods that were started before the agent are counted without being checked again.
+
+mod preemption;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Sysctl, Taint};
+use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
+use kontiki_apimachinery::pod::requests::{Resources, pod_requests};
+use kontiki_apimachinery::scheduling::{STANDING, any_tolerates, node_affinity_admits};
+use parking_lot::Mutex;
+pub use preemption::pods_to_preempt;
+use tokio::sync::{Notify, watch};
+
+use crate::cache::ObjectCache;
+use crate::config::Capacity;
+use crate::containers::security;
+use crate::machine;
+use crate::node::NodeInfo;
+use crate::node_pressure::NodePressure;
+use crate::pod::{PodExt as _, is_critical, is_static};
+
+/// Sysctls that a pod may set without affecting other pods (upstream `SafeSysctlAllowlist`).
+const SAFE_SYSCTLS: &[&str] = &[
+    "kernel.shm_rmid_forced",
+    "net.ipv4.ip_local_port_range",
+    "net.ipv4.ip_local_reserved_ports",
+    "net.ipv4.ip_unprivileged_port_start",
+    "net.ipv4.ping_group_range",
+    "net.ipv4.tcp_fin_timeout",
+    "net.ipv4.tcp_keepalive_intvl",
+    "net.ipv4.tcp_keepalive_probes",
+    "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_syncookies",
+    "net.ipv4.tcp_wmem",
+];
+
+/// The `status.reason` and `status.message` of a pod that the node rejects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rejection {
+    pub reason: String,
+    pub message: String,
+}
+
+impl Rejection {
+    fn new(reason: impl Into<String>, message: impl Into<String>) -> Self {
+        let (reason, message) = (reason.into(), message.into());
+        Self { reason, message }
+    }
+
+    fn predicate(name: &str, message: &str) -> Self {
+        Self::new(name, format!("Predicate {name} failed: {message}"))
+    }
+}
+
+/// A resource of which the node has too little left for a pod.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
+)]
+pub struct InsufficientResource {
+    pub name: &'static str,
+    pub requested: i64,
+    pub used: i64,
+    pub capacity: i64,
+}
+
+impl InsufficientResource {
+    /// Whether the pod would not even fit on an empty node.
+    pub fn is_infeasible(&self) -> bool {
+        self.requested > self.capacity
+    }
+}
+
+struct AllocatedResources {
+    requests: Resources,
+    ports: Vec<HostPort>,
+    /// The pod is being evicted. Its resources count as free for critical pods, which wait until it has terminated.
+    is_evicted: bool,
+}
+
+pub struct PodAdmitter {
+    node: Arc<NodeInfo>,
+    cache: Arc<ObjectCache>,
+    pressure: Arc<NodePressure>,
+    is_shutting_down: watch::Receiver<bool>,
+    /// By pod uid.
+    allocated: Mutex<BTreeMap<String, AllocatedResources>>,
+    released: Notify,
+}
+
+/// Whether a pod has neither been started nor been deleted.
+pub fn is_new(pod: &Pod) -> bool {
+    let status = pod.status.as_ref();
+    let is_started = status.is_some_and(|status| status.start_time.is_some());
+    !is_started && pod.metadata.deletion_timestamp.is_none()
+}
+
+impl PodAdmitter {
+    pub fn new(
+        node: Arc<NodeInfo>,
+        cache: Arc<ObjectCache>,
+        pressure: Arc<NodePressure>,
+        is_shutting_down: watch::Receiver<bool>,
+    ) -> Self {
+        Self {
+            node,
+            cache,
+            pressure,
+            is_shutting_down,
+            allocated: Mutex::default(),
+            released: Notify::new(),
+        }
+    }
+
+    /// Allocates resources to a pod, or rejects it. A terminating pod keeps its allocation until it has stopped.
+    pub fn admit(&self, pod: &Pod) -> Result<(), Rejection> {
+        let mut allocations = self.allocated.lock();
+        if is_new(pod) {
+            self.check_node_features(pod)?;
+            if let Some(shortfall) =
+                insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod).first()
+            {
+                let reason = format!("OutOf{}", shortfall.name);
+                return Err(Rejection::new(reason, shortfall.to_string()));
+            }
+            self.check_affinity_and_taints(pod)?;
+            check_host_ports(unavailable(&allocations, pod), pod)?;
+        }
+        allocate(&mut allocations, pod);
+        Ok(())
+    }
+
+    /// The resources to free by preemption for a critical pod that passes all other checks.
+    pub fn insufficient_for_critical(&self, pod: &Pod) -> Vec<InsufficientResource> {
+        if !is_critical(pod) || !is_new(pod) {
+            return Vec::new();
+        }
+        let allocations = self.allocated.lock();
+        let allowed = self
+            .check_node_features(pod)
+            .and_then(|()| self.check_affinity_and_taints(pod));
+        match allowed.and_then(|()| check_host_ports(unavailable(&allocations, pod), pod)) {
+            Ok(()) => insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod),
+            Err(_) => Vec::new(),
+        }
+    }
+
+    /// Changes the allocation of a running pod, or returns the first insufficient resource.
+    pub fn resize(&self, pod: &Pod) -> Result<(), InsufficientResource> {
+        let mut allocations = self.allocated.lock();
+        match insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod)
+            .into_iter()
+            .next()
+        {
+            Some(shortfall) => Err(shortfall),
+            None => {
+                allocate(&mut allocations, pod);
+                Ok(())
+            }
+        }
+    }
+
+    /// Whether a pod holds an allocation.
+    pub fn is_admitted(&self, pod_uid: Option<&str>) -> bool {
+        pod_uid.is_some_and(|uid| self.allocated.lock().contains_key(uid))
+    }
+
+    pub fn mark_evicted(&self, pod_uid: &str) {
+        if let Some(allocated) = self.allocated.lock().get_mut(pod_uid) {
+            allocated.is_evicted = true;
+        }
+    }
+
+    /// Frees the allocation of a pod that has terminated or was removed.
+    pub fn release(&self, pod_uid: &str) {
+        self.allocated.lock().remove(pod_uid);
+        self.released.notify_waiters();
+    }
+
+    /// Waits until enough evicted pods have terminated for an admitted pod to fit.
+    pub async fn wait_for_room(&self, pod: &Pod) {
+        loop {
+            let released = self.released.notified();
+            if self.has_room(pod) {
+                return;
+            }
+            released.await;
+        }
+    }
+
+    fn has_room(&self, pod: &Pod) -> bool {
+        let allocations = self.allocated.lock();
+        let is_evicted = allocations.values().any(|allocated| allocated.is_evicted);
+        let fits = || {
+            insufficient(others(&allocations, pod), &self.node.allocatable, pod).is_empty()
+                && check_host_ports(others(&allocations, pod), pod).is_ok()
+        };
+        !is_evicted || fits()
+    }
+
+    /// Rejects a pod because of node shutdown, node pressure, or a feature that the node does not support.
+    fn check_node_features(&self, pod: &Pod) -> Result<(), Rejection> {
+        if *self.is_shutting_down.borrow() {
+            let message = "Pod was rejected as the node is shutting down.";
+            return Err(Rejection::new("NodeShutdown", message));
+        }
+        if let Some(pressure) = self.pressure.blocking_condition(pod, self.node.now_ms()) {
+            let message = format!("The node had condition: [{pressure}]. ");
+            return Err(Rejection::new("Evicted", message));
+        }
+        let spec = pod.spec();
+        let context = spec.security_context.as_ref();
+        let sysctls = context.and_then(|context| context.sysctls.as_ref());
+        for sysctl in sysctls.into_iter().flatten() {
+            if let Some(message) = forbidden_sysctl(pod, sysctl, &self.node.unsafe_sysctls) {
+                return Err(Rejection::new("SysctlForbidden", message));
+            }
+        }
+        if security::needs_apparmor(pod) && self.node.writes_files && !machine::has_apparmor() {
+            let message = "Cannot enforce AppArmor: AppArmor is not enabled on the host";
+            return Err(Rejection::new("AppArmor", message));
+        }
+        if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
+            let message = "Failed to admit pod as the OS field doesn't match node OS";
+            return Err(Rejection::new("PodOSNotSupported", message));
+        }
+        let policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
+        if policy == Some("Strict") {
+            let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
+            return Err(Rejection::new(
+                "SupplementalGroupsPolicyNotSupported",
+                message,
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_affinity_and_taints(&self, pod: &Pod) -> Result<(), Rejection> {
+        let Some(object) = self.cache.get::<NodeObject>(STANDING, "", &self.node.name) else {
+            return Ok(());
+        };
+        let labels = object.metadata.labels.unwrap_or_default();
+        if !node_affinity_admits(pod, &labels, &self.node.name) {
+            let message = "node(s) didn't match Pod's node affinity/selector";
+            return Err(Rejection::predicate("NodeAffinity", message));
+        }
+        let taints = object.spec.and_then(|spec| spec.taints).unwrap_or_default();
+        let tolerations = pod.spec().tolerations.as_deref().unwrap_or_default();
+        let is_no_execute = |taint: &&Taint| taint.effect == "NoExecute";
+        let mut taints = taints.iter().filter(is_no_execute);
+        if !is_static(pod) && taints.any(|taint| !any_tolerates(tolerations, taint)) {
+            let message = "node(s) had taints that the pod didn't tolerate";
+            return Err(Rejection::predicate("TaintToleration", message));
+        }
+        Ok(())
+    }
+}
+
+fn allocate(allocations: &mut BTreeMap<String, AllocatedResources>, pod: &Pod) {
+    let before = allocations.get(pod.uid());
+    let allocated = AllocatedResources {
+        requests: pod_requests(pod).0,
+        ports: host_ports(pod.spec()),
+        is_evicted: before.is_some_and(|before| before.is_evicted),
+    };
+    allocations.insert(pod.uid().to_owned(), allocated);
+}
+
+fn others<'a>(
+    allocations: &'a BTreeMap<String, AllocatedResources>,
+    pod: &'a Pod,
+) -> impl Iterator<Item = &'a AllocatedResources> {
+    let others = allocations.iter().filter(move |(uid, _)| *uid != pod.uid());
+    others.map(|(_, allocated)| allocated)
+}
+
+/// The allocations that `pod` cannot take over. A critical pod may take those of pods that are being evicted.
+fn unavailable<'a>(
+    allocations: &'a BTreeMap<String, AllocatedResources>,
+    pod: &'a Pod,
+) -> impl Iterator<Item = &'a AllocatedResources> {
+    let is_critical = is_critical(pod);
+    others(allocations, pod).filter(move |allocated| !(is_critical && allocated.is_evicted))
+}
+
+/// The resources that `others` leave too little of for a pod. Unknown resources are ignored.
+fn insufficient<'a>(
+    others: impl Iterator<Item = &'a AllocatedResources>,
+    allocatable: &Capacity,
+    pod: &Pod,
+) -> Vec<InsufficientResource> {
+    let (mut used, mut n_pods) = (Resources::default(), 0);
+    for allocated in others {
+        used.add(&allocated.requests, 1);
+        n_pods += 1;
+    }
+    let needs = pod_requests(pod).0;
+    let to_i64 = |size: u64| i64::try_from(size).unwrap_or(i64::MAX);
+    let cpu = to_i64(allocatable.cpu_milli);
+    let memory = to_i64(allocatable.memory_bytes);
+    let storage = to_i64(allocatable.ephemeral_storage_bytes);
+    let (needed_storage, used_storage) = (needs.ephemeral_storage, used.ephemeral_storage);
+    let checks = [
+        ("pods", 1, n_pods, i64::from(allocatable.pods)),
+        ("cpu", needs.cpu_milli, used.cpu_milli, cpu),
+        ("memory", needs.memory, used.memory, memory),
+        ("ephemeral-storage", needed_storage, used_storage, storage),
+    ];
+    let missing = checks.into_iter().filter(|(_, requested, used, capacity)| {
+        *requested > 0 && requested.saturating_add(*used) > *capacity
+    });
+    missing
+        .map(|(name, requested, used, capacity)| InsufficientResource {
+            name,
+            requested,
+            used,
+            capacity,
+        })
+        .collect()
+}
+
+fn check_host_ports<'a>(
+    others: impl Iterator<Item = &'a AllocatedResources>,
+    pod: &Pod,
+) -> Result<(), Rejection> {
+    let ports = host_ports(pod.spec());
+    let mut allocated = others.flat_map(|allocated| &allocated.ports);
+    if allocated.any(|allocated| ports.iter().any(|port| port.conflicts(allocated))) {
+        let message = "node(s) didn't have free ports for the requested pod ports";
+        return Err(Rejection::predicate("NodePorts", message));
+    }
+    Ok(())
+}
+
+/// Explains why a pod must not set a sysctl, or returns `None` if it may. Names may contain slashes instead of dots; a trailing
+/// `*` in `allowed` matches any suffix.
+fn forbidden_sysctl(pod: &Pod, sysctl: &Sysctl, allowed: &[String]) -> Option<String> {
+    let name = sysctl.name.replace('/', ".");
+    let is_allowed = allowed
+        .iter()
+        .any(|pattern| match pattern.strip_suffix('*') {
+            Some(start) => name.starts_with(start),
+            None => *pattern == name,
+        });
+    if !is_allowed && !SAFE_SYSCTLS.contains(&name.as_str()) {
+        return Some(format!("forbidden sysctl: {name:?} not allowlisted"));
+    }
+    let is_host_namespace = |prefix: &str, host: bool| host && name.starts_with(prefix);
+    if is_host_namespace("net.", pod.on_host_network()) {
+        return Some(format!(
+            "forbidden sysctl: {name:?} not allowed with host net enabled"
+        ));
+    }
+    let host_ipc = pod.spec().host_ipc == Some(true);
+    if is_host_namespace("kernel.", host_ipc) || is_host_namespace("fs.mqueue.", host_ipc) {
+        return Some(format!(
+            "forbidden sysctl: {name:?} not allowed with host ipc enabled"
+        ));
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_proto::node::AssignmentChange;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(uid: &str, spec: &Value) -> Pod {
+        serde_json::from_value(json!({"metadata": {"name": uid, "uid": uid}, "spec": spec}))
+            .unwrap()
+    }
+
+    fn spec_with(cpu: &str, port: Option<u16>) -> Value {
+        let ports: Vec<Value> = port
+            .iter()
+            .map(|it| json!({"hostPort": it, "containerPort": 80}))
+            .collect();
+        json!({"containers": [{"name": "c", "ports": ports, "resources": {"requests": {"cpu": cpu}}}]})
+    }
+
+    #[test]
+    fn admission_tracks_resources_and_host_ports() {
+        let agent = crate::testing::agent_in(None);
+        let admit = |uid: &str, spec: Value| agent.workers.admitter.admit(&pod(uid, &spec));
+        admit("a", spec_with("1500m", Some(80))).unwrap();
+        let rejection = admit("b", spec_with("1", None)).unwrap_err();
+        assert_eq!(rejection.reason, "OutOfcpu");
+        assert!(
+            rejection
+                .message
+                .ends_with("requested: 1000, used: 1500, capacity: 2000")
+        );
+        assert_eq!(
+            admit("c", spec_with("1m", Some(80))).unwrap_err().reason,
+            "NodePorts"
+        );
+        admit("d", spec_with("1m", Some(81))).unwrap();
+        agent.workers.admitter.release("a");
+        admit("b", spec_with("1", Some(80))).unwrap();
+        let bigger = pod("d", &spec_with("1500m", Some(81)));
+        assert!(
+            !agent
+                .workers
+                .admitter
+                .resize(&bigger)
+                .unwrap_err()
+                .is_infeasible()
+        );
+        let far_bigger = pod("d", &spec_with("3", Some(81)));
+        assert!(
+            agent
+                .workers
+                .admitter
+                .resize(&far_bigger)
+                .unwrap_err()
+                .is_infeasible()
+        );
+        agent.workers.admitter.release("b");
+        agent.workers.admitter.resize(&bigger).unwrap();
+    }
+
+    #[test]
+    fn critical_pod_waits_only_for_resources_it_needs() {
+        let agent = crate::testing::agent_in(None);
+        let admitter = &agent.workers.admitter;
+        admitter
+            .admit(&pod("a", &spec_with("1", Some(80))))
+            .unwrap();
+        admitter.mark_evicted("a");
+        for (cpu, port, has_room) in [
+            ("500m", None, true),
+            ("1500m", None, false),
+            ("500m", Some(80), false),
+        ] {
+            let mut spec = spec_with(cpu, port);
+            spec["priority"] = 2_000_000_000.into();
+            let critical = pod("critical", &spec);
+            admitter.admit(&critical).unwrap();
+            assert_eq!(admitter.has_room(&critical), has_room, "{spec}");
+        }
+        admitter.release("a");
+        let critical = pod("critical", &spec_with("2", Some(80)));
+        assert!(admitter.has_room(&critical));
+    }
+
+    #[test]
+    fn admission_checks_node_affinity_and_taints() {
+        let agent = crate::testing::agent_in(None);
+        let own = json!({
+            "metadata": {"labels": {"disk": "ssd"}},
+            "spec": {"taints": [{"key": "k", "effect": "NoExecute"}]},
+        });
+        let change = AssignmentChange {
+            resource: STANDING.into(),
+            name: agent.node.name.clone(),
+            object_json: own.to_string().into(),
+            ..AssignmentChange::default()
+        };
+        agent.cache.apply(false, vec![change]);
+        let pod = |disk: &str, tolerations: Value| {
+            let selector = json!({"disk": disk});
+            let spec =
+                json!({"containers": [], "nodeSelector": selector, "tolerations": tolerations});
+            pod("p", &spec)
+        };
+        let reason = |pod: &Pod| {
+            agent
+                .workers
+                .admitter
+                .check_affinity_and_taints(pod)
+                .err()
+                .map(|rejection| rejection.reason)
+        };
+        let tolerant = || json!([{"operator": "Exists"}]);
+        assert_eq!(reason(&pod("ssd", tolerant())), None);
+        assert_eq!(
+            reason(&pod("hdd", tolerant())).as_deref(),
+            Some("NodeAffinity")
+        );
+        let mut intolerant = pod("ssd", json!([]));
+        assert_eq!(reason(&intolerant).as_deref(), Some("TaintToleration"));
+        let of_file = [("kubernetes.io/config.source".into(), "file".into())];
+        intolerant.metadata.annotations = Some(of_file.into());
+        assert_eq!(reason(&intolerant), None, "static pods ignore taints");
+    }
+
+    #[test]
+    fn sysctls_must_be_allowed_and_namespaced() {
+        let allowed = ["net.core.*".to_owned()];
+        let message = |name: &str, spec: Value| {
+            let sysctl = Sysctl {
+                name: name.into(),
+                value: "1".into(),
+            };
+            forbidden_sysctl(&pod("p", &spec), &sysctl, &allowed)
+        };
+        let plain = || json!({"containers": []});
+        assert_eq!(message("kernel/shm_rmid_forced", plain()), None);
+        assert_eq!(message("net.core.somaxconn", plain()), None);
+        assert!(
+            message("kernel.msgmax", plain())
+                .unwrap()
+                .contains("not allowlisted")
+        );
+        let on_host = json!({"containers": [], "hostNetwork": true});
+        assert!(
+            message("net.core.somaxconn", on_host)
+                .unwrap()
+                .contains("host net")
+        );
+    }
+}

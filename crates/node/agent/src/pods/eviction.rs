@@ -1,0 +1,148 @@
+//! Evicts pods when the node runs out of memory or disk, or when a pod uses more disk space than it may (upstream
+//! `pkg/kubelet/eviction`).
+//!
+//! One pod is evicted at a time, and the next only if the pressure persists.
+
+pub mod disk;
+mod rank;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_runtime::Runtime;
+
+use self::rank::Candidate;
+use crate::events::EventRecorder;
+use crate::http_api::StatsSampler;
+use crate::images::{ImageManager, gc};
+use crate::node::NodeInfo;
+use crate::node_pressure::{NodePressure, ResourceLevel, check, memory, quantity, storage};
+use crate::pod::{PodExt as _, is_critical};
+use crate::pods::PodManager;
+use crate::pods::worker::mailbox::{EVICTED, Eviction};
+
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// The grace period of an evicted pod. It is short because the node cannot wait.
+const GRACE_S: u64 = 1;
+
+/// Watches the resources of the node, and reclaims them when they run low.
+pub struct EvictionManager {
+    pub node: Arc<NodeInfo>,
+    pub runtime: Arc<dyn Runtime>,
+    pub events: Arc<EventRecorder>,
+    pub pressure: Arc<NodePressure>,
+    pub sampler: Arc<StatsSampler>,
+    pub images: Arc<ImageManager>,
+}
+
+impl EvictionManager {
+    /// Collects unused images and evicts pods as necessary, until the agent stops.
+    pub async fn run(self, pods: Arc<PodManager>) {
+        if !self.node.writes_files {
+            return;
+        }
+        let mut collector = gc::ImageCollector::default();
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            check(&self.node, &self.pressure);
+            collector
+                .collect(&self.images, storage(&self.node, &self.pressure).is_low())
+                .await;
+            // The effect of an eviction can only be measured after it has finished.
+            if pods.is_evicting() || self.evict_for_limits(&pods).await {
+                continue;
+            }
+            let (memory, storage) = (
+                memory(self.node.thresholds),
+                storage(&self.node, &self.pressure),
+            );
+            if memory.is_low() {
+                self.evict_for_memory(&pods, memory).await;
+            } else if storage.is_low() {
+                self.evict_for_disk(&pods, storage).await;
+            }
+        }
+    }
+
+    /// Evicts pods that exceed their ephemeral storage limits. Returns whether there were any.
+    async fn evict_for_limits(&self, pods: &PodManager) -> bool {
+        let mut any = false;
+        for pod in pods.active() {
+            if let Some(message) = disk::over_limit(&self.node, &*self.runtime, &pod).await {
+                any |= self.evict(pods, &pod, message);
+            }
+        }
+        any
+    }
+
+    async fn evict_for_memory(&self, pods: &PodManager, level: ResourceLevel) {
+        self.record_threshold("memory");
+        let Ok(usage) = self.sampler.take(&self.node, &*self.runtime).await else {
+            return;
+        };
+        let used = |uid: &str| {
+            let own = usage.containers.iter().filter(|it| it.pod_uid == uid);
+            own.map(|it| it.used.working_set_bytes).sum()
+        };
+        let all = pods
+            .active()
+            .into_iter()
+            .map(|pod| Candidate::new(used(pod.uid()), pod))
+            .collect();
+        self.evict_first(pods, rank::rank(all, level.resource), level);
+    }
+
+    async fn evict_for_disk(&self, pods: &PodManager, level: ResourceLevel) {
+        self.record_threshold(level.resource);
+        let mut all = Vec::new();
+        for pod in pods.active() {
+            let used = disk::used(&self.node, &*self.runtime, &pod).await.total();
+            all.push(Candidate::new(used, pod));
+        }
+        self.evict_first(pods, rank::rank(all, level.resource), level);
+    }
+
+    fn record_threshold(&self, resource: &str) {
+        let message = format!("Attempting to reclaim {resource}");
+        self.events.node_warning("EvictionThresholdMet", &message);
+    }
+
+    fn evict_first(&self, pods: &PodManager, all: Vec<Candidate>, level: ResourceLevel) {
+        let resource = level.resource;
+        for candidate in all {
+            let message = format!(
+                "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. \
+             The pod was using {}, request is {}. ",
+                level.format(level.threshold),
+                level.format(level.free),
+                quantity(candidate.used),
+                quantity(candidate.request(resource)),
+            );
+            if self.evict(pods, &candidate.pod, message) {
+                return;
+            }
+        }
+    }
+
+    fn evict(&self, pods: &PodManager, pod: &Pod, message: String) -> bool {
+        if is_critical(pod) {
+            return false;
+        }
+        self.events.warning(pod, None, EVICTED, &message);
+        tracing::warn!(
+            pod = pod.name(),
+            namespace = pod.namespace(),
+            message,
+            "evicting a pod"
+        );
+        let eviction = Eviction {
+            reason: EVICTED,
+            message,
+            grace_s: GRACE_S,
+        };
+        pods.evict(pod.uid(), eviction);
+        true
+    }
+}

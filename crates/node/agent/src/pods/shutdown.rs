@@ -1,0 +1,74 @@
+//! Stops pods in order when the machine shuts down, critical ones last (kubelet's graceful node shutdown). When only the agent
+//! restarts, pods keep running.
+
+use std::time::Duration;
+
+use tokio::process::Command;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::node::NodeInfo;
+use crate::pod::has_critical_priority;
+use crate::pods::PodManager;
+use crate::pods::worker::mailbox::Eviction;
+use crate::session::outbox::Outbox;
+use crate::task::stopped;
+
+/// The part of the grace period that is reserved for critical pods, but at most a third of it.
+const CRITICAL_S: u64 = 10;
+const POLL: Duration = Duration::from_millis(100);
+/// Longest wait until the last statuses are committed.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns when the agent can exit: it was asked to stop, and has nothing left to do.
+pub async fn wait(
+    mut shutdown: watch::Receiver<bool>,
+    node: &NodeInfo,
+    outbox: &Outbox,
+    is_shutting_down: &watch::Sender<bool>,
+    pods: &PodManager,
+    grace_s: u64,
+) {
+    stopped(&mut shutdown).await;
+    if grace_s == 0 || !node.writes_files || !is_system_stopping().await {
+        return;
+    }
+    tracing::info!("the machine is shutting down; terminating its pods");
+    is_shutting_down.send_replace(true);
+    let critical_s = CRITICAL_S.min(grace_s / 3);
+    terminate(pods, grace_s - critical_s, false).await;
+    terminate(pods, critical_s, true).await;
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
+    while !outbox.is_empty() && Instant::now() < deadline {
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
+    let deadline = Instant::now() + Duration::from_secs(grace_s);
+    let all = || {
+        pods.active()
+            .into_iter()
+            .filter(|pod| has_critical_priority(pod) == critical)
+    };
+    for pod in all() {
+        use crate::pod::PodExt as _;
+        let eviction = Eviction {
+            reason: "Terminated",
+            message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
+            grace_s: grace_s.min(pod.grace_seconds()),
+        };
+        pods.evict(pod.uid(), eviction);
+    }
+    while all().next().is_some() && Instant::now() < deadline {
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn is_system_stopping() -> bool {
+    let output = Command::new("systemctl")
+        .arg("is-system-running")
+        .output()
+        .await;
+    output.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping")
+}

@@ -1,0 +1,53 @@
+//! Static pods: manifests in a directory of the machine, which run independently of the control plane (upstream
+//! `pkg/kubelet/config`, `pkg/kubelet/pod`).
+//!
+//! Each is represented in the API by a mirror pod with a different uid. Statuses are reported for the mirror pod, and streams
+//! for it are served from the static pod.
+
+mod manifest;
+mod mirror_pods;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cache::{ChangedResources, ObjectCache};
+use crate::node::NodeInfo;
+use crate::pods::PodManager;
+use crate::session::api_client::ApiClient;
+
+/// Interval at which the directory is scanned.
+const PERIOD: Duration = Duration::from_secs(5);
+
+/// Keeps the static pods in sync with the manifests in `dir`, until the agent stops.
+pub async fn watch(
+    node: Arc<NodeInfo>,
+    cache: Arc<ObjectCache>,
+    api_client: Arc<ApiClient>,
+    pods: Arc<PodManager>,
+    dir: Option<PathBuf>,
+) {
+    let Some(dir) = dir.filter(|_| node.writes_files) else {
+        return;
+    };
+    let mut logged_errors = BTreeMap::new();
+    loop {
+        let found = manifest::read(&node, &dir, &mut logged_errors);
+        let is_some = !found.is_empty();
+        let before = cache.replace_static_pods(found);
+        // Also without a change: a pod whose manifest came back while it was terminating can start only now.
+        if is_some || !before.is_empty() {
+            pods.assigned(ChangedResources {
+                pods: true,
+                ..ChangedResources::default()
+            });
+        }
+        if let Ok(mut api) = api_client.client()
+            && let Err(error) = mirror_pods::sync(&node, &cache, &mut api).await
+        {
+            tracing::warn!(error = error.message(), "failed to update mirror pods");
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+}

@@ -1,0 +1,139 @@
+//! Reads a manifest and turns it into a pod.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_base::limits::REQUEST_BYTES;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::node::NodeInfo;
+use crate::pod::SOURCE;
+
+const MAX_MANIFESTS: usize = 256;
+/// Upstream's annotation with the uid of a static pod.
+const HASH: &str = "kubernetes.io/config.hash";
+
+/// The pods of a directory by uid. `logged_errors` makes sure that each error is logged only once.
+pub(super) fn read(
+    node: &NodeInfo,
+    dir: &Path,
+    logged_errors: &mut BTreeMap<PathBuf, String>,
+) -> BTreeMap<String, Arc<Pod>> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    let is_hidden = |path: &Path| {
+        path.file_name()
+            .is_some_and(|name| name.as_encoded_bytes()[0] == b'.')
+    };
+    paths.retain(|path| path.is_file() && !is_hidden(path));
+    paths.sort();
+    paths.truncate(MAX_MANIFESTS);
+    logged_errors.retain(|path, _| paths.contains(path));
+    let mut found = BTreeMap::new();
+    for path in paths {
+        match read_one(node, &path) {
+            Ok(pod) => {
+                logged_errors.remove(&path);
+                found.insert(pod.metadata.uid.clone().unwrap_or_default(), Arc::new(pod));
+            }
+            Err(reason) => {
+                if logged_errors.get(&path) != Some(&reason) {
+                    tracing::error!(path = %path.display(), reason, "a manifest does not contain a valid pod");
+                    logged_errors.insert(path, reason);
+                }
+            }
+        }
+    }
+    found
+}
+
+fn read_one(node: &NodeInfo, path: &Path) -> Result<Pod, String> {
+    let mut text = String::new();
+    let file = fs::File::open(path).map_err(|error| error.to_string())?;
+    let read = file.take(REQUEST_BYTES as u64).read_to_string(&mut text);
+    read.map_err(|error| error.to_string())?;
+    pod(&node.name, &path.to_string_lossy(), &text)
+}
+
+/// Completes a manifest like upstream: the pod is named after its node, and its uid is a hash of its content.
+fn pod(node_name: &str, path: &str, text: &str) -> Result<Pod, String> {
+    let mut value: Value = serde_saphyr::from_str(text).map_err(|error| {
+        let text = error.to_string();
+        text.lines().next().unwrap_or_default().to_owned()
+    })?;
+    if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
+        return Err("expected apiVersion v1 and kind Pod".to_owned());
+    }
+    let kind =
+        kontiki_kinds::by_resource(kontiki_base::resources::PODS).expect("Pod is a built-in kind");
+    kind.check(&mut value)?;
+    let mut hash = Sha256::new();
+    for part in [node_name, path, &value.to_string()] {
+        hash.update(part.as_bytes());
+        hash.update([0]);
+    }
+    let uid = hex::encode(&hash.finalize()[..16]);
+    let name = value["metadata"]["name"].as_str().unwrap_or_default();
+    value["metadata"]["name"] = format!("{name}-{}", node_name.to_lowercase()).into();
+    value["metadata"]["uid"] = uid.as_str().into();
+    if value["metadata"]["namespace"]
+        .as_str()
+        .is_none_or(str::is_empty)
+    {
+        value["metadata"]["namespace"] = "default".into();
+    }
+    value["metadata"]["annotations"][SOURCE] = "file".into();
+    value["metadata"]["annotations"][HASH] = uid.into();
+    value["spec"]["nodeName"] = node_name.into();
+    if !value["spec"]["tolerations"].is_array() {
+        value["spec"]["tolerations"] = json!([]);
+    }
+    if let Some(tolerations) = value["spec"]["tolerations"].as_array_mut() {
+        // Taints must not evict a static pod.
+        tolerations.push(json!({"operator": "Exists", "effect": "NoExecute"}));
+    }
+    kind.default(&mut value);
+    if let Some(error) = kind.validate(&value, None).first() {
+        return Err(format!("{}: {}", error.field, error.body()));
+    }
+    serde_json::from_value(value).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WEB: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec:\n  containers: [{name: c, image: i}]\n";
+
+    #[test]
+    fn manifest_gets_the_node_name_and_a_content_based_uid() {
+        let web = pod("n1", "/etc/web.yaml", WEB).unwrap();
+        assert_eq!(web.metadata.name.as_deref(), Some("web-n1"));
+        assert_eq!(web.metadata.namespace.as_deref(), Some("default"));
+        assert_eq!(web, pod("n1", "/etc/web.yaml", WEB).unwrap());
+        let other = WEB.replace("image: i", "image: j");
+        let other = pod("n1", "/etc/web.yaml", &other).unwrap();
+        assert_ne!(web.metadata.uid, other.metadata.uid);
+        assert_eq!(web.spec.unwrap().restart_policy.as_deref(), Some("Always"));
+    }
+
+    #[test]
+    fn invalid_manifests_are_rejected() {
+        for (text, reason) in [
+            ("a: [", "line"),
+            ("apiVersion: v1\nkind: Secret\n", "kind"),
+            (
+                "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: []}\n",
+                "containers",
+            ),
+        ] {
+            let error = pod("n1", "p", text).unwrap_err();
+            assert!(error.contains(reason), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,538 @@
+//! The worker of a pod: a task that makes the containers match the pod's spec and reports their status.
+//!
+//! ```text
+//!  adopt what runs ─▶ look (inbox, touched containers) ─▶ plan ─▶ act ─▶ report ─▶ wait ─┐
+//!                        ▲                                                              │
+//!                        └──────────────────────────────────────────────────────────────┘
+//!  deleted or removed:  end containers (hooks, SIGTERM, grace, SIGKILL) ─▶ report ─▶ remove all ─▶ done
+//! ```
+//!
+//! Nothing is lost when a worker or the agent dies: all state is in the containers and their labels.
+
+mod execute;
+pub mod mailbox;
+pub mod plan;
+pub mod pod_containers;
+mod reclaim;
+mod resize;
+mod sandbox;
+mod start;
+pub mod status;
+mod termination;
+mod termination_message;
+#[cfg(test)]
+pub(crate) mod tests;
+mod volume_setup;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
+use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
+use kontiki_proto::node::PodStatusUpdate;
+use kontiki_runtime::{Container, Error as RuntimeError, Runtime};
+
+use self::mailbox::Mailbox;
+use self::plan::{KillRequest, Waiting, WorkerState};
+use self::pod_containers::{ContainerExt as _, PodContainers};
+use self::termination::Termination;
+use crate::cache::ObjectCache;
+use crate::containers::downward_api::PodAddresses;
+use crate::containers::log_links::LogLinks;
+use crate::devices::DraDrivers;
+use crate::events::EventRecorder;
+use crate::images::ImageManager;
+use crate::network::NetworkManager;
+use crate::node::NodeInfo;
+use crate::pod::{PodExt as _, is_static};
+use crate::pods::admission::{PodAdmitter, Rejection};
+use crate::probes::{ProbeKind, ProbeTarget};
+use crate::session::outbox::Outbox;
+use crate::task::AbortOnDrop;
+use crate::volumes::VolumeManager;
+
+/// Wait after a call to the engine failed.
+const RETRY: Duration = Duration::from_secs(2);
+/// Longest time between two checks, in case an event of the engine was lost.
+const RESYNC_PERIOD: Duration = Duration::from_secs(300);
+
+/// The components that a pod worker calls. All workers of a node share them.
+pub struct WorkerDeps {
+    pub node: Arc<NodeInfo>,
+    pub runtime: Arc<dyn Runtime>,
+    pub cache: Arc<ObjectCache>,
+    pub events: Arc<EventRecorder>,
+    pub outbox: Arc<Outbox>,
+    pub admitter: Arc<PodAdmitter>,
+    pub network: Arc<NetworkManager>,
+    pub images: Arc<ImageManager>,
+    pub volumes: Arc<VolumeManager>,
+    pub devices: Arc<DraDrivers>,
+    pub log_links: LogLinks,
+}
+
+pub struct Worker {
+    deps: Arc<WorkerDeps>,
+    mailbox: Arc<Mailbox>,
+    pod: Arc<Pod>,
+    /// The pod with its desired resources, while the node has no room for the resize.
+    desired: Option<Arc<Pod>>,
+    removed: bool,
+    containers: PodContainers,
+    state: WorkerState,
+    probes: BTreeMap<(String, ProbeKind), AbortOnDrop>,
+    terminations: BTreeMap<String, Termination>,
+    termination_messages: BTreeMap<String, String>,
+    waiting: BTreeMap<String, Waiting>,
+    addresses: PodAddresses,
+    /// The id of the sandbox that is connected to the network.
+    connected: Option<String>,
+    volumes: volume_setup::Volumes,
+    last: PodStatus,
+    published: bool,
+    is_reclaimed: bool,
+    reported_uid: String,
+}
+
+impl Worker {
+    pub fn new(deps: Arc<WorkerDeps>, mailbox: Arc<Mailbox>, pod: Arc<Pod>) -> Self {
+        let last = pod.status.clone().unwrap_or_default();
+        let phase = last.phase();
+        let is_terminal = phase.is_terminal();
+        let ipv6 = deps.network.node_ipv6().map(|ip| ip.to_string());
+        let mut addresses = PodAddresses {
+            host_ip: deps.node.ip.to_string(),
+            host_ipv6: ipv6.unwrap_or_default(),
+            ..PodAddresses::default()
+        };
+        if pod.on_host_network() {
+            addresses.pod_ip.clone_from(&addresses.host_ip);
+            addresses.pod_ipv6.clone_from(&addresses.host_ipv6);
+        } else {
+            // An agent that has just started does not know the network's prefixes yet, so keep the address of the last status.
+            let mut last_ips = last.pod_ips.iter().flatten().map(|it| &it.ip);
+            let last_ips = last_ips.find(|ip| ip.contains(':'));
+            addresses.pod_ipv6 = last_ips.cloned().unwrap_or_default();
+        }
+        Self {
+            deps,
+            mailbox,
+            removed: false,
+            containers: PodContainers::default(),
+            state: WorkerState {
+                is_terminal,
+                keeps_status: is_terminal && status::is_evicted(&last),
+                // A pod without container statuses has never run here.
+                is_rejected: phase == PodPhase::Failed && last.container_statuses.is_none(),
+                // Containers stay ready when the agent restarts.
+                started: ids(&last, |it| it.started == Some(true)),
+                ready: ids(&last, |it| it.ready),
+                ..WorkerState::default()
+            },
+            probes: BTreeMap::new(),
+            terminations: BTreeMap::new(),
+            termination_messages: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            addresses,
+            connected: None,
+            volumes: volume_setup::Volumes::default(),
+            published: false,
+            is_reclaimed: false,
+            reported_uid: pod.uid().to_owned(),
+            last,
+            desired: None,
+            pod: resize::allocated(&pod),
+        }
+        .resumed(pod)
+    }
+
+    /// Continues a resize that began before the agent restarted.
+    fn resumed(mut self, pod: Arc<Pod>) -> Self {
+        if !Arc::ptr_eq(&self.pod, &pod) {
+            self.update_pod(pod);
+        }
+        self
+    }
+
+    /// Rejects the pod. The worker then only reports the reason.
+    pub fn reject(&mut self, rejection: Rejection) {
+        let Rejection { reason, message } = rejection;
+        self.record_warning(None, &reason, &message);
+        self.state.is_rejected = true;
+        self.state.failed = Some((reason, format!("Pod was rejected: {message}")));
+    }
+
+    /// Runs until the pod is gone. `self` is boxed so that the enclosing futures do not hold copies of the worker.
+    pub async fn run(mut self: Box<Self>) {
+        let mut relist = true;
+        loop {
+            // Boxed, so that an idle worker does not hold the memory of this future, which is many times its own size.
+            let result = Box::pin(self.reconcile(relist)).await;
+            relist = result.is_err();
+            match result {
+                Ok(Some(wait)) => tokio::select! {
+                    biased;
+                    () = self.mailbox.wait() => {}
+                    () = tokio::time::sleep(wait) => {}
+                },
+                Ok(None) => return,
+                Err(error) => {
+                    tracing::warn!(%error, pod = %self.full_name(), "failed to reconcile a pod; retrying");
+                    // Only a deletion interrupts this pause: the containers of the failed attempt cause events too.
+                    tokio::select! {
+                        biased;
+                        () = self.mailbox.wait_for_end() => {}
+                        () = tokio::time::sleep(RETRY) => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// Reconciles the pod once. Returns how long to wait before the next time, or `None` when the pod is gone.
+    async fn reconcile(&mut self, relist: bool) -> Result<Option<Duration>, RuntimeError> {
+        self.refresh(relist).await?;
+        if self.is_terminating() {
+            return self.terminate_pod().await;
+        }
+        self.check_deadline();
+        self.retry_resize();
+        self.refresh_volumes().await;
+        let plan = plan::plan(&self.pod, &self.containers, &self.state, self.now_ms());
+        let has_steps = !plan.steps.is_empty();
+        let (steps, waiting, wake_ms) = (plan.steps, plan.waiting, plan.wake_ms);
+        self.record_back_off_events(&waiting);
+        self.waiting = waiting;
+        self.run_probes();
+        self.report_state().await?;
+        if has_steps {
+            self.execute(steps).await?;
+            self.run_probes();
+            self.remove_old_containers().await?;
+            self.waiting.extend(
+                self.state
+                    .failed_starts
+                    .iter()
+                    .map(|(name, (reason, _))| (name.clone(), reason.clone())),
+            );
+            self.report_state().await?;
+        } else {
+            self.reclaim().await?;
+        }
+        let mut wait = wake_ms.map_or(RESYNC_PERIOD, |at| {
+            Duration::from_millis(at.saturating_sub(self.now_ms()).max(10))
+        });
+        if has_steps && self.terminations.is_empty() {
+            // The steps may have made further ones possible. Failed starts have their own delay.
+            wait = Duration::from_millis(1);
+        }
+        if let Some(resize) = &self.state.resize {
+            let left_ms = resize.retry_ms.saturating_sub(self.now_ms());
+            wait = wait.min(Duration::from_millis(left_ms.max(10)));
+        }
+        Ok(Some(
+            wait.min(self.until_deadline()).min(self.until_volumes()),
+        ))
+    }
+
+    /// Reports the back-off of a restart, once for each back-off.
+    fn record_back_off_events(&self, waiting: &BTreeMap<String, Waiting>) {
+        for (name, state) in waiting {
+            if state.reason == "CrashLoopBackOff" && self.waiting.get(name) != Some(state) {
+                let text = format!(
+                    "Back-off restarting failed container {name} in pod {}_{}({})",
+                    self.pod.name(),
+                    self.pod.namespace(),
+                    self.pod.uid()
+                );
+                self.record_warning(Some(name), "BackOff", &text);
+            }
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.deps.node.now_ms()
+    }
+
+    fn record_normal(&self, container: Option<&str>, reason: &str, message: &str) {
+        let events = &self.deps.events;
+        events.normal(&self.pod, container, reason, message);
+    }
+
+    fn record_warning(&self, container: Option<&str>, reason: &str, message: &str) {
+        let events = &self.deps.events;
+        events.warning(&self.pod, container, reason, message);
+    }
+
+    fn full_name(&self) -> String {
+        format!("{}/{}", self.pod.namespace(), self.pod.name())
+    }
+
+    fn is_terminating(&self) -> bool {
+        self.removed || self.pod.metadata.deletion_timestamp.is_some()
+    }
+
+    /// Processes new messages and inspects containers that have changed.
+    async fn refresh(&mut self, relist: bool) -> Result<(), RuntimeError> {
+        let inbox = self.mailbox.take();
+        let assigned = inbox.pod.as_ref().filter(|pod| !is_static(pod));
+        if let Some(in_api) = inbox.mirror_pod.as_ref().or(assigned) {
+            // The status in the API may be outdated or changed by others: the control plane marks pods of lost nodes as not
+            // ready. In that case send ours again.
+            self.published &= status::is_up_to_date(in_api.status.as_ref(), &self.last);
+        }
+        if let Some(pod) = inbox.pod {
+            self.update_pod(pod);
+        }
+        self.removed |= inbox.removed;
+        if let Some(eviction) = inbox.eviction.filter(|_| self.state.failed.is_none()) {
+            self.state.failed = Some((eviction.reason.to_owned(), eviction.message));
+            self.state.eviction_grace_s = Some(eviction.grace_s);
+        }
+        for ((id, kind), is_success) in inbox.probe_results {
+            self.apply_probe_result(&id, kind, is_success);
+        }
+        if inbox.config {
+            self.volumes.changed();
+        }
+        if relist || inbox.relist {
+            let found = self
+                .deps
+                .runtime
+                .list(self.deps.node.pod_label_selector(self.pod.uid()))
+                .await?;
+            let previous = std::mem::take(&mut self.containers.0);
+            let is_removed =
+                |previous: &&Container| found.iter().all(|line| line.id != previous.id);
+            previous
+                .iter()
+                .filter(is_removed)
+                .for_each(|gone| self.forget(&gone.id));
+            for line in found {
+                match previous.iter().find(|previous| previous.id == line.id) {
+                    // Exited containers do not change any more.
+                    Some(same) if same.state.is_running() == line.running && !line.running => {
+                        self.containers.0.push(same.clone());
+                    }
+                    _ => self.inspect(&line.id).await?,
+                }
+            }
+        } else {
+            for id in inbox.touched {
+                self.inspect(&id).await?;
+            }
+        }
+        if let Err(error) = self.adopt_sandbox().await {
+            tracing::warn!(error, pod = %self.full_name(), "failed to connect a pod to the network; retrying");
+        }
+        self.advance_termination_order();
+        Ok(())
+    }
+
+    async fn inspect(&mut self, id: &str) -> Result<(), RuntimeError> {
+        let found = match self.deps.runtime.inspect(id).await {
+            Ok(found) => Some(found),
+            Err(RuntimeError::NotFound(_)) => None,
+            Err(error) => return Err(error),
+        };
+        self.containers.0.retain(|previous| previous.id != id);
+        let Some(found) = found else {
+            self.forget(id);
+            return Ok(());
+        };
+        if !found.state.is_running() {
+            self.forget(id);
+            if found.exit_code().is_some() && !self.termination_messages.contains_key(id) {
+                let message = self.read_termination_message(&found).await;
+                self.termination_messages.insert(id.to_owned(), message);
+            }
+        }
+        self.deps.log_links.add(&found);
+        self.containers.0.push(found);
+        Ok(())
+    }
+
+    /// Forgets the probes and the state of a container that has stopped.
+    fn forget(&mut self, id: &str) {
+        self.terminations.remove(id);
+        self.probes.retain(|(probed, _), _| probed != id);
+        self.state.kill_requests.remove(id);
+        self.state.ready.remove(id);
+        self.state.started.remove(id);
+    }
+
+    fn apply_probe_result(&mut self, id: &str, kind: ProbeKind, is_success: bool) {
+        let running = self.containers.running().find(|found| found.id == id);
+        let Some(name) = running.map(|found| found.container().to_owned()) else {
+            return;
+        };
+        let probe = self.pod.container(&name).and_then(|spec| kind.probe(spec));
+        let grace_s = probe.and_then(|probe| probe.termination_grace_period_seconds);
+        match (kind, is_success) {
+            (ProbeKind::Readiness, true) => {
+                self.state.ready.insert(id.to_owned());
+            }
+            (ProbeKind::Readiness, false) => {
+                self.state.ready.remove(id);
+            }
+            (ProbeKind::Startup, true) => {
+                self.state.started.insert(id.to_owned());
+            }
+            (ProbeKind::Liveness, true) => {}
+            (ProbeKind::Startup | ProbeKind::Liveness, false) => {
+                let word = kind.as_str().to_lowercase();
+                let message = format!("Container {name} failed {word} probe, will be restarted");
+                let grace_s = grace_s.map(|seconds| seconds.max(0) as u64);
+                let request = KillRequest { message, grace_s };
+                self.state.kill_requests.insert(id.to_owned(), request);
+            }
+        }
+    }
+
+    fn run_probes(&mut self) {
+        let mut missing = Vec::new();
+        for running in self.containers.running() {
+            let Some(spec) = self.pod.container(running.container()) else {
+                continue;
+            };
+            if self.state.in_post_start.as_ref() == Some(&running.id) {
+                continue;
+            }
+            let started = plan::is_started(spec, running, &self.state);
+            for kind in ProbeKind::ALL {
+                let key = (running.id.clone(), kind);
+                // The startup probe runs first. The others start when it has succeeded.
+                let due = (kind == ProbeKind::Startup) != started;
+                if let Some(probe) = kind.probe(spec)
+                    && due
+                    && !self.probes.contains_key(&key)
+                    && !self.terminations.contains_key(&running.id)
+                {
+                    missing.push((key, spec.clone(), running.state.clone(), probe.clone()));
+                }
+            }
+        }
+        for ((id, kind), container, state, probe) in missing {
+            let was_ready = kind == ProbeKind::Readiness && self.state.ready.contains(&id);
+            let started_ms = match state {
+                kontiki_runtime::ContainerState::Running { started_ms } => started_ms,
+                _ => 0,
+            };
+            let target = ProbeTarget {
+                node: Arc::clone(&self.deps.node),
+                runtime: Arc::clone(&self.deps.runtime),
+                events: Arc::clone(&self.deps.events),
+                pod: Arc::clone(&self.pod),
+                container,
+                container_id: id.clone(),
+                started_ms,
+                pod_ip: self.addresses.pod_ip.clone(),
+                was_ready,
+            };
+            let running = crate::probes::start(target, kind, probe, Arc::clone(&self.mailbox));
+            self.probes.insert((id, kind), running);
+        }
+    }
+
+    /// `activeDeadlineSeconds`, as long as the pod is active.
+    fn check_deadline(&mut self) {
+        if self.until_deadline().is_zero() && self.state.failed.is_none() {
+            let message = "Pod was active on the node longer than the specified deadline";
+            self.state.failed = Some(("DeadlineExceeded".to_owned(), message.to_owned()));
+            self.record_normal(None, "DeadlineExceeded", message);
+        }
+    }
+
+    fn until_deadline(&self) -> Duration {
+        let deadline = self
+            .pod
+            .spec()
+            .active_deadline_seconds
+            .zip(self.last.start_time.as_ref());
+        let is_active = self.state.failed.is_none() && !self.state.is_terminal;
+        let Some((seconds, start)) = deadline.filter(|_| is_active) else {
+            return RESYNC_PERIOD;
+        };
+        let deadline_ms = (seconds.max(0) as u64).saturating_mul(1000);
+        let at_ms = kontiki_apimachinery::time::unix_ms(start).saturating_add(deadline_ms);
+        Duration::from_millis(at_ms.saturating_sub(self.now_ms()))
+    }
+
+    fn report(&mut self, terminated: bool) {
+        let connected = self
+            .containers
+            .running_sandbox()
+            .is_some_and(|sandbox| self.connected.as_ref() == Some(&sandbox.id));
+        let status = status::status(&status::StatusInputs {
+            pod: &self.pod,
+            containers: &self.containers,
+            state: &self.state,
+            waiting: &self.waiting,
+            termination_messages: &self.termination_messages,
+            last: &self.last,
+            addresses: &self.addresses,
+            connected,
+            is_terminating: self.is_terminating(),
+            now_ms: self.now_ms(),
+        });
+        self.state.is_terminal |= status.phase().is_terminal();
+        if self.state.is_terminal || terminated {
+            self.deps.admitter.release(self.pod.uid());
+        }
+        let Some(reported_uid) = self.deps.cache.api_uid(&self.pod) else {
+            // The API does not know this static pod yet.
+            self.last = status;
+            return;
+        };
+        self.published &= reported_uid == self.reported_uid;
+        let changed = status != self.last || !self.published;
+        let first_and_same = !self.published && self.pod.status.as_ref() == Some(&status);
+        self.last = status;
+        self.published = true;
+        if self.removed || (!terminated && (!changed || first_and_same)) {
+            return;
+        }
+        let status_json = match serde_json::to_vec(&self.last) {
+            Ok(json) => Bytes::from(json),
+            Err(error) => {
+                tracing::error!(%error, "failed to serialize a pod status");
+                return;
+            }
+        };
+        let update = PodStatusUpdate {
+            namespace: self.pod.namespace().to_owned(),
+            name: self.pod.name().to_owned(),
+            uid: reported_uid.clone(),
+            status_json,
+            terminated,
+        };
+        match self.last.phase() {
+            PodPhase::Pending if !terminated => self.deps.outbox.put_pod_delayed(update),
+            _ => self.deps.outbox.put_pod(update),
+        }
+        self.reported_uid = reported_uid;
+    }
+
+    async fn remove_old_containers(&mut self) -> Result<(), RuntimeError> {
+        for id in self.containers.removable() {
+            self.deps.runtime.remove(&id).await?;
+            for removed in self.containers.0.extract_if(.., |found| found.id == id) {
+                self.deps.log_links.remove(&id, &removed.labels);
+            }
+            self.termination_messages.remove(&id);
+        }
+        Ok(())
+    }
+}
+
+fn ids(status: &PodStatus, predicate: impl Fn(&ContainerStatus) -> bool) -> BTreeSet<String> {
+    let inits = status.init_container_statuses.iter().flatten();
+    let all = inits.chain(status.container_statuses.iter().flatten());
+    all.filter(|it| predicate(it))
+        .filter_map(|it| it.container_id.as_deref())
+        .filter_map(|id| id.strip_prefix("docker://"))
+        .map(str::to_owned)
+        .collect()
+}

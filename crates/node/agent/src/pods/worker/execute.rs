@@ -1,0 +1,73 @@
+//! Executes the steps of a plan.
+
+use kontiki_apimachinery::pod::PodPhase;
+use kontiki_base::trace;
+use kontiki_runtime::{ContainerSpec, ContainerState, Error as RuntimeError, labels};
+
+use super::Worker;
+use super::plan::Step;
+use crate::pod::PodExt as _;
+
+impl Worker {
+    /// Executes the steps of a plan. Until the pod runs, they belong to the trace of the request that created it.
+    pub(super) async fn execute(&mut self, steps: Vec<Step>) -> Result<(), RuntimeError> {
+        let annotations = self.pod.metadata.annotations.as_ref();
+        let context = annotations
+            .and_then(|all| all.get(trace::ANNOTATION))
+            .filter(|_| !steps.is_empty())
+            .filter(|_| self.last.phase.as_deref() == Some(PodPhase::Pending.as_str()));
+        let (context, about) = (context.cloned(), self.full_name());
+        let acting = async {
+            for step in steps {
+                self.execute_step(step).await?;
+            }
+            Ok(())
+        };
+        trace::follow(context.as_deref(), "pod steps", || about, acting).await
+    }
+
+    async fn execute_step(&mut self, step: Step) -> Result<(), RuntimeError> {
+        match step {
+            Step::CreateSandbox { attempt } => {
+                if attempt > 0 {
+                    let text = "Pod sandbox changed, it will be killed and re-created.";
+                    let events = &self.deps.events;
+                    events.normal(&self.pod, None, "SandboxChanged", text);
+                }
+                self.create_sandbox(attempt).await
+            }
+            Step::Start { name, attempt } => match self.pod.any_container(&name) {
+                Some(spec) => self.start(&spec, attempt).await,
+                None => Ok(()),
+            },
+            Step::Stop { id, reason } => {
+                let grace_s = reason.grace_s.unwrap_or_else(|| self.pod.grace_seconds());
+                self.stop_container(&id, grace_s, &reason.message);
+                Ok(())
+            }
+            Step::Resize { id, resources } => self.resize(&id, resources).await,
+            Step::StopSandbox { id } => {
+                self.deps.runtime.kill(&id, "SIGKILL").await?;
+                self.deps.network.pod_network.release(self.pod.uid());
+                self.connected = None;
+                self.inspect(&id).await
+            }
+        }
+    }
+
+    /// Creates a container. If the agent created it before a restart and never started it, that one is reused.
+    pub(super) async fn create(&self, spec: &ContainerSpec) -> Result<String, RuntimeError> {
+        match self.deps.runtime.create(spec).await {
+            Err(RuntimeError::Conflict(_)) => {
+                let found = self.deps.runtime.inspect(&spec.name).await?;
+                let ours = found.labels.get(labels::POD_UID) == spec.labels.get(labels::POD_UID);
+                if ours && found.state == ContainerState::Created {
+                    return Ok(found.id);
+                }
+                self.deps.runtime.remove(&found.id).await?;
+                self.deps.runtime.create(spec).await
+            }
+            other => other,
+        }
+    }
+}

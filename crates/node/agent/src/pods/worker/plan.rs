@@ -1,0 +1,451 @@
+//! Computes the next steps for a pod, as a pure function of its spec, its containers and the worker's state.
+//!
+//! This is level-triggered: the result does not depend on how the current state came about.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::{Container as Spec, Pod};
+use kontiki_runtime::{Container, ContainerResources, ContainerState, labels};
+
+use super::pod_containers::{ContainerExt as _, PodContainers};
+use crate::containers::container_resources;
+use crate::pod::{PodExt as _, is_sidecar};
+
+/// First wait before a restart after the immediate one (kubelet's `backOffPeriod`).
+const INITIAL_BACKOFF_MS: u64 = 10_000;
+/// Longest wait before a restart (kubelet's `MaxContainerBackOff`).
+const MAX_BACKOFF_MS: u64 = 300_000;
+/// After running for this long, a container's back-off is reset.
+const RESET_MS: u64 = 2 * MAX_BACKOFF_MS;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestartBackoff {
+    delay_ms: u64,
+    updated_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Waiting {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KillRequest {
+    /// The message of the `Killing` event.
+    pub message: String,
+    /// Overrides the pod's grace period.
+    pub grace_s: Option<u64>,
+}
+
+/// A resize that is pending or has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Resize {
+    /// The type and reason of the pod condition that reports it.
+    pub condition: (&'static str, &'static str),
+    pub message: String,
+    /// When to try again, in Unix milliseconds.
+    pub retry_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct WorkerState {
+    /// Restart back-off by container name.
+    pub restarts: BTreeMap<String, RestartBackoff>,
+    /// Failed starts by container name, with the time of the next attempt.
+    pub failed_starts: BTreeMap<String, (Waiting, u64)>,
+    /// The ids of containers whose startup probe has succeeded.
+    pub started: BTreeSet<String>,
+    /// The id of the container whose postStart hook is running. It counts as started after the hook has ended.
+    pub in_post_start: Option<String>,
+    /// The ids of containers whose readiness probe succeeds.
+    pub ready: BTreeSet<String>,
+    /// Containers to stop because a probe or hook failed, by id.
+    pub kill_requests: BTreeMap<String, KillRequest>,
+    /// The pod has failed, whatever its containers do: reason and message.
+    pub failed: Option<(String, String)>,
+    /// The node has rejected the pod, so it never ran here.
+    pub is_rejected: bool,
+    /// The pod is being evicted, with this many seconds of grace.
+    pub eviction_grace_s: Option<u64>,
+    pub resize: Option<Resize>,
+    /// The pod has reached a terminal phase.
+    pub is_terminal: bool,
+    /// Its containers are removed, so the last status is all that is known of them.
+    pub keeps_status: bool,
+    /// All containers have stopped, but the pod's devices are still in use. This must not be reported yet, because the control
+    /// plane would reassign the devices.
+    pub keeps_devices: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    CreateSandbox {
+        attempt: u32,
+    },
+    Start {
+        name: String,
+        attempt: u32,
+    },
+    Stop {
+        id: String,
+        reason: KillRequest,
+    },
+    /// Change the resources of a running container in place.
+    Resize {
+        id: String,
+        resources: ContainerResources,
+    },
+    StopSandbox {
+        id: String,
+    },
+}
+
+/// The next steps, the waiting states to report, and when to plan again.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    pub steps: Vec<Step>,
+    /// By container name.
+    pub waiting: BTreeMap<String, Waiting>,
+    /// Unix milliseconds.
+    pub wake_ms: Option<u64>,
+}
+
+pub fn plan(pod: &Pod, containers: &PodContainers, state: &WorkerState, now_ms: u64) -> Plan {
+    let mut planner = Planner {
+        pod,
+        containers,
+        state,
+        now_ms,
+        plan: Plan::default(),
+    };
+    planner.run();
+    planner.plan
+}
+
+/// Whether the pod will never run anything again.
+pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerState) -> bool {
+    if state.is_terminal || state.failed.is_some() {
+        return true;
+    }
+    let code = |spec: &Spec| pod_containers.newest(&spec.name)?.exit_code();
+    let failed =
+        |init: &Spec| code(init).is_some_and(|code| code != 0 && !restarts(pod, init, code));
+    if pod
+        .init_containers()
+        .iter()
+        .any(|init| !is_sidecar(init) && failed(init))
+    {
+        return true;
+    }
+    let containers = &pod.spec().containers;
+    let is_over = |spec: &Spec| code(spec).is_some_and(|code| !restarts(pod, spec, code));
+    containers.iter().all(is_over)
+}
+
+/// Whether a container restarts after this exit code, according to its restart rules, its own policy or the pod's.
+fn restarts(pod: &Pod, spec: &Spec, code: i32) -> bool {
+    for rule in spec.restart_policy_rules.iter().flatten() {
+        let Some(codes) = &rule.exit_codes else {
+            continue;
+        };
+        let listed = codes.values.iter().flatten().any(|value| *value == code);
+        if listed == (codes.operator == "In") {
+            return true;
+        }
+    }
+    match spec
+        .restart_policy
+        .as_deref()
+        .unwrap_or(pod.restart_policy())
+    {
+        "Never" => false,
+        "OnFailure" => code != 0,
+        _ => true,
+    }
+}
+
+struct Planner<'a> {
+    pod: &'a Pod,
+    containers: &'a PodContainers,
+    state: &'a WorkerState,
+    now_ms: u64,
+    plan: Plan,
+}
+
+impl Planner<'_> {
+    fn run(&mut self) {
+        if is_finished(self.pod, self.containers, self.state) {
+            self.finish();
+            return;
+        }
+        let Some(sandbox) = self.containers.running_sandbox() else {
+            // Containers that still run use namespaces of the old sandbox.
+            self.stop_all();
+            if self.plan.steps.is_empty() {
+                let attempt = self.containers.next_attempt(labels::PAUSE);
+                self.plan.steps.push(Step::CreateSandbox { attempt });
+            }
+            return;
+        };
+        let since = sandbox.created_ms;
+        for running in self.containers.running() {
+            let name = running.container();
+            if running.created_ms < since {
+                self.end(
+                    running,
+                    format!("Stopping container {name}: its sandbox is gone"),
+                );
+            } else if let Some(reason) = self.state.kill_requests.get(&running.id) {
+                let (id, reason) = (running.id.clone(), reason.clone());
+                self.plan.steps.push(Step::Stop { id, reason });
+            } else if self.image_changed(running) {
+                let message = format!("Container {name} definition changed, will be restarted");
+                self.end(running, message);
+            } else {
+                self.resize(running);
+            }
+        }
+        for spec in self.pod.ephemeral_containers() {
+            // Ephemeral containers are never restarted.
+            if self
+                .containers
+                .newest(&spec.name)
+                .is_none_or(|found| found.state == ContainerState::Created)
+            {
+                self.start(&spec);
+            }
+        }
+        if self.inits_done() {
+            let containers: &[Spec] = &self.pod.spec().containers;
+            containers.iter().for_each(|spec| self.keep_running(spec));
+        }
+    }
+
+    /// Stops the containers of a finished pod, and then its sandbox.
+    fn finish(&mut self) {
+        self.stop_all();
+        if self.plan.steps.is_empty()
+            && let Some(sandbox) = self.containers.running_sandbox()
+        {
+            self.plan.steps.push(Step::StopSandbox {
+                id: sandbox.id.clone(),
+            });
+        }
+    }
+
+    fn stop_all(&mut self) {
+        for running in self.containers.running() {
+            self.end(
+                running,
+                format!("Stopping container {}", running.container()),
+            );
+        }
+    }
+
+    fn end(&mut self, container: &Container, message: String) {
+        let grace_s = self.state.eviction_grace_s;
+        self.plan.steps.push(Step::Stop {
+            id: container.id.clone(),
+            reason: KillRequest { message, grace_s },
+        });
+    }
+
+    /// Updates the resources of a container to its spec, by a restart if its resize policy demands that.
+    fn resize(&mut self, running: &Container) {
+        let Some(desired) = desired_resources(self.pod, running) else {
+            return;
+        };
+        let waits = self.state.resize.as_ref();
+        if waits.is_some_and(|resize| self.now_ms < resize.retry_ms) {
+            return;
+        }
+        let (name, has) = (running.container(), running.resources);
+        let cpu = (desired.cpu_shares, desired.cpu_quota_us) != (has.cpu_shares, has.cpu_quota_us);
+        let memory = desired.memory_bytes != has.memory_bytes;
+        let policies = self
+            .pod
+            .container(name)
+            .and_then(|spec| spec.resize_policy.as_ref());
+        let restarts = policies.into_iter().flatten().any(|policy| {
+            let changes = (policy.resource_name == "cpu" && cpu)
+                || (policy.resource_name == "memory" && memory);
+            changes && policy.restart_policy == "RestartContainer"
+        });
+        if restarts {
+            let message = format!("Container {name} resize requires restart");
+            self.end(running, message);
+        } else {
+            let id = running.id.clone();
+            self.plan.steps.push(Step::Resize {
+                id,
+                resources: desired,
+            });
+        }
+    }
+
+    fn image_changed(&self, running: &Container) -> bool {
+        let spec = self.pod.container(running.container());
+        let desired = spec.and_then(|spec| spec.image.as_ref());
+        desired.is_some() && running.labels.get(labels::IMAGE) != desired
+    }
+
+    /// Runs init containers in order. Returns whether the regular containers may run.
+    fn inits_done(&mut self) -> bool {
+        let pod = self.pod;
+        let any_started = pod
+            .spec()
+            .containers
+            .iter()
+            .any(|spec| self.containers.current(&spec.name).is_some());
+        for init in pod.init_containers() {
+            if is_sidecar(init) {
+                self.keep_running(init);
+                let running = self
+                    .containers
+                    .current(&init.name)
+                    .filter(|it| it.state.is_running());
+                let started = running.is_some_and(|it| is_started(init, it, self.state));
+                if !started && !any_started {
+                    return false;
+                }
+            } else if !any_started {
+                match self
+                    .containers
+                    .current(&init.name)
+                    .map(|found| &found.state)
+                {
+                    Some(ContainerState::Exited { code: 0, .. }) => {}
+                    Some(ContainerState::Running { .. }) => return false,
+                    Some(ContainerState::Exited { finished_ms, .. }) => {
+                        self.restart(init, *finished_ms);
+                        return false;
+                    }
+                    Some(ContainerState::Created) | None => {
+                        self.start(init);
+                        return false;
+                    }
+                }
+            }
+        }
+        true
+    }
+
+    fn keep_running(&mut self, spec: &Spec) {
+        match self.containers.newest(&spec.name).map(|found| &found.state) {
+            Some(ContainerState::Running { .. }) => {}
+            Some(ContainerState::Exited {
+                code, finished_ms, ..
+            }) => {
+                if restarts(self.pod, spec, *code) {
+                    self.restart(spec, *finished_ms);
+                }
+            }
+            Some(ContainerState::Created) | None => self.start(spec),
+        }
+    }
+
+    fn restart(&mut self, spec: &Spec, finished_ms: u64) {
+        let restarts = self.state.restarts.get(&spec.name);
+        let Some(at_ms) = restarts.and_then(|waits| waits.not_before(finished_ms, self.now_ms))
+        else {
+            self.start(spec);
+            return;
+        };
+        let delay_s = restarts.map_or(0, |waits| waits.delay_ms / 1000);
+        let delay = if delay_s < 60 {
+            format!("{delay_s}s")
+        } else {
+            format!("{}m{}s", delay_s / 60, delay_s % 60)
+        };
+        let message = format!(
+            "back-off {delay} restarting failed container={} pod={}_{}({})",
+            spec.name,
+            self.pod.name(),
+            self.pod.namespace(),
+            self.pod.uid()
+        );
+        self.wait(
+            spec,
+            Waiting {
+                reason: "CrashLoopBackOff",
+                message,
+            },
+            at_ms,
+        );
+    }
+
+    fn start(&mut self, spec: &Spec) {
+        if let Some((waiting, at_ms)) = self.state.failed_starts.get(&spec.name)
+            && self.now_ms < *at_ms
+        {
+            self.wait(spec, waiting.clone(), *at_ms);
+            return;
+        }
+        // A container that was created and not started (the agent died in between) is started now.
+        let attempt = match self.containers.current(&spec.name) {
+            Some(found) if found.state == ContainerState::Created => found.attempt(),
+            _ => self.containers.next_attempt(&spec.name),
+        };
+        self.plan.steps.push(Step::Start {
+            name: spec.name.clone(),
+            attempt,
+        });
+    }
+
+    fn wait(&mut self, spec: &Spec, waiting: Waiting, until_ms: u64) {
+        self.plan.waiting.insert(spec.name.clone(), waiting);
+        let wake = self
+            .plan
+            .wake_ms
+            .map_or(until_ms, |wake| wake.min(until_ms));
+        self.plan.wake_ms = Some(wake);
+    }
+}
+
+/// The desired resources of a running container, if they differ from its current ones.
+pub fn desired_resources(pod: &Pod, running: &Container) -> Option<ContainerResources> {
+    let spec = pod.container(running.container())?;
+    let desired = container_resources::compute(pod, spec).ok()?;
+    (desired != running.resources).then_some(desired)
+}
+
+/// Whether a running container has finished its postStart hook and passed its startup probe, if it has them.
+pub fn is_started(spec: &Spec, running: &Container, state: &WorkerState) -> bool {
+    let is_probed = spec.startup_probe.is_none() || state.started.contains(&running.id);
+    is_probed && state.in_post_start.as_ref() != Some(&running.id)
+}
+
+impl WorkerState {
+    pub fn delay_start(&mut self, spec: &Spec, waiting: Waiting, retry_ms: u64) {
+        self.failed_starts
+            .insert(spec.name.clone(), (waiting, retry_ms));
+    }
+}
+
+impl RestartBackoff {
+    /// When a container that exited at `finished_ms` may restart; `None` means now.
+    fn not_before(self, finished_ms: u64, now_ms: u64) -> Option<u64> {
+        if finished_ms.saturating_sub(self.updated_ms) > RESET_MS {
+            return None;
+        }
+        let at_ms = finished_ms + self.delay_ms;
+        (now_ms < at_ms).then_some(at_ms)
+    }
+
+    pub fn after_restart(previous: Option<Self>, now_ms: u64) -> Self {
+        let delay_ms = match previous {
+            Some(waits) if now_ms.saturating_sub(waits.updated_ms) <= RESET_MS => {
+                (waits.delay_ms * 2).min(MAX_BACKOFF_MS)
+            }
+            _ => INITIAL_BACKOFF_MS,
+        };
+        Self {
+            delay_ms,
+            updated_ms: now_ms,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

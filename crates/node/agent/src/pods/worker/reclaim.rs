@@ -1,0 +1,47 @@
+//! Frees the resources of a terminated pod, whose object may stay for days.
+//!
+//! As with a kubelet, every such pod loses its volumes, and keeps its containers for their logs. An evicted pod also loses its
+//! containers, because their files may be what it was evicted for.
+
+use kontiki_runtime::Error as RuntimeError;
+
+use super::Worker;
+use super::pod_containers::PodContainers;
+use super::status::is_evicted;
+use crate::pod::PodExt as _;
+use crate::volumes::dirs;
+
+impl Worker {
+    /// Reclaims the pod's resources once, after its terminal status is reported and all containers have stopped.
+    pub(super) async fn reclaim(&mut self) -> Result<(), RuntimeError> {
+        if !self.state.is_terminal || self.is_reclaimed {
+            return Ok(());
+        }
+        let reclaimed = if is_evicted(&self.last) {
+            self.remove_evicted().await
+        } else {
+            self.remove_volumes()
+        };
+        // Also after a failure: the node must be able to evict further pods.
+        self.mailbox.set_settled();
+        self.is_reclaimed = reclaimed.is_ok();
+        reclaimed
+    }
+
+    async fn remove_evicted(&mut self) -> Result<(), RuntimeError> {
+        self.state.keeps_status = true;
+        self.remove_all().await?;
+        self.containers = PodContainers::default();
+        Ok(())
+    }
+
+    fn remove_volumes(&self) -> Result<(), RuntimeError> {
+        if !self.deps.node.writes_files {
+            return Ok(());
+        }
+        let pod_dir = self.deps.node.pod_dir(self.pod.uid());
+        let mut dirs = [dirs::SUB_PATHS, dirs::VOLUMES].into_iter();
+        dirs.try_for_each(|name| dirs::remove(&pod_dir.join(name)))
+            .map_err(|reason| RuntimeError::Refused(format!("failed to remove volumes: {reason}")))
+    }
+}

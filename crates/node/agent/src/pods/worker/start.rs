@@ -1,0 +1,256 @@
+//! Starts a container: provides what it needs, creates it, and runs its postStart hook.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Container as Spec;
+use kontiki_base::metrics::METRICS;
+use kontiki_runtime::{ContainerSpec, Error as RuntimeError, Image, Namespace, labels};
+
+use super::Worker;
+use super::plan::{KillRequest, RestartBackoff, Waiting};
+use super::pod_containers::ContainerExt as _;
+use crate::containers::{recursive_read_only, spec};
+use crate::images::ImageError;
+use crate::pod::PodExt as _;
+use crate::probes::check;
+
+/// Pause after a start that failed for a possibly temporary reason, such as a missing ConfigMap.
+pub(super) const RETRY_MS: u64 = 5_000;
+
+impl Worker {
+    /// Starts a container, unless it is no longer needed. A failure is recorded for the pod's status.
+    pub(super) async fn start(&mut self, spec: &Spec, attempt: u32) -> Result<(), RuntimeError> {
+        if !self.should_start(spec) {
+            return Ok(());
+        }
+        let Some(found) = self.containers.running_sandbox() else {
+            return Ok(());
+        };
+        let runtime = found.labels.get(labels::RUNTIME).cloned();
+        let runtime = runtime.unwrap_or_default();
+        let sandbox = found.id.clone();
+        if self.connected.as_ref() != Some(&sandbox) {
+            return Err(RuntimeError::Refused("the pod is not connected yet".into()));
+        }
+        if !self.prepare_volumes(spec).await {
+            return Ok(());
+        }
+        let Some(image) = self.provide_image(spec, &sandbox).await else {
+            return Ok(());
+        };
+        // Checked each time, because the engine may have been replaced or updated.
+        let can_recurse = recursive_read_only::is_requested(spec) && {
+            let supported = self.deps.runtime.info().await?.recursive_read_only;
+            supported.contains(runtime.as_str())
+        };
+        let container_spec = spec::container(
+            &self.deps.volumes,
+            &self.pod,
+            spec,
+            attempt,
+            &sandbox,
+            &self.addresses,
+            &image,
+            can_recurse,
+        );
+        let mut container_spec = match container_spec {
+            Ok(container_spec) => container_spec,
+            Err(message) => {
+                self.failed_start(spec, "CreateContainerConfigError", &message);
+                return Ok(());
+            }
+        };
+        container_spec.runtime = runtime;
+        if container_spec.pid == Namespace::Private
+            && let Some(id) = self.target_container_id(&spec.name)
+        {
+            container_spec.pid = Namespace::Of(id);
+        }
+        self.launch(spec, &container_spec).await
+    }
+
+    /// The image of a container. `None` if there is none yet, which is noted as a failed start, or if the container should no
+    /// longer start in this sandbox.
+    async fn provide_image(&mut self, spec: &Spec, sandbox: &str) -> Option<Image> {
+        let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
+        let image = deps.images.ensure(&pod, spec);
+        let image = self.while_reconciling(spec, image).await?;
+        // The sandbox may have ended while the image was pulled.
+        self.containers
+            .running_sandbox()
+            .filter(|now| now.id == sandbox)?;
+        image.map_err(|error| self.wait_for_image(spec, error)).ok()
+    }
+
+    pub(super) fn wait_for_image(&mut self, spec: &Spec, error: ImageError) {
+        let waiting = Waiting {
+            reason: error.reason,
+            message: error.message,
+        };
+        let at_ms = error.retry_ms.unwrap_or(u64::MAX);
+        self.state.delay_start(spec, waiting, at_ms);
+    }
+
+    /// Whether a container is still wanted as it was when its start was planned.
+    fn should_start(&self, spec: &Spec) -> bool {
+        let is_other = |now: &Spec| now.image != spec.image;
+        let is_over = self.is_terminating() || self.state.failed.is_some();
+        !is_over && !self.pod.container(&spec.name).is_some_and(is_other)
+    }
+
+    /// Awaits a slow step of a container's start, and keeps reconciling the rest of the pod meanwhile. Returns `None` if the
+    /// container should no longer start.
+    pub(super) async fn while_reconciling<T>(
+        &mut self,
+        spec: &Spec,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mailbox = Arc::clone(&self.mailbox);
+        let mut work = pin!(work);
+        let mut needs_relist = false;
+        let done = loop {
+            let pause = if needs_relist {
+                super::RETRY
+            } else {
+                self.until_deadline().min(self.until_volumes())
+            };
+            tokio::select! {
+                biased;
+                done = &mut work => break Some(done),
+                () = mailbox.wait() => {}
+                () = tokio::time::sleep(pause) => {}
+            }
+            // If the engine is briefly unavailable, continue waiting.
+            let refreshed = self.refresh(needs_relist).await;
+            needs_relist = refreshed.is_err();
+            if let Err(error) = refreshed {
+                tracing::warn!(%error, pod = %self.full_name(), "failed to inspect the containers of a starting pod; retrying");
+            }
+            self.check_deadline();
+            if !self.should_start(spec) {
+                break None;
+            }
+            self.refresh_volumes().await;
+            self.run_probes();
+            // Not `report`, because the control plane reassigns the pod's devices when it learns that the pod has ended.
+            if let Err(error) = self.report_state().await {
+                tracing::warn!(%error, pod = %self.full_name(), "failed to report the status of a starting pod; retrying");
+            }
+        };
+        // The messages processed here may require further steps.
+        if needs_relist {
+            mailbox.relist()
+        } else {
+            mailbox.poke()
+        }
+        done
+    }
+
+    /// The id of the target container of an ephemeral container, if it runs.
+    fn target_container_id(&self, name: &str) -> Option<String> {
+        let target = self.pod.target_container(name)?;
+        let found = self.containers.newest(target)?;
+        found.state.is_running().then(|| found.id.clone())
+    }
+
+    async fn launch(
+        &mut self,
+        spec: &Spec,
+        container_spec: &ContainerSpec,
+    ) -> Result<(), RuntimeError> {
+        let name = Some(spec.name.as_str());
+        let id = match self.create(container_spec).await {
+            Ok(id) => id,
+            Err(error @ RuntimeError::Unreachable(_)) => return Err(error),
+            Err(error) => {
+                self.failed_start(spec, "CreateContainerError", &error.to_string());
+                return Ok(());
+            }
+        };
+        let text = format!("Created container: {}", spec.name);
+        self.record_normal(name, "Created", &text);
+        let is_restart = self
+            .containers
+            .newest(&spec.name)
+            .is_some_and(|last| last.exit_code().is_some());
+        if is_restart {
+            METRICS.agent_container_restarts_total.inc();
+            let previous = self.state.restarts.get(&spec.name).copied();
+            let backoff = RestartBackoff::after_restart(previous, self.now_ms());
+            self.state.restarts.insert(spec.name.clone(), backoff);
+        }
+        match self.deps.runtime.start(&id).await {
+            Ok(()) => {
+                METRICS.agent_containers_started_total.inc();
+                let text = format!("Started container {}", spec.name);
+                self.record_normal(name, "Started", &text);
+                self.state.failed_starts.remove(&spec.name);
+                self.inspect(&id).await?;
+                self.run_post_start_hook(spec, &id).await;
+                Ok(())
+            }
+            Err(error @ RuntimeError::Unreachable(_)) => Err(error),
+            Err(error) => self.handle_start_error(spec, &id, &error).await,
+        }
+    }
+
+    /// Handles a container that was created, but cannot run. The engine usually keeps it as exited, which causes restart and
+    /// back-off as usual.
+    async fn handle_start_error(
+        &mut self,
+        spec: &Spec,
+        id: &str,
+        error: &RuntimeError,
+    ) -> Result<(), RuntimeError> {
+        let text = format!("failed to start container \"{}\": {error}", spec.name);
+        self.inspect(id).await?;
+        let ended = self.containers.newest(&spec.name);
+        if ended.is_some_and(|ended| ended.exit_code().is_none()) {
+            self.deps.runtime.remove(id).await?;
+            self.inspect(id).await?;
+        }
+        self.failed_start(spec, "RunContainerError", &text);
+        Ok(())
+    }
+
+    /// Runs the postStart hook. Until it finishes, the container counts as being created; if it fails, the container is
+    /// stopped.
+    async fn run_post_start_hook(&mut self, spec: &Spec, id: &str) {
+        let lifecycle = spec.lifecycle.as_ref();
+        let Some(hook) = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref()) else {
+            return;
+        };
+        let waiting = Waiting {
+            reason: "ContainerCreating",
+            message: String::new(),
+        };
+        self.waiting.insert(spec.name.clone(), waiting);
+        self.state.in_post_start = Some(id.to_owned());
+        let (deps, pod_ip) = (Arc::clone(&self.deps), self.addresses.pod_ip.clone());
+        let hook = check::hook(&deps.node, &*deps.runtime, spec, id, &pod_ip, hook);
+        let result = self.while_reconciling(spec, hook).await;
+        self.state.in_post_start = None;
+        self.waiting.remove(&spec.name);
+        if let Some(Err(error)) = result {
+            let text = format!("PostStartHook failed: {error}");
+            self.record_warning(Some(&spec.name), "FailedPostStartHook", &text);
+            let cause = KillRequest {
+                message: "FailedPostStartHook".to_owned(),
+                grace_s: None,
+            };
+            self.state.kill_requests.insert(id.to_owned(), cause);
+        }
+    }
+
+    fn failed_start(&mut self, spec: &Spec, reason: &'static str, message: &str) {
+        let text = format!("Error: {message}");
+        self.record_warning(Some(&spec.name), "Failed", &text);
+        let waiting = Waiting {
+            reason,
+            message: message.to_owned(),
+        };
+        let at_ms = self.now_ms() + RETRY_MS;
+        self.state.delay_start(spec, waiting, at_ms);
+    }
+}

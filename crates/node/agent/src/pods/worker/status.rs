@@ -1,0 +1,479 @@
+//! Computes a pod's status, as a pure function of its containers, the worker's state and the previous status.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
+    ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodCondition, PodIP, PodStatus,
+};
+use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
+use kontiki_apimachinery::time::time;
+use kontiki_runtime::{Container, ContainerState as RuntimeState, labels};
+
+use super::mailbox::EVICTED;
+use super::plan::{Waiting, WorkerState, desired_resources, is_finished, is_started};
+use super::pod_containers::{ContainerExt as _, PodContainers, initialized};
+use crate::containers::downward_api::PodAddresses;
+use crate::containers::recursive_read_only::mount_statuses;
+use crate::pod::{PodExt as _, is_sidecar, qos_class};
+
+pub struct StatusInputs<'a> {
+    pub pod: &'a Pod,
+    pub containers: &'a PodContainers,
+    pub state: &'a WorkerState,
+    /// Waiting reasons by container name.
+    pub waiting: &'a BTreeMap<String, Waiting>,
+    /// Termination messages by container id.
+    pub termination_messages: &'a BTreeMap<String, String>,
+    pub last: &'a PodStatus,
+    pub addresses: &'a PodAddresses,
+    pub connected: bool,
+    pub is_terminating: bool,
+    pub now_ms: u64,
+}
+
+pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
+    let pod = inputs.pod;
+    if inputs.state.is_rejected {
+        return rejected_status(inputs);
+    }
+    if inputs.state.keeps_status {
+        return inputs.last.clone();
+    }
+    let spec = pod.spec();
+    let done = initialized(pod, inputs.containers);
+    let inits: Vec<_> = pod
+        .init_containers()
+        .iter()
+        .map(|init| container_status(inputs, init, true))
+        .collect();
+    let mut containers: Vec<_> = spec
+        .containers
+        .iter()
+        .map(|container| container_status(inputs, container, false))
+        .collect();
+    let ephemerals: Vec<_> = pod
+        .ephemeral_containers()
+        .iter()
+        .map(|container| ContainerStatus {
+            // Ephemeral containers do not count for readiness.
+            ready: false,
+            started: None,
+            ..container_status(inputs, container, false)
+        })
+        .collect();
+    let phase = phase(inputs, &inits, &containers);
+    if phase == PodPhase::Failed && done {
+        containers.iter_mut().for_each(mark_terminated);
+    }
+    let mut status = inputs.last.clone();
+    status.start_time.get_or_insert_with(|| time(inputs.now_ms));
+    status
+        .qos_class
+        .get_or_insert_with(|| qos_class(pod).to_owned());
+    status.host_ip = Some(inputs.addresses.host_ip.clone());
+    let host_ips = inputs.addresses.host_ips();
+    status.host_ips = Some(host_ips.map(|ip| HostIP { ip: ip.clone() }).collect());
+    if !inputs.addresses.pod_ip.is_empty() {
+        status.pod_ip = Some(inputs.addresses.pod_ip.clone());
+        let pod_ips = inputs.addresses.pod_ips();
+        status.pod_ips = Some(pod_ips.map(|ip| PodIP { ip: ip.clone() }).collect());
+    }
+    if let Some((reason, message)) = &inputs.state.failed {
+        status.reason = Some(reason.clone());
+        status.message = Some(message.clone());
+    }
+    status.conditions = Some(conditions(inputs, phase, done, &inits, &containers));
+    status.phase = Some(phase.to_string());
+    status.observed_generation = pod.metadata.generation;
+    status.init_container_statuses = (!inits.is_empty()).then_some(inits);
+    status.container_statuses = Some(containers);
+    status.ephemeral_container_statuses = (!ephemerals.is_empty()).then_some(ephemerals);
+    status
+}
+
+/// The status of a rejected pod, which has no container statuses.
+fn rejected_status(inputs: &StatusInputs<'_>) -> PodStatus {
+    let mut status = inputs.last.clone();
+    status.start_time.get_or_insert_with(|| time(inputs.now_ms));
+    // After a restart of the agent, the reason is only in the last status.
+    if let Some((reason, message)) = &inputs.state.failed {
+        status.reason = Some(reason.clone());
+        status.message = Some(message.clone());
+    }
+    PodStatus {
+        phase: Some(PodPhase::Failed.to_string()),
+        qos_class: Some(qos_class(inputs.pod).to_owned()),
+        observed_generation: inputs.pod.metadata.generation,
+        conditions: None,
+        ..status
+    }
+}
+
+pub fn is_evicted(status: &PodStatus) -> bool {
+    status.reason.as_deref() == Some(EVICTED)
+}
+
+/// Whether the API has the latest status that was reported.
+pub fn is_up_to_date(current: Option<&PodStatus>, reported: &PodStatus) -> bool {
+    let Some(current) = current else {
+        return false;
+    };
+    let has = |own: &PodCondition| {
+        let mut all = current.conditions.iter().flatten();
+        all.any(|it| it.type_ == own.type_ && it.status == own.status)
+    };
+    current.phase == reported.phase
+        && current.pod_ips == reported.pod_ips
+        && current.init_container_statuses == reported.init_container_statuses
+        && current.container_statuses == reported.container_statuses
+        && reported.conditions.iter().flatten().all(has)
+}
+
+/// Marks a waiting container of a failed pod as terminated (upstream `TerminatePod`).
+fn mark_terminated(container: &mut ContainerStatus) {
+    if let Some(state) = &mut container.state
+        && state.waiting.take().is_some()
+    {
+        let message = "The container could not be located when the pod was terminated";
+        state.terminated = Some(ContainerStateTerminated {
+            exit_code: 137,
+            reason: Some("ContainerStatusUnknown".to_owned()),
+            message: Some(message.to_owned()),
+            ..ContainerStateTerminated::default()
+        });
+    }
+}
+
+fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> ContainerStatus {
+    let newest = inputs.containers.newest(&spec.name);
+    let waiting = inputs.waiting.get(&spec.name);
+    let running = newest.filter(|found| found.state.is_running());
+    let ready = match running {
+        Some(found) => {
+            let probed = spec.readiness_probe.is_none() || inputs.state.ready.contains(&found.id);
+            is_started(spec, found, inputs.state) && probed
+        }
+        None => {
+            let code = newest.and_then(|found| found.exit_code());
+            init && !is_sidecar(spec) && code == Some(0)
+        }
+    };
+    let state = match (newest, waiting) {
+        (_, Some(waiting)) => wait(waiting.reason, Some(&waiting.message)),
+        (Some(found), None) if found.state != RuntimeState::Created => state_of(inputs, found),
+        // Upstream reports this forevery waiting container of a pod with init containers.
+        _ if !inputs.pod.init_containers().is_empty() => wait("PodInitializing", None),
+        _ => wait("ContainerCreating", None),
+    };
+    // `lastState` is the latest attempt that is not shown as the current state.
+    let current = if waiting.is_some() {
+        None
+    } else {
+        newest.map(|found| found.id.as_str())
+    };
+    let last = inputs.containers.last_exited(&spec.name, current);
+    let statuses = if init {
+        &inputs.last.init_container_statuses
+    } else {
+        &inputs.last.container_statuses
+    };
+    let before = statuses
+        .iter()
+        .flatten()
+        .find(|status| status.name == spec.name);
+    let last_state = match last {
+        Some(found) => Some(state_of(inputs, found)),
+        None => before.and_then(|before| before.last_state.clone()),
+    };
+    let attempts = newest.map_or(0, |found| found.attempt() as i32);
+    // The container's actual resources. Until a resize is complete, these are the previously reported ones.
+    let is_resizing_container =
+        running.is_some_and(|found| desired_resources(inputs.pod, found).is_some());
+    let reported = before
+        .filter(|_| is_resizing_container)
+        .and_then(|it| it.resources.clone());
+    let allocated = newest.map(|_| spec.resources.clone().unwrap_or_default());
+    ContainerStatus {
+        allocated_resources: allocated.as_ref().and_then(|it| it.requests.clone()),
+        resources: reported.or(allocated),
+        name: spec.name.clone(),
+        image: spec.image.clone().unwrap_or_default(),
+        image_id: newest.map(image_id).unwrap_or_default(),
+        container_id: newest.map(|found| format!("docker://{}", found.id)),
+        ready,
+        started: Some(running.is_some_and(|found| is_started(spec, found, inputs.state))),
+        restart_count: attempts.max(before.map_or(0, |before| before.restart_count)),
+        state: Some(state),
+        last_state: Some(last_state.unwrap_or_default()),
+        volume_mounts: mount_statuses(
+            spec,
+            newest.is_some_and(|found| found.labels.contains_key(labels::RECURSIVE_READ_ONLY)),
+        ),
+        ..ContainerStatus::default()
+    }
+}
+
+/// The image's registry digest if it was pulled, and otherwise its local id.
+fn image_id(found: &Container) -> String {
+    let digest = found.labels.get(labels::DIGEST);
+    digest.unwrap_or(&found.image_id).clone()
+}
+
+fn wait(reason: &str, message: Option<&str>) -> ContainerState {
+    ContainerState {
+        waiting: Some(ContainerStateWaiting {
+            reason: Some(reason.to_owned()),
+            message: message.map(str::to_owned),
+        }),
+        ..ContainerState::default()
+    }
+}
+
+fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
+    match &found.state {
+        RuntimeState::Created => wait("ContainerCreating", None),
+        RuntimeState::Running { started_ms } => ContainerState {
+            running: Some(ContainerStateRunning {
+                started_at: Some(time(*started_ms)),
+            }),
+            ..ContainerState::default()
+        },
+        RuntimeState::Exited {
+            code,
+            oom,
+            started_ms,
+            finished_ms,
+            error,
+        } => {
+            let reason = match (oom, code) {
+                (true, _) => "OOMKilled",
+                (false, 0) => "Completed",
+                _ if *started_ms == 0 && !error.is_empty() => "ContainerCannotRun",
+                _ => "Error",
+            };
+            let messages = inputs
+                .termination_messages
+                .get(&found.id)
+                .filter(|messages| !messages.is_empty());
+            let message = messages
+                .or(Some(error))
+                .filter(|text| !text.is_empty())
+                .cloned();
+            // A container that never started gets its creation time as start time.
+            let started_ms = if *started_ms == 0 {
+                found.created_ms
+            } else {
+                *started_ms
+            };
+            ContainerState {
+                terminated: Some(ContainerStateTerminated {
+                    container_id: Some(format!("docker://{}", found.id)),
+                    exit_code: *code,
+                    reason: Some(reason.to_owned()),
+                    message,
+                    started_at: Some(time(started_ms)),
+                    finished_at: Some(time(*finished_ms)),
+                    signal: None,
+                }),
+                ..ContainerState::default()
+            }
+        }
+    }
+}
+
+/// Upstream's `getPhase`. In addition, a terminal phase is permanent, and is not reached before the pod's devices are free.
+fn phase(
+    inputs: &StatusInputs<'_>,
+    inits: &[ContainerStatus],
+    containers: &[ContainerStatus],
+) -> PodPhase {
+    let last = inputs.last.phase();
+    if last.is_terminal() || inputs.state.keeps_devices {
+        return last;
+    }
+    let running = inputs.containers.running().count();
+    let code = |status: &ContainerStatus| {
+        let now = status
+            .state
+            .as_ref()
+            .and_then(|state| state.terminated.as_ref());
+        let then = status
+            .last_state
+            .as_ref()
+            .and_then(|state| state.terminated.as_ref());
+        now.or(then).map(|ended| ended.exit_code)
+    };
+    let all_succeeded = containers.iter().all(|status| code(status) == Some(0));
+    if inputs.state.failed.is_some() {
+        return if running > 0 { last } else { PodPhase::Failed };
+    }
+    // Sidecars may still be running after the regular containers have exited.
+    if running == 0
+        && (inputs.is_terminating || is_finished(inputs.pod, inputs.containers, inputs.state))
+    {
+        // A pod that is terminated before its containers ran has failed too.
+        return if all_succeeded {
+            PodPhase::Succeeded
+        } else {
+            PodPhase::Failed
+        };
+    }
+    let never_started = |status: &&ContainerStatus| !is_running(status) && code(status).is_none();
+    let pending_init = !inits.is_empty() && !initialized(inputs.pod, inputs.containers);
+    if pending_init || containers.iter().any(|status| never_started(&status)) {
+        PodPhase::Pending
+    } else {
+        PodPhase::Running
+    }
+}
+
+fn is_running(status: &ContainerStatus) -> bool {
+    status
+        .state
+        .as_ref()
+        .is_some_and(|state| state.running.is_some())
+}
+
+/// The conditions that the agent owns. The server keeps those of other writers, which may be newer than the cached pod.
+fn conditions(
+    inputs: &StatusInputs<'_>,
+    phase: PodPhase,
+    initialized: bool,
+    inits: &[ContainerStatus],
+    containers: &[ContainerStatus],
+) -> Vec<PodCondition> {
+    let mut list = Conditions::new(inputs);
+    list.set("PodReadyToStartContainers", inputs.connected, None);
+
+    let waiting_inits = unready(inits, inputs.pod);
+    let over = phase == PodPhase::Succeeded;
+    let cause = (!initialized && !over).then(|| {
+        let message = format!("containers with incomplete status: [{waiting_inits}]");
+        ("ContainersNotInitialized", Some(message))
+    });
+    list.set("Initialized", cause.is_none(), cause);
+
+    let is_sidecar_status =
+        |status: &&ContainerStatus| inputs.pod.container(&status.name).is_some_and(is_sidecar);
+    let unready: Vec<&str> = inits
+        .iter()
+        .filter(is_sidecar_status)
+        .chain(containers)
+        .filter(|status| !status.ready)
+        .map(|status| status.name.as_str())
+        .collect();
+    let cause = match phase {
+        PodPhase::Succeeded => Some(("PodCompleted", None)),
+        PodPhase::Failed => Some(("PodFailed", None)),
+        _ if !unready.is_empty() => {
+            let message = format!("containers with unready status: [{}]", unready.join(" "));
+            Some(("ContainersNotReady", Some(message)))
+        }
+        _ => None,
+    };
+    list.set("ContainersReady", cause.is_none(), cause.clone());
+    let cause = cause.or_else(|| missing_gates(inputs));
+    list.set("Ready", cause.is_none(), cause);
+    list.set("PodScheduled", true, None);
+    if let Some(resize) = &inputs.state.resize {
+        let (kind, reason) = resize.condition;
+        list.set(kind, true, Some((reason, Some(resize.message.clone()))));
+    } else if !inputs.is_terminating && is_resizing(inputs) {
+        list.set("PodResizeInProgress", true, None);
+    }
+    if let Some((_, message)) = inputs
+        .state
+        .failed
+        .as_ref()
+        .filter(|_| inputs.state.eviction_grace_s.is_some())
+    {
+        let cause = ("TerminationByKubelet", Some(message.clone()));
+        list.set("DisruptionTarget", true, Some(cause));
+    }
+    list.ours
+}
+
+fn is_resizing(inputs: &StatusInputs<'_>) -> bool {
+    let mut running = inputs.containers.running();
+    running.any(|found| desired_resources(inputs.pod, found).is_some())
+}
+
+fn unready(inits: &[ContainerStatus], pod: &Pod) -> String {
+    let sidecar = |name: &str| pod.container(name).is_some_and(is_sidecar);
+    inits
+        .iter()
+        .filter(|status| !status.ready && !sidecar(&status.name))
+        .map(|status| status.name.as_str())
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+fn missing_gates(inputs: &StatusInputs<'_>) -> Option<(&'static str, Option<String>)> {
+    let current = inputs
+        .pod
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref());
+    let gates = inputs.pod.spec().readiness_gates.iter().flatten();
+    let missing: Vec<String> = gates
+        .filter_map(|gate| {
+            let gate = &gate.condition_type;
+            let found = current
+                .into_iter()
+                .flatten()
+                .find(|have| have.type_ == *gate);
+            match found.map(|found| found.status.as_str()) {
+                Some("True") => None,
+                Some(status) => Some(format!(
+                    "the status of pod readiness gate {gate:?} is not \"True\", but {status}"
+                )),
+                None => Some(format!(
+                    "corresponding condition of pod readiness gate {gate:?} does not exist."
+                )),
+            }
+        })
+        .collect();
+    (!missing.is_empty()).then(|| ("ReadinessGatesNotReady", Some(missing.join(", "))))
+}
+
+/// Builds conditions whose transition time only changes with their status.
+struct Conditions<'a> {
+    inputs: &'a StatusInputs<'a>,
+    ours: Vec<PodCondition>,
+}
+
+impl<'a> Conditions<'a> {
+    fn new(inputs: &'a StatusInputs<'a>) -> Self {
+        Self {
+            inputs,
+            ours: Vec::new(),
+        }
+    }
+
+    fn set(&mut self, kind: &str, holds: bool, cause: Option<(&'static str, Option<String>)>) {
+        let status = if holds { "True" } else { "False" };
+        let existing = |from: &PodStatus| {
+            let mut all = from.conditions.clone().unwrap_or_default().into_iter();
+            all.find(|before| before.type_ == kind)
+        };
+        let before = existing(self.inputs.last)
+            .or_else(|| self.inputs.pod.status.as_ref().and_then(existing))
+            .filter(|before| before.status == status);
+        let (reason, message) = match cause {
+            Some((reason, message)) => (Some(reason.to_owned()), message),
+            None => (None, None),
+        };
+        self.ours.push(PodCondition {
+            type_: kind.to_owned(),
+            status: status.to_owned(),
+            last_transition_time: before
+                .and_then(|before| before.last_transition_time)
+                .or_else(|| Some(time(self.inputs.now_ms))),
+            observed_generation: self.inputs.pod.metadata.generation,
+            reason,
+            message,
+            last_probe_time: None,
+        });
+    }
+}

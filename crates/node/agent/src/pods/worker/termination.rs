@@ -1,0 +1,291 @@
+//! Stops containers and whole pods: preStop hook, stop signal, grace period, SIGKILL, removal.
+//!
+//! When a pod terminates, all preStop hooks run concurrently. A sidecar is only signalled after all containers that started
+//! after it have exited, or when the grace period is over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Container as Spec, LifecycleHandler, Pod};
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_runtime::Error as RuntimeError;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::Worker;
+use super::plan::is_finished;
+use super::pod_containers::ContainerExt as _;
+use crate::pod::PodExt as _;
+use crate::pods::worker::WorkerDeps;
+use crate::probes::{ProbeKind, check};
+use crate::volumes::dirs;
+use crate::{csi, devices};
+
+/// The minimum time between the stop signal and SIGKILL, even if the hook used up the grace period (as upstream).
+const MIN_GRACE: Duration = Duration::from_secs(2);
+/// Caps the grace period, because `Instant` would overflow on the largest values that a pod can specify.
+const MAX_GRACE_S: u64 = u32::MAX as u64;
+/// Interval at which SIGKILL is repeated.
+const KILL_RETRY: Duration = Duration::from_secs(10);
+
+/// A container that is being stopped. Dropping this cancels the task.
+pub struct Termination {
+    task: JoinHandle<()>,
+    deadline: watch::Sender<Instant>,
+    may_signal: watch::Sender<bool>,
+}
+
+impl Drop for Termination {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Worker {
+    /// Starts to stop a container, or shortens its grace period if it is already stopping.
+    pub(super) fn stop_container(&mut self, id: &str, grace_s: u64, message: &str) {
+        let deadline = Instant::now() + Duration::from_secs(grace_s.min(MAX_GRACE_S));
+        if let Some(termination) = self.terminations.get(id) {
+            termination.deadline.send_if_modified(|current| {
+                let earlier = deadline < *current;
+                *current = deadline.min(*current);
+                earlier
+            });
+            return;
+        }
+        let Some(found) = self.containers.0.iter().find(|found| found.id == id) else {
+            return;
+        };
+        let name = found.container().to_owned();
+        self.record_normal(Some(&name), "Killing", message);
+        let spec = self.pod.container(&name).cloned();
+        let (sender, receiver) = watch::channel(deadline);
+        let (may_signal, may_signal_rx) = watch::channel(self.may_signal(&name));
+        let task = spawn(
+            TaskKind::PodWorker,
+            stop(StopTask {
+                deps: Arc::clone(&self.deps),
+                pod: Arc::clone(&self.pod),
+                id: id.to_owned(),
+                stop_signal: found.stop_signal.clone(),
+                pod_ip: self.addresses.pod_ip.clone(),
+                spec,
+                deadline: receiver,
+                may_signal: may_signal_rx,
+            }),
+        );
+        // Readiness probes continue, because a terminating endpoint that still serves may be the only one (KEP-1669).
+        self.probes
+            .retain(|(container_id, kind), _| container_id != id || *kind == ProbeKind::Readiness);
+        self.terminations.insert(
+            id.to_owned(),
+            Termination {
+                task,
+                deadline: sender,
+                may_signal,
+            },
+        );
+    }
+
+    /// Whether a container may be signalled. In a terminating pod, a sidecar waits for all containers that started after it.
+    fn may_signal(&self, name: &str) -> bool {
+        let init_idx = |name: &str| {
+            self.pod
+                .init_containers()
+                .iter()
+                .position(|init| init.name == name)
+        };
+        let Some(idx) = init_idx(name) else {
+            return true;
+        };
+        let ends = self.is_terminating() || is_finished(&self.pod, &self.containers, &self.state);
+        let mut others = self.containers.running().map(|found| found.container());
+        !ends
+            || !others.any(|other| {
+                let is_own = self.pod.container(other).is_some();
+                is_own && init_idx(other).is_none_or(|other_idx| other_idx > idx)
+            })
+    }
+
+    /// Continues the termination of the containers that are next in order.
+    pub(super) fn advance_termination_order(&mut self) {
+        for (id, termination) in &self.terminations {
+            let found = self.containers.0.iter().find(|found| found.id == *id);
+            if found.is_none_or(|found| self.may_signal(found.container())) {
+                termination
+                    .may_signal
+                    .send_if_modified(|may_signal| !std::mem::replace(may_signal, true));
+            }
+        }
+    }
+
+    /// Reconciles a pod that is deleted or no longer assigned. Returns `None` once nothing is left of it.
+    pub(super) async fn terminate_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
+        let grace_s = self.pod.grace_seconds();
+        let running: Vec<(String, String)> = self
+            .containers
+            .running()
+            .map(|found| (found.id.clone(), found.container().to_owned()))
+            .collect();
+        for (id, name) in &running {
+            self.stop_container(id, grace_s, &format!("Stopping container {name}"));
+        }
+        self.waiting.clear();
+        self.report_state().await?;
+        if !running.is_empty() {
+            return Ok(Some(super::RESYNC_PERIOD));
+        }
+        self.remove_all().await?;
+        self.report(true);
+        Ok(None)
+    }
+
+    /// Reports the status of the pod. A terminal phase is only reported after its devices are unprepared, because other pods may
+    /// get them then. Unmounting its volumes may take longer, which the node's status shows.
+    pub(super) async fn report_state(&mut self) -> Result<(), RuntimeError> {
+        let is_over =
+            || self.is_terminating() || is_finished(&self.pod, &self.containers, &self.state);
+        if !self.deps.node.writes_files || self.containers.running().next().is_some() || !is_over()
+        {
+            self.report(false);
+            return Ok(());
+        }
+        let freed = devices::unprepare(&self.deps.node, &self.deps.devices, self.pod.uid()).await;
+        self.state.keeps_devices = freed.is_err();
+        self.report(false);
+        freed.map_err(|reason| {
+            RuntimeError::Refused(format!("failed to unprepare devices: {reason}"))
+        })?;
+        // For a deleted pod, `remove_all` unmounts the volumes.
+        if !self.is_terminating()
+            && let Err(error) = csi::unpublish(&self.deps.volumes.csi, self.pod.uid()).await
+        {
+            tracing::warn!(error, pod = %self.full_name(), "failed to unmount volumes; retrying");
+        }
+        Ok(())
+    }
+
+    async fn unprepare(&self) -> Result<(), RuntimeError> {
+        let uid = self.pod.uid();
+        let taken = async {
+            devices::unprepare(&self.deps.node, &self.deps.devices, uid).await?;
+            csi::unpublish(&self.deps.volumes.csi, uid).await
+        };
+        let taken = taken.await;
+        taken.map_err(|reason| {
+            RuntimeError::Refused(format!("failed to release devices and volumes: {reason}"))
+        })
+    }
+
+    /// Removes the containers of the pod and all else that it has on the node.
+    pub(super) async fn remove_all(&mut self) -> Result<(), RuntimeError> {
+        // The list must be current: a container may have been created after the worker was told to stop.
+        let uid = self.pod.uid().to_owned();
+        let found = self
+            .deps
+            .runtime
+            .list(self.deps.node.pod_label_selector(&uid))
+            .await?;
+        for line in &found {
+            self.deps.runtime.remove(&line.id).await?;
+            self.deps.log_links.remove(&line.id, &line.labels);
+        }
+        if self.deps.node.writes_files {
+            self.unprepare().await?;
+        }
+        self.connected = None;
+        self.probes.clear();
+        self.deps.network.pod_network.release(&uid);
+        if !super::sandbox::host_ports(&self.pod).is_empty()
+            && let Err(error) = self.deps.network.apply_policies().await
+        {
+            tracing::warn!(%error, "failed to close the host ports of a terminated pod");
+        }
+        self.deps.images.pulls.forget(&uid);
+        self.deps.volumes.tokens.forget(&uid);
+        if self.deps.node.writes_files {
+            let dir = self.deps.node.pod_dir(&uid);
+            if let Err(error) = dirs::remove(&dir) {
+                tracing::warn!(%error, dir = %dir.display(), "failed to remove a pod's directory");
+            }
+        }
+        Ok(())
+    }
+}
+
+struct StopTask {
+    deps: Arc<WorkerDeps>,
+    pod: Arc<Pod>,
+    id: String,
+    stop_signal: String,
+    pod_ip: String,
+    spec: Option<Spec>,
+    deadline: watch::Receiver<Instant>,
+    may_signal: watch::Receiver<bool>,
+}
+
+/// Stops a container. The worker aborts this task when the container has exited.
+async fn stop(mut task: StopTask) {
+    // A container that has to wait for sidecar order or for its hook gets a minimum time to handle its signal.
+    let mut needs_min_grace = !*task.may_signal.borrow();
+    if let Some(hook) = pre_stop(task.spec.as_ref()) {
+        needs_min_grace = true;
+        let spec = task.spec.clone().unwrap_or_default();
+        let (deps, id) = (Arc::clone(&task.deps), task.id.clone());
+        let hook = check::hook(&deps.node, &*deps.runtime, &spec, &id, &task.pod_ip, &hook);
+        tokio::select! {
+            biased;
+            result = hook => {
+                if let Err(error) = result {
+                    let text = format!("PreStopHook failed: {error}");
+                    let name = Some(spec.name.as_str());
+                    deps.events.warning(&task.pod, name, "FailedPreStopHook", &text);
+                }
+            }
+            () = wait_for_deadline(&mut task.deadline) => {}
+        }
+    }
+    tokio::select! {
+        biased;
+        _ = task.may_signal.wait_for(|may_signal| *may_signal) => {}
+        () = wait_for_deadline(&mut task.deadline) => {}
+    }
+    let lifecycle = task.spec.as_ref().and_then(|spec| spec.lifecycle.as_ref());
+    let own = lifecycle.and_then(|lifecycle| lifecycle.stop_signal.as_ref());
+    signal(&task.deps, &task.id, own.unwrap_or(&task.stop_signal)).await;
+    let signalled = Instant::now();
+    wait_for_deadline(&mut task.deadline).await;
+    if needs_min_grace {
+        tokio::time::sleep_until(signalled + MIN_GRACE).await;
+    }
+    loop {
+        signal(&task.deps, &task.id, "SIGKILL").await;
+        tokio::time::sleep(KILL_RETRY).await;
+    }
+}
+
+async fn signal(deps: &WorkerDeps, id: &str, signal: &str) {
+    if let Err(error) = deps.runtime.kill(id, signal).await {
+        tracing::warn!(%error, signal, container = id, "failed to send a signal");
+    }
+}
+
+/// Waits for the deadline, which may move closer meanwhile.
+async fn wait_for_deadline(deadline: &mut watch::Receiver<Instant>) {
+    loop {
+        let current = *deadline.borrow_and_update();
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(current) => return,
+            changed = deadline.changed() => if changed.is_err() {
+                tokio::time::sleep_until(current).await;
+                return;
+            }
+        }
+    }
+}
+
+fn pre_stop(spec: Option<&Spec>) -> Option<LifecycleHandler> {
+    spec?.lifecycle.as_ref()?.pre_stop.clone()
+}

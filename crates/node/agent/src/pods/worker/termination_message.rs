@@ -1,0 +1,68 @@
+//! Termination messages: what containers leave in a file, or at the end of their log, for the pod's status.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use kontiki_runtime::{Container, LogOptions};
+
+use super::Worker;
+use super::pod_containers::ContainerExt as _;
+use crate::containers::spec;
+use crate::pod::PodExt as _;
+
+const MESSAGE_BYTES: usize = 4096;
+/// The maximum total size of a pod's termination messages.
+const POD_MESSAGES_BYTES: usize = 12 * 1024;
+/// The number of log lines that replace a missing termination message.
+const LAST_LINES: i64 = 80;
+/// The maximum size of those log lines.
+const LAST_LINES_BYTES: usize = 2048;
+
+impl Worker {
+    pub(super) async fn read_termination_message(&self, found: &Container) -> String {
+        let name = found.container();
+        let spec = self.pod.any_container(name);
+        let Some(spec) = spec.filter(|_| self.deps.node.writes_files) else {
+            return String::new();
+        };
+        let file = spec::message_file(&self.deps.node, &self.pod, name, found.attempt());
+        let n_containers = self.pod.init_containers().len() + self.pod.spec().containers.len();
+        let max_bytes = POD_MESSAGES_BYTES / n_containers.max(1);
+        let message = first_bytes(&file, MESSAGE_BYTES.min(max_bytes)).unwrap_or_default();
+        let policy = spec.termination_message_policy.as_deref();
+        let failed = found.exit_code() != Some(0);
+        if message.is_empty() && failed && policy == Some("FallbackToLogsOnError") {
+            return self
+                .last_lines(&found.id, LAST_LINES_BYTES.min(max_bytes))
+                .await;
+        }
+        String::from_utf8_lossy(&message).into_owned()
+    }
+
+    async fn last_lines(&self, id: &str, max_bytes: usize) -> String {
+        use futures::StreamExt as _;
+        let options = LogOptions {
+            tail_lines: Some(LAST_LINES),
+            ..LogOptions::default()
+        };
+        let Ok(mut lines) = self.deps.runtime.logs(id, &options).await else {
+            return String::new();
+        };
+        let mut buffer = Vec::new();
+        while let Some(Ok(chunk)) = lines.next().await {
+            buffer.extend_from_slice(&chunk);
+            // Lines can have any length, so limit the bytes too.
+            let superfluous = buffer.len().saturating_sub(max_bytes);
+            buffer.drain(..superfluous);
+        }
+        String::from_utf8_lossy(&buffer).into_owned()
+    }
+}
+
+/// Reads the beginning of a file. A container may write termination messages of any size.
+fn first_bytes(file: &Path, max_bytes: usize) -> std::io::Result<Vec<u8>> {
+    let mut message = Vec::new();
+    let file = std::fs::File::open(file)?;
+    file.take(max_bytes as u64).read_to_end(&mut message)?;
+    Ok(message)
+}

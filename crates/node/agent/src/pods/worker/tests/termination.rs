@@ -1,0 +1,130 @@
+//! Pod termination: deletion, eviction, deadlines, and the order of sidecars.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn deletion_sends_sigterm_then_sigkill_and_removes_containers() {
+    let mut rig = Rig::new(one_container(json!({}))).await;
+    rig.fake.set_ignores_sigterm(true);
+    rig.advance(SECOND).await;
+    rig.delete(5);
+    rig.advance(4 * SECOND).await;
+    assert_eq!(rig.count("SIGTERM kontiki_main"), 1);
+    assert_eq!(rig.count("SIGKILL kontiki_main"), 0);
+    assert!(!rig.last.as_ref().unwrap().terminated);
+    assert_eq!(rig.condition("Ready"), "True", "it may serve to the end");
+    rig.advance(2 * SECOND).await;
+    assert_eq!(rig.count("SIGKILL kontiki_main"), 1);
+    assert!(rig.last.as_ref().unwrap().terminated);
+    assert_eq!(rig.condition("Ready"), "False");
+    assert!(rig.worker.is_finished() && rig.fake.names().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_deletion_shortens_the_grace_period() {
+    let mut rig = Rig::new(one_container(json!({}))).await;
+    rig.fake.set_ignores_sigterm(true);
+    rig.advance(SECOND).await;
+    rig.delete(i64::MAX as u64);
+    rig.advance(2 * SECOND).await;
+    rig.delete(1);
+    rig.advance(2 * SECOND).await;
+    assert!(rig.worker.is_finished(), "{:?}", rig.fake.calls());
+}
+
+#[tokio::test(start_paused = true)]
+async fn sidecars_affect_readiness_and_stop_last_in_reverse_order() {
+    let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 1});
+    let containers = json!({
+        "initContainers": [
+            {"name": "first", "image": "img:1", "restartPolicy": "Always", "readinessProbe": probe},
+            {"name": "second", "image": "img:1", "restartPolicy": "Always"},
+        ],
+        "containers": [{"name": "main", "image": "img:1"}],
+    });
+    let mut rig = Rig::new(pod(containers)).await;
+    rig.advance(SECOND).await;
+    assert_eq!(rig.condition("Ready"), "True");
+    rig.fake.set_exec_code(1);
+    rig.advance(2 * SECOND).await;
+    assert_eq!(rig.condition("Ready"), "False");
+    rig.delete(30);
+    rig.advance(3 * SECOND).await;
+    let signals = rig
+        .fake
+        .calls()
+        .into_iter()
+        .filter(|call| call.starts_with("SIGTERM"));
+    let order: Vec<String> = signals
+        .map(|call| call.split('_').nth(1).unwrap().into())
+        .collect();
+    assert_eq!(order, ["main", "second", "first"]);
+    assert!(rig.worker.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn evicted_pod_fails_with_its_reason() {
+    let mut rig = Rig::new(one_container(json!({}))).await;
+    rig.fake.set_ignores_sigterm(true);
+    rig.advance(SECOND).await;
+    rig.evict("memory");
+    rig.advance(3 * SECOND).await;
+    let status = rig.status();
+    assert_eq!(
+        (status.phase.as_deref(), status.reason.as_deref()),
+        (Some("Failed"), Some("Evicted"))
+    );
+    assert_eq!(rig.condition("DisruptionTarget"), "True");
+    assert!(rig.fake.running("kontiki_POD").is_none() && !rig.worker.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn active_deadline_fails_only_active_pods() {
+    let reason = |rig: &Rig| rig.status().reason;
+    let mut spec = one_container(json!({}));
+    spec["spec"]["activeDeadlineSeconds"] = 10.into();
+    spec["spec"]["restartPolicy"] = "Never".into();
+    let mut rig = Rig::new(spec.clone()).await;
+    rig.advance(15 * SECOND).await;
+    assert_eq!(rig.phase(), "Failed");
+    assert_eq!(reason(&rig).as_deref(), Some("DeadlineExceeded"));
+
+    let mut rig = Rig::new(spec.clone()).await;
+    rig.advance(SECOND).await;
+    rig.fake.finish("kontiki_main", 0);
+    rig.advance(15 * SECOND).await;
+    assert_eq!((rig.phase().as_str(), reason(&rig)), ("Succeeded", None));
+
+    // For a pod that was rejected before the agent restarted, only its status has the reason.
+    spec["status"] = json!({
+        "phase": "Failed", "reason": "OutOfcpu", "startTime": "2027-01-15T07:00:00Z",
+    });
+    rig.worker.abort();
+    rig.last = None;
+    rig.mailbox = Arc::new(Mailbox::default());
+    rig.worker = start_worker(&rig.agent, &rig.mailbox, &spec);
+    rig.advance(15 * SECOND).await;
+    let reported = rig.last.as_ref().map(|_| reason(&rig));
+    assert!(reported.is_none_or(|reported| reported.as_deref() == Some("OutOfcpu")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_runs_until_its_last_sidecar_has_exited() {
+    let spec = pod(json!({
+        "initContainers": [{"name": "beside", "image": "img:1", "restartPolicy": "Always"}],
+        "containers": [{"name": "main", "image": "img:1"}],
+        "restartPolicy": "Never",
+        "terminationGracePeriodSeconds": 5,
+    }));
+    let mut rig = Rig::new(spec).await;
+    rig.fake.set_ignores_sigterm(true);
+    rig.advance(SECOND).await;
+    rig.fake.finish("kontiki_main", 0);
+    rig.advance(3 * SECOND).await;
+    assert!(rig.fake.running("kontiki_beside").is_some());
+    assert_eq!(rig.phase(), "Running");
+    assert_eq!(rig.condition("Ready"), "False");
+    rig.advance(5 * SECOND).await;
+    assert!(rig.fake.running("kontiki_beside").is_none());
+    assert_eq!(rig.phase(), "Succeeded");
+}

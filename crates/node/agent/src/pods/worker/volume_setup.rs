@@ -1,0 +1,184 @@
+//! Creates the volumes of a pod before its first container, and updates them when the underlying objects change.
+//!
+//! The volumes are refreshed when a ConfigMap or Secret changes, when a token is due, and when a restarted agent adopts running
+//! containers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Container as Spec;
+
+use super::plan::Waiting;
+use super::start::RETRY_MS;
+use super::{RESYNC_PERIOD, Worker};
+use crate::pod::PodExt as _;
+use crate::volumes::{image_volume, nfs, ownership};
+use crate::{csi, devices};
+
+/// The interval at which drivers update volumes whose content changes (`requiresRepublish`).
+const REPUBLISH_MS: u64 = 90_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Volumes {
+    is_ready: bool,
+    /// When to refresh them, in Unix milliseconds.
+    due_ms: Option<u64>,
+}
+
+impl Volumes {
+    /// Schedules an immediate refresh.
+    pub(super) fn changed(&mut self) {
+        self.due_ms = Some(0);
+    }
+}
+
+impl Worker {
+    /// Prepares the volumes before a container starts. Returns `false`, after recording an event, if they are not ready.
+    pub(super) async fn prepare_volumes(&mut self, spec: &Spec) -> bool {
+        // A debugging container may be the first to mount a volume.
+        let is_debugging = self.pod.container(&spec.name).is_none();
+        let prepared = if self.volumes.is_ready && !is_debugging {
+            Ok(())
+        } else {
+            match self.mount_nfs_volumes(spec).await {
+                None => return false,
+                Some(Err(error)) => Err(mount_failure(error)),
+                Some(Ok(())) if self.volumes.is_ready => {
+                    self.write_volumes().await.map_err(mount_failure)
+                }
+                Some(Ok(())) => self.prepare_pod().await,
+            }
+        };
+        if let Err((reason, text)) = prepared {
+            self.record_warning(None, reason, &text);
+            let waiting = Waiting {
+                reason: "ContainerCreating",
+                message: String::new(),
+            };
+            let at_ms = self.now_ms() + RETRY_MS;
+            self.state.delay_start(spec, waiting, at_ms);
+            return false;
+        }
+        self.volumes.is_ready = true;
+        self.mount_image_volumes(spec).await
+    }
+
+    /// Mounts the NFS volumes of the pod. That takes minutes if a server is unreachable, so the rest of the pod is reconciled
+    /// meanwhile. Returns `None` if the container should no longer start.
+    async fn mount_nfs_volumes(&mut self, spec: &Spec) -> Option<Result<(), String>> {
+        let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
+        let mut used = pod.used_volumes().into_iter();
+        if !deps.node.writes_files || !used.any(|volume| nfs::is_nfs(&deps.cache, &pod, volume)) {
+            return Some(Ok(()));
+        }
+        self.while_reconciling(spec, nfs::ensure(&deps.node, &deps.cache, &pod))
+            .await
+    }
+
+    /// Mounts the image volumes of a container. A missing image is reported like the container's own, and does not block
+    /// containers that do not mount it.
+    async fn mount_image_volumes(&mut self, spec: &Spec) -> bool {
+        let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
+        if !deps.node.writes_files || image_volume::mounted_by(&pod, spec).next().is_none() {
+            return true;
+        }
+        let mounted = image_volume::ensure(&deps.images, &pod, spec);
+        let Some(mounted) = self.while_reconciling(spec, mounted).await else {
+            return false;
+        };
+        mounted
+            .map_err(|none| self.wait_for_image(spec, none))
+            .is_ok()
+    }
+
+    /// Prepares devices and volumes before the pod's first container. An error is the reason and message of an event.
+    async fn prepare_pod(&mut self) -> Result<(), (&'static str, String)> {
+        self.prepare_devices().await.map_err(|error| {
+            let text = format!("Failed to prepare dynamic resources: {error}");
+            ("FailedPrepareDynamicResources", text)
+        })?;
+        self.write_volumes().await.map_err(mount_failure)?;
+        let shared = ownership::apply_fs_group(&self.deps.volumes, &self.pod).await;
+        shared.map_err(mount_failure)
+    }
+
+    /// Updates ConfigMaps, Secrets and tokens in the volumes of running containers.
+    pub(super) async fn refresh_volumes(&mut self) {
+        // Running containers already have their volumes, which may date from before the agent restarted.
+        if !self.volumes.is_ready && self.containers.running().next().is_some() {
+            self.volumes.is_ready = true;
+            self.volumes.changed();
+        }
+        if self
+            .deps
+            .volumes
+            .tokens
+            .has_token_from_future(&self.pod, self.now_ms())
+        {
+            self.volumes.changed();
+        }
+        if self.until_volumes().is_zero()
+            && let Err(error) = self.write_volumes().await
+        {
+            tracing::debug!(error, "failed to refresh volumes");
+        }
+    }
+
+    pub(super) fn until_volumes(&self) -> Duration {
+        let due_ms = self.volumes.due_ms.filter(|_| self.volumes.is_ready);
+        match due_ms {
+            Some(due_ms) if !self.state.is_terminal => {
+                Duration::from_millis(due_ms.saturating_sub(self.now_ms()))
+            }
+            _ => RESYNC_PERIOD,
+        }
+    }
+
+    async fn prepare_devices(&self) -> Result<(), String> {
+        tokio::select! {
+            biased;
+            prepared = devices::prepare(&self.deps.node, &self.deps.cache, &self.deps.devices, &self.pod) => prepared,
+            () = self.mailbox.wait_for_end() => Err("the pod is terminating".to_owned()),
+        }
+    }
+
+    async fn write_volumes(&mut self) -> Result<(), String> {
+        self.volumes.due_ms = None;
+        if !self.deps.node.writes_files {
+            return Ok(());
+        }
+        let mailbox = Arc::clone(&self.mailbox);
+        let fetched = async {
+            let tokens = self
+                .deps
+                .volumes
+                .tokens
+                .prepare(&self.deps.node, &self.pod)
+                .await;
+            let published = csi::publish(&self.deps.volumes, &self.pod).await;
+            tokens.and(published)
+        };
+        let fetched = tokio::select! {
+            biased;
+            fetched = fetched => fetched,
+            // An unresponsive server must not block the pod's termination.
+            () = mailbox.wait_for_end() => Err("the pod is terminating".to_owned()),
+        };
+        // Write the agent's own files even if a driver failed, because tokens expire.
+        let written = self.deps.volumes.ensure(&self.pod, &self.addresses);
+        let written = fetched.and_then(|changes| written.map(|()| changes));
+        let now_ms = self.now_ms();
+        let renewal = self.deps.volumes.tokens.renew_at_ms(&self.pod);
+        self.volumes.due_ms = match &written {
+            Ok(true) => Some(renewal.unwrap_or(u64::MAX).min(now_ms + REPUBLISH_MS)),
+            Ok(false) => renewal,
+            Err(_) => Some(now_ms + RETRY_MS),
+        };
+        written.map(drop)
+    }
+}
+
+fn mount_failure(error: String) -> (&'static str, String) {
+    let text = format!("MountVolume.SetUp failed for {error}");
+    ("FailedMount", text)
+}

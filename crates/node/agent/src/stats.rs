@@ -1,0 +1,285 @@
+//! Resource usage of containers and of the machine, measured on request.
+//!
+//! A rate is the difference of two measurements. The latest one is kept for the next request. The first request after a long
+//! time has to wait for a second measurement, and requests at about the same time share one.
+
+pub(crate) mod disks;
+pub(crate) mod metrics;
+pub(crate) mod summary;
+pub(crate) mod traffic;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use disks::{Disks, VolumeUsage};
+use futures::{StreamExt as _, stream};
+use kontiki_runtime::{Container, ContainerState, Disk, Result, Runtime, Stats, labels};
+use traffic::Traffic;
+
+use crate::machine;
+use crate::node::NodeInfo;
+
+/// Requests within this time share the same measurement.
+const CACHE_MS: u64 = 5_000;
+/// Older samples are too stale to compute a rate from.
+const STALE_MS: u64 = 120_000;
+/// Pause between two samples when there is no recent one to compare with.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const CONCURRENCY: usize = 8;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CpuMemoryUsage {
+    /// The time of the sample, in Unix milliseconds.
+    pub at_ms: u64,
+    pub cpu_ns: u64,
+    /// The current CPU rate; `None` until there are two samples.
+    pub cpu_nano_cores: Option<u64>,
+    /// Includes the page cache.
+    pub memory_bytes: u64,
+    /// Memory that the kernel cannot reclaim.
+    pub working_set_bytes: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ContainerUsage {
+    pub id: String,
+    pub namespace: String,
+    pub pod: String,
+    pub pod_uid: String,
+    pub container: String,
+    pub image: String,
+    pub name: String,
+    /// In Unix milliseconds.
+    pub started_ms: u64,
+    /// The memory limit; 0 for none.
+    pub limit_bytes: u64,
+    pub used: CpuMemoryUsage,
+    /// The engine's raw counters.
+    pub stats: Stats,
+    /// Disk usage; `None` if it was not requested or timed out.
+    pub disk: Option<Disk>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PodTraffic {
+    pub namespace: String,
+    pub pod: String,
+    pub pod_uid: String,
+    pub traffic: Traffic,
+}
+
+/// One sample of the node and all its containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub node: CpuMemoryUsage,
+    /// The machine's network interfaces.
+    pub links: Vec<Traffic>,
+    /// Running containers, except for pause containers.
+    pub containers: Vec<ContainerUsage>,
+    /// Pods with a network of their own.
+    pub sent: Vec<PodTraffic>,
+    /// Empty unless disk usage was requested.
+    pub volumes: Vec<VolumeUsage>,
+}
+
+#[derive(Default)]
+pub struct StatsSampler {
+    last: tokio::sync::Mutex<Option<Usage>>,
+    /// Disks are measured less often.
+    pub disks: Disks,
+}
+
+impl StatsSampler {
+    /// Returns the current CPU and memory usage.
+    pub async fn take(&self, node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
+        let mut last = self.last.lock().await;
+        let now = node.now_ms();
+        let age = |usage: &Usage| now.saturating_sub(usage.node.at_ms);
+        if let Some(usage) = last.as_ref()
+            && age(usage) < CACHE_MS
+            && usage.node.cpu_nano_cores.is_some()
+        {
+            return Ok(usage.clone());
+        }
+        if last.as_ref().is_none_or(|usage| age(usage) > STALE_MS) {
+            *last = Some(measure(node, runtime).await?);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+        let mut usage = measure(node, runtime).await?;
+        if let Some(before) = last.as_ref() {
+            compare(before, &mut usage);
+        }
+        *last = Some(usage.clone());
+        Ok(usage)
+    }
+}
+
+/// Computes the CPU rates in `usage` from the previous sample.
+fn compare(before: &Usage, usage: &mut Usage) {
+    usage.node.cpu_nano_cores = rate(before.node, usage.node);
+    let existing: BTreeMap<&str, CpuMemoryUsage> = before
+        .containers
+        .iter()
+        .map(|container| (container.id.as_str(), container.used))
+        .collect();
+    for container in &mut usage.containers {
+        // A new container has used all of its CPU time since the previous sample.
+        let before = existing.get(container.id.as_str()).copied();
+        let before = before.unwrap_or(CpuMemoryUsage {
+            at_ms: before_ms(usage.node.at_ms, container.used.at_ms),
+            ..CpuMemoryUsage::default()
+        });
+        container.used.cpu_nano_cores = rate(before, container.used);
+    }
+}
+
+/// The assumed start of a container that has no previous sample: one second ago.
+fn before_ms(node_ms: u64, own_ms: u64) -> u64 {
+    node_ms.min(own_ms).saturating_sub(1000)
+}
+
+fn rate(before: CpuMemoryUsage, after: CpuMemoryUsage) -> Option<u64> {
+    let ms = after.at_ms.checked_sub(before.at_ms).filter(|ms| *ms > 0)?;
+    let ns = after.cpu_ns.saturating_sub(before.cpu_ns);
+    Some(ns.saturating_mul(1000) / ms)
+}
+
+async fn measure(node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
+    let found = runtime.list(node.label_selector()).await?;
+    let running = found.into_iter().filter(|line| line.running);
+    let samples = running.map(|line| async move {
+        let found = runtime.inspect(&line.id).await.ok()?;
+        let is_pause =
+            line.labels.get(labels::CONTAINER).map(String::as_str) == Some(labels::PAUSE);
+        if is_pause {
+            return Some(Sample::Pod(sent(&found)));
+        }
+        let stats = runtime.stats(&line.id).await.ok()?;
+        Some(Sample::Container(used(node, found, stats)))
+    });
+    // Containers that exit meanwhile are skipped.
+    let samples = stream::iter(samples).buffer_unordered(CONCURRENCY);
+    let samples: Vec<Sample> = samples.filter_map(std::future::ready).collect().await;
+    let (mut containers, mut pods) = (Vec::new(), Vec::new());
+    for sample in samples {
+        match sample {
+            Sample::Container(container) => containers.push(container),
+            // Pods on the host network have no interface of their own.
+            Sample::Pod(pod) => pods.extend(pod),
+        }
+    }
+    containers.sort_by(|a, b| {
+        let key =
+            |it: &ContainerUsage| (it.namespace.clone(), it.pod.clone(), it.container.clone());
+        key(a).cmp(&key(b))
+    });
+    pods.sort_by(|a, b| (&a.namespace, &a.pod).cmp(&(&b.namespace, &b.pod)));
+    let total = machine::memory_bytes("MemTotal");
+    let used = CpuMemoryUsage {
+        at_ms: node.now_ms(),
+        cpu_ns: machine::cpu_ns(),
+        cpu_nano_cores: None,
+        memory_bytes: total.saturating_sub(machine::memory_bytes("MemFree")),
+        working_set_bytes: total.saturating_sub(machine::memory_bytes("MemAvailable")),
+    };
+    Ok(Usage {
+        node: used,
+        links: traffic::of_process(std::process::id()),
+        containers,
+        sent: pods,
+        volumes: Vec::new(),
+    })
+}
+
+enum Sample {
+    Container(ContainerUsage),
+    Pod(Option<PodTraffic>),
+}
+
+fn label(found: &Container, name: &str) -> String {
+    found.labels.get(name).cloned().unwrap_or_default()
+}
+
+fn sent(pause: &Container) -> Option<PodTraffic> {
+    let own = |link: &Traffic| link.name == "eth0";
+    if !traffic::has_own_namespace(pause.pid) {
+        return None;
+    }
+    Some(PodTraffic {
+        namespace: label(pause, labels::POD_NAMESPACE),
+        pod: label(pause, labels::POD_NAME),
+        pod_uid: label(pause, labels::POD_UID),
+        traffic: traffic::of_process(pause.pid).into_iter().find(own)?,
+    })
+}
+
+fn used(node: &NodeInfo, found: Container, stats: Stats) -> ContainerUsage {
+    let started_ms = match found.state {
+        ContainerState::Running { started_ms } => started_ms,
+        _ => 0,
+    };
+    ContainerUsage {
+        namespace: label(&found, labels::POD_NAMESPACE),
+        pod: label(&found, labels::POD_NAME),
+        pod_uid: label(&found, labels::POD_UID),
+        container: label(&found, labels::CONTAINER),
+        image: label(&found, labels::IMAGE),
+        started_ms,
+        limit_bytes: found.resources.memory_bytes.unwrap_or(0).max(0) as u64,
+        used: CpuMemoryUsage {
+            at_ms: node.now_ms(),
+            cpu_ns: stats.cpu_ns,
+            cpu_nano_cores: None,
+            memory_bytes: stats.memory_bytes,
+            working_set_bytes: stats.working_set_bytes,
+        },
+        stats,
+        disk: None,
+        name: found.name,
+        id: found.id,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn used(at_ms: u64, cpu_ns: u64) -> CpuMemoryUsage {
+        CpuMemoryUsage {
+            at_ms,
+            cpu_ns,
+            ..CpuMemoryUsage::default()
+        }
+    }
+
+    fn usage(at_ms: u64, containers: &[(&str, u64)]) -> Usage {
+        let containers = containers.iter().map(|(id, cpu_ns)| ContainerUsage {
+            id: (*id).into(),
+            used: used(at_ms, *cpu_ns),
+            ..ContainerUsage::default()
+        });
+        Usage {
+            node: used(at_ms, at_ms * 1_000_000),
+            containers: containers.collect(),
+            ..Usage::default()
+        }
+    }
+
+    #[test]
+    fn cpu_rate_is_computed_from_two_samples() {
+        let before = usage(10_000, &[("a", 0), ("b", 5_000_000_000)]);
+        let mut after = usage(
+            12_000,
+            &[("a", 1_000_000_000), ("b", 1), ("new", 500_000_000)],
+        );
+        compare(&before, &mut after);
+        let rates: Vec<_> = after
+            .containers
+            .iter()
+            .map(|it| it.used.cpu_nano_cores.unwrap())
+            .collect();
+        assert_eq!(rates, [500_000_000, 0, 500_000_000]);
+        assert_eq!(after.node.cpu_nano_cores, Some(1_000_000_000));
+        assert_eq!(rate(used(5, 0), used(5, 9)), None);
+    }
+}

@@ -1,0 +1,144 @@
+//! Tunnels: streams for logs, commands, port-forwarding and HTTP. The agent opens one whenever a server asks for it in the
+//! session, so the agent itself does not have to listen on a port.
+//!
+//! Each tunnel has its own connection to the server. So if a client stops reading, only its own tunnel has to wait, and no
+//! heartbeat.
+
+mod containers;
+mod http;
+mod inbound;
+mod input;
+mod logs;
+mod outbound;
+mod ports;
+mod remote_command;
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use kontiki_base::limits::TUNNEL_CHUNKS;
+use kontiki_base::status::Reason;
+use kontiki_base::trace;
+use kontiki_network::PodNetwork;
+use kontiki_proto::node::open_tunnel::Request as Open;
+use kontiki_proto::node::{OpenTunnel, TunnelHello, TunnelRequest, tunnel_request};
+use kontiki_runtime::Runtime;
+use tokio::sync::mpsc;
+use tonic::transport::Channel;
+
+use self::inbound::Inbound;
+use self::outbound::Outbound;
+use crate::cache::ObjectCache;
+use crate::config::AgentConfig;
+use crate::http_api::HttpApi;
+use crate::node::NodeInfo;
+use crate::session::link;
+
+pub struct StreamServer {
+    pub node: Arc<NodeInfo>,
+    pub runtime: Arc<dyn Runtime>,
+    pub cache: Arc<ObjectCache>,
+    pub pod_network: Arc<dyn PodNetwork>,
+    pub http_api: Arc<HttpApi>,
+}
+
+impl StreamServer {
+    /// Serves one tunnel to its end. If no new connection to the server is possible, that of the session is used.
+    pub async fn serve(self: Arc<Self>, config: AgentConfig, session: Channel, open: OpenTunnel) {
+        let (context, node_name) = (open.traceparent.clone(), self.node.name.clone());
+        let serving = self.serve_one(config, session, open);
+        trace::follow(Some(&context), "tunnel", || node_name, serving).await;
+    }
+
+    async fn serve_one(self: Arc<Self>, config: AgentConfig, session: Channel, open: OpenTunnel) {
+        let channel = match link::tunnel(&config, &open.server_endpoint).await {
+            Ok(channel) => channel,
+            Err(error) => {
+                tracing::debug!(server = open.server_endpoint, %error, "failed to open a connection for a tunnel; using the session's");
+                session
+            }
+        };
+        let (sender, receiver) = mpsc::channel(TUNNEL_CHUNKS);
+        let hello = TunnelHello {
+            tunnel_id: open.tunnel_id,
+            node_name: self.node.name.clone(),
+        };
+        let first = tunnel_request::Message::Hello(hello);
+        let first = TunnelRequest {
+            message: Some(first),
+        };
+        if sender.send(first).await.is_err() {
+            return;
+        }
+        let mut inbound = match Inbound::open(channel, receiver).await {
+            Ok(inbound) => inbound,
+            Err(error) => {
+                tracing::debug!(%error, "a tunnel was refused");
+                return;
+            }
+        };
+        let outbound = Outbound::new(sender.clone());
+        let serving = async {
+            self.dispatch(open.request, &mut inbound, outbound).await;
+            // Wait until the server has read everything and closes the stream. Dropping it earlier would discard the last
+            // messages.
+            while let Some(Ok(_)) = inbound.next().await {}
+        };
+        // The server closes its side when the client has disconnected.
+        tokio::select! {
+            () = serving => {}
+            () = sender.closed() => {}
+        }
+    }
+
+    async fn dispatch(&self, request: Option<Open>, inbound: &mut Inbound, outbound: Outbound) {
+        let ended = match request {
+            Some(Open::Log(request)) => logs::serve(self, &request, inbound, &outbound).await,
+            Some(Open::Exec(request)) => {
+                remote_command::exec(self, request, inbound, &outbound).await
+            }
+            Some(Open::Attach(request)) => {
+                remote_command::attach(self, &request, inbound, &outbound).await
+            }
+            Some(Open::PortForward(request)) => {
+                ports::forward(self, &request, inbound, &outbound).await
+            }
+            Some(Open::PodDial(request)) => {
+                ports::dial(&self.cache, &request, inbound, &outbound).await
+            }
+            Some(Open::NodeHttp(_)) => http::serve(&self.http_api, inbound, &outbound).await,
+            None => Err(Failure::new(
+                Reason::BadRequest,
+                "this agent does not support the request",
+            )),
+        };
+        outbound.end(ended).await;
+    }
+}
+
+/// Why a tunnel could not be served, or ended early.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    reason: Reason,
+    message: String,
+}
+
+impl Failure {
+    fn new(reason: Reason, message: impl Into<String>) -> Self {
+        Self {
+            reason,
+            message: message.into(),
+        }
+    }
+}
+
+/// Clients get the engine's message unchanged, like from a kubelet.
+impl From<kontiki_runtime::Error> for Failure {
+    fn from(error: kontiki_runtime::Error) -> Self {
+        let reason = match error {
+            kontiki_runtime::Error::NotFound(_) => Reason::NotFound,
+            _ => Reason::InternalError,
+        };
+        Self::new(reason, error.to_string())
+    }
+}

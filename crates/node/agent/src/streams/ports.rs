@@ -1,0 +1,181 @@
+//! Connects to ports of a pod: on its loopback interface for port-forward, and on its address for the proxy subresource.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt as _;
+use kontiki_base::limits::TUNNEL_CHUNK_BYTES;
+use kontiki_base::status::Reason;
+use kontiki_proto::node::tunnel_response::Message;
+use kontiki_proto::node::{PodDialRequest, PortForwardRequest};
+use kontiki_runtime::labels;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::outbound::{Outbound, TunnelClosed};
+use super::{Failure, Inbound, StreamServer, containers};
+use crate::cache::ObjectCache;
+
+/// The timeout of upstream's dialer.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn forward(
+    server: &StreamServer,
+    request: &PortForwardRequest,
+    inbound: &mut Inbound,
+    outbound: &Outbound,
+) -> Result<(), Failure> {
+    let port = port(request.port)?;
+    // The pause container holds the pod's network.
+    let pause = containers::running(server, &request.pod_uid, labels::PAUSE).await?;
+    let stream = server.pod_network.dial_within(pause.pid, port).await;
+    let stream = stream.map_err(|error| {
+        let uid = &request.pod_uid;
+        let reason = format!(
+            "failed to execute portforward in network namespace of pod {uid}: \
+             failed to connect to localhost:{port} inside namespace: {error}"
+        );
+        Failure::new(Reason::InternalError, reason)
+    })?;
+    let (read, write) = stream.into_split();
+    copy_streams(read, write, inbound, outbound).await
+}
+
+pub(super) async fn dial(
+    cache: &ObjectCache,
+    request: &PodDialRequest,
+    inbound: &mut Inbound,
+    outbound: &Outbound,
+) -> Result<(), Failure> {
+    let port = port(request.port)?;
+    let address = address(cache, &request.pod_uid)?;
+    let failed = |reason: String| {
+        let reason = format!("dial tcp {address}:{port}: {reason}");
+        Failure::new(Reason::ServiceUnavailable, reason)
+    };
+    let stream = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect((address, port))).await;
+    let stream = stream
+        .map_err(|_| failed("i/o timeout".into()))?
+        .map_err(|error| failed(format!("connect: {error}")))?;
+    // Do not delay small requests.
+    let _ = stream.set_nodelay(true);
+    let (read, write) = stream.into_split();
+    copy_streams(read, write, inbound, outbound).await
+}
+
+fn port(port: u32) -> Result<u16, Failure> {
+    let valid = u16::try_from(port).ok().filter(|port| *port > 0);
+    valid.ok_or_else(|| {
+        Failure::new(
+            Reason::BadRequest,
+            format!("invalid port {port}: expected 1 to 65535"),
+        )
+    })
+}
+
+/// The address of a pod, according to its status. Addresses that only this machine can reach are refused, because users may be
+/// able to write a status.
+fn address(cache: &ObjectCache, pod_uid: &str) -> Result<IpAddr, Failure> {
+    let pods = cache.pods();
+    let status = pods.get(pod_uid).and_then(|pod| pod.status.as_ref());
+    let address = status.and_then(|status| status.pod_ip.as_deref());
+    let address: Option<IpAddr> = address.and_then(|address| address.parse().ok());
+    let address = address
+        .ok_or_else(|| Failure::new(Reason::ServiceUnavailable, "the pod has no IP address"))?;
+    if is_refused(address) {
+        return Err(Failure::new(Reason::BadRequest, "address not allowed"));
+    }
+    Ok(address)
+}
+
+/// Upstream's `IsProxyableIP`.
+fn is_refused(address: IpAddr) -> bool {
+    let is_link_local = match address.to_canonical() {
+        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    let address = address.to_canonical();
+    is_link_local || address.is_loopback() || address.is_unspecified() || address.is_multicast()
+}
+
+/// Copies bytes in both directions until the pod closes the connection or the client disconnects.
+pub(super) async fn copy_streams(
+    read: impl AsyncRead + Unpin,
+    write: impl AsyncWrite + Unpin,
+    inbound: &mut Inbound,
+    outbound: &Outbound,
+) -> Result<(), Failure> {
+    if outbound.ready().await.is_err() {
+        return Ok(());
+    }
+    tokio::select! {
+        read = read_all(read, outbound) => match read {
+            Ok(Ok(())) | Err(TunnelClosed) => Ok(()),
+            Ok(Err(error)) => Err(Failure::new(Reason::InternalError, error.to_string())),
+        },
+        () = write_all(write, inbound) => Ok(()),
+    }
+}
+
+async fn read_all(
+    mut stream: impl AsyncRead + Unpin,
+    outbound: &Outbound,
+) -> Result<std::io::Result<()>, TunnelClosed> {
+    let mut buffer = BytesMut::new();
+    loop {
+        buffer.reserve(TUNNEL_CHUNK_BYTES);
+        match stream.read_buf(&mut buffer).await {
+            Ok(0) => return outbound.close(0).await.map(Ok),
+            Ok(_) => outbound.data(0, buffer.split().freeze()).await?,
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+}
+
+/// Writes what the client sends. When the client closes its side, closes that direction of the connection. Returns when the
+/// client disconnects.
+async fn write_all(stream: impl AsyncWrite + Unpin, inbound: &mut Inbound) {
+    let mut stream = Some(stream);
+    while let Some(Ok(message)) = inbound.next().await {
+        let (data, is_end) = match message.message {
+            Some(Message::Data(data)) => (data, false),
+            Some(Message::Channel(channel)) if channel.channel == 0 => (channel.data, channel.end),
+            Some(Message::End(_)) => (Bytes::new(), true),
+            Some(Message::Channel(_)) | None => continue,
+        };
+        if let Some(open) = &mut stream
+            && open.write_all(&data).await.is_err()
+        {
+            // The reading side notices that the pod has closed the connection.
+            stream = None;
+        }
+        if is_end && let Some(mut open) = stream.take() {
+            let _ = open.shutdown().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_local_addresses_are_not_proxied() {
+        for (address, refused) in [
+            ("10.244.0.7", false),
+            ("192.168.1.1", false),
+            ("fd00::7", false),
+            ("127.0.0.1", true),
+            ("::ffff:127.0.0.1", true),
+            ("::1", true),
+            ("0.0.0.0", true),
+            ("169.254.169.254", true),
+            ("::ffff:169.254.169.254", true),
+            ("fe80::1", true),
+            ("224.0.0.1", true),
+        ] {
+            assert_eq!(is_refused(address.parse().unwrap()), refused, "{address}");
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! Runs commands in containers (exec), and connects to the main process of a container (attach).
+//!
+//! ```text
+//! server ─▶ 0 standard input ─▶ queue ─▶ process     process ─▶ 1 standard output, 2 standard error ─▶ server
+//!           4 sizes ─▶ latest size ─▶ terminal       exit code ─▶ 3 Status, then the end of the tunnel
+//! ```
+//! If a process does not read its input, the queue fills up and the tunnel takes no more input. Output continues.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use kontiki_base::limits::TUNNEL_CHUNKS;
+use kontiki_base::status::Reason;
+use kontiki_proto::node::tunnel_response::Message;
+use kontiki_proto::node::{AttachRequest, ChannelData, ExecRequest};
+use kontiki_runtime::{AttachSpec, ExecSpec, Input, Output, Runtime, Size};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, watch};
+
+use super::outbound::{Outbound, TunnelClosed};
+use super::{Failure, Inbound, StreamServer, containers, input};
+
+const STDIN: u32 = 0;
+const STDOUT: u8 = 1;
+const STDERR: u8 = 2;
+const ERROR: u8 = 3;
+const RESIZE: u32 = 4;
+/// After the streams of a process have ended, its exit code is polled: the first and the longest interval.
+const FIRST_POLL: Duration = Duration::from_millis(5);
+const MAX_POLL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+enum Terminal<'a> {
+    Exec(&'a str),
+    Container(&'a str),
+    None,
+}
+
+pub(super) async fn exec(
+    server: &StreamServer,
+    request: ExecRequest,
+    inbound: &mut Inbound,
+    outbound: &Outbound,
+) -> Result<(), Failure> {
+    let container = containers::running(server, &request.pod_uid, &request.container).await?;
+    let spec = ExecSpec {
+        argv: request.command,
+        stdin: request.stdin,
+        stdout: request.stdout,
+        // A terminal has one output.
+        stderr: request.stderr && !request.tty,
+        tty: request.tty,
+    };
+    let exec = server.runtime.exec_create(&container.id, &spec).await?;
+    let streams = server.runtime.exec_start(&exec, spec.tty).await?;
+    if outbound.ready().await.is_err() {
+        return Ok(());
+    }
+    let terminal = if spec.tty {
+        Terminal::Exec(&exec)
+    } else {
+        Terminal::None
+    };
+    let input = spec.stdin.then_some(streams.input);
+    let passed = copy_streams(
+        &*server.runtime,
+        terminal,
+        inbound,
+        outbound,
+        input,
+        streams.output,
+    )
+    .await;
+    let status = match passed {
+        Ok(()) => match wait_for_exit(&*server.runtime, &exec).await {
+            Ok(0) => success(),
+            Ok(code) => exited(&spec.argv, code),
+            Err(error) => failed(&error.to_string()),
+        },
+        Err(Stop::TunnelClosed) => return Ok(()),
+        Err(Stop::Engine(error)) => failed(&error.to_string()),
+    };
+    send_status(outbound, &status).await;
+    Ok(())
+}
+
+pub(super) async fn attach(
+    server: &StreamServer,
+    request: &AttachRequest,
+    inbound: &mut Inbound,
+    outbound: &Outbound,
+) -> Result<(), Failure> {
+    let container = containers::running(server, &request.pod_uid, &request.container).await?;
+    // Whether a container has a terminal is decided when it is created.
+    let tty = server.cache.has_tty(&request.pod_uid, &request.container);
+    let spec = AttachSpec {
+        stdin: request.stdin,
+        stdout: request.stdout,
+        stderr: request.stderr && !tty,
+        tty,
+    };
+    let streams = server.runtime.attach(&container.id, &spec).await?;
+    if outbound.ready().await.is_err() {
+        return Ok(());
+    }
+    let terminal = if tty {
+        Terminal::Container(&container.id)
+    } else {
+        Terminal::None
+    };
+    let input = spec.stdin.then_some(streams.input);
+    let passed = copy_streams(
+        &*server.runtime,
+        terminal,
+        inbound,
+        outbound,
+        input,
+        streams.output,
+    )
+    .await;
+    let status = match passed {
+        Ok(()) => success(),
+        Err(Stop::TunnelClosed) => return Ok(()),
+        Err(Stop::Engine(error)) => internal(&format!("error attaching to container: {error}")),
+    };
+    send_status(outbound, &status).await;
+    Ok(())
+}
+
+enum Stop {
+    TunnelClosed,
+    Engine(kontiki_runtime::Error),
+}
+
+impl From<TunnelClosed> for Stop {
+    fn from(_: TunnelClosed) -> Self {
+        Self::TunnelClosed
+    }
+}
+
+async fn copy_streams(
+    runtime: &dyn Runtime,
+    terminal: Terminal<'_>,
+    inbound: &mut Inbound,
+    outbound: &Outbound,
+    input: Option<Input>,
+    mut output: BoxStream<'static, kontiki_runtime::Result<Output>>,
+) -> Result<(), Stop> {
+    let (stdin, queue) = mpsc::channel(TUNNEL_CHUNKS);
+    let (size, sizes) = watch::channel(Size::default());
+    let inbound_task = async {
+        let reading = take(inbound, input.is_some().then_some(stdin), size);
+        let writing = input::write(queue, input);
+        tokio::pin!(reading, writing);
+        // A process may continue after it has closed its input, but not without its client. `biased` polls the reading side
+        // first, so that everything that has arrived is written at once.
+        tokio::select! {
+            biased;
+            () = &mut reading => {}
+            () = &mut writing => reading.await,
+        }
+    };
+    let outbound_task = async {
+        while let Some(chunk) = output.next().await {
+            match chunk.map_err(Stop::Engine)? {
+                Output::Stdout(bytes) => outbound.data(STDOUT, bytes).await?,
+                Output::Stderr(bytes) => outbound.data(STDERR, bytes).await?,
+            }
+        }
+        Ok(())
+    };
+    tokio::select! {
+        passed = outbound_task => passed,
+        () = inbound_task => Err(Stop::TunnelClosed),
+        () = resize(runtime, terminal, sizes) => Err(Stop::TunnelClosed),
+    }
+}
+
+/// Receives the server's messages until the server closes the stream, which means that the client has disconnected.
+async fn take(
+    inbound: &mut Inbound,
+    mut stdin: Option<mpsc::Sender<Bytes>>,
+    size: watch::Sender<Size>,
+) {
+    while let Some(Ok(message)) = inbound.next().await {
+        let (channel, data, is_end) = match message.message {
+            Some(Message::Data(data)) => (STDIN, data, false),
+            Some(Message::Channel(ChannelData { channel, data, end })) => (channel, data, end),
+            Some(Message::End(_)) => (STDIN, Bytes::new(), true),
+            None => continue,
+        };
+        if channel == RESIZE {
+            if let Some(new) = read_size(&data) {
+                size.send_replace(new);
+            }
+            continue;
+        }
+        if channel != STDIN {
+            continue;
+        }
+        if let Some(sender) = &stdin
+            && !data.is_empty()
+            && sender.send(data).await.is_err()
+        {
+            // The process has closed its input, so discard the rest.
+            stdin = None;
+        }
+        if is_end {
+            stdin = None;
+        }
+    }
+}
+
+/// Parses upstream's `TerminalSize`. Zeros mean that the client does not know its size.
+fn read_size(data: &[u8]) -> Option<Size> {
+    #[derive(Deserialize)]
+    struct Sent {
+        #[serde(rename = "Width", alias = "width", default)]
+        width: u16,
+        #[serde(rename = "Height", alias = "height", default)]
+        height: u16,
+    }
+    let Sent { width, height } = serde_json::from_slice(data).ok()?;
+    (width > 0 && height > 0).then_some(Size { width, height })
+}
+
+/// Sets the terminal's size whenever the client's changes. Never returns.
+async fn resize(runtime: &dyn Runtime, terminal: Terminal<'_>, mut sizes: watch::Receiver<Size>) {
+    while sizes.changed().await.is_ok() {
+        let size = *sizes.borrow_and_update();
+        let resized = match terminal {
+            Terminal::Exec(exec) => runtime.exec_resize(exec, size).await,
+            Terminal::Container(id) => runtime.resize(id, size).await,
+            Terminal::None => Ok(()),
+        };
+        if let Err(error) = resized {
+            tracing::debug!(%error, "failed to resize a terminal");
+        }
+    }
+    std::future::pending().await
+}
+
+async fn wait_for_exit(runtime: &dyn Runtime, exec: &str) -> kontiki_runtime::Result<i32> {
+    let mut wait = FIRST_POLL;
+    loop {
+        if let Some(code) = runtime.exec_code(exec).await? {
+            return Ok(code);
+        }
+        tokio::time::sleep(wait).await;
+        wait = (wait * 2).min(MAX_POLL);
+    }
+}
+
+async fn send_status(outbound: &Outbound, status: &Value) {
+    // If this fails, the client has disconnected and needs no status.
+    let _ = outbound.data(ERROR, Bytes::from(status.to_string())).await;
+}
+
+fn success() -> Value {
+    json!({"metadata": {}, "status": "Success"})
+}
+
+fn exited(argv: &[String], code: i32) -> Value {
+    let argv = argv.join(" ");
+    json!({
+        "metadata": {},
+        "status": "Failure",
+        "message": format!(
+            "command terminated with non-zero exit code: error executing command [{argv}], exit code {code}"
+        ),
+        "reason": "NonZeroExitCode",
+        "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]},
+    })
+}
+
+fn failed(reason: &str) -> Value {
+    internal(&format!("error executing command in container: {reason}"))
+}
+
+/// Upstream's `NewInternalError`.
+fn internal(reason: &str) -> Value {
+    json!({
+        "metadata": {},
+        "status": "Failure",
+        "message": format!("Internal error occurred: {reason}"),
+        "reason": Reason::InternalError.as_str(),
+        "details": {"causes": [{"message": reason}]},
+        "code": Reason::InternalError.http_code(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terminal_size_is_parsed_and_invalid_sizes_are_ignored() {
+        let size = |text: &str| read_size(text.as_bytes()).map(|it| (it.width, it.height));
+        assert_eq!(size("{\"Width\":80,\"Height\":24}\n"), Some((80, 24)));
+        assert_eq!(size("{\"width\":80,\"height\":24}"), Some((80, 24)));
+        for nonsense in [
+            "",
+            "{}",
+            "{\"Width\":0,\"Height\":0}",
+            "{\"Width\":70000,\"Height\":1}",
+            "[]",
+        ] {
+            assert_eq!(size(nonsense), None, "{nonsense}");
+        }
+    }
+
+    #[test]
+    fn exit_code_is_reported_as_a_status_cause() {
+        let status = exited(&["sh".into(), "-c".into(), "exit 3".into()], 3);
+        assert_eq!(status["reason"], "NonZeroExitCode");
+        assert_eq!(
+            status["details"]["causes"][0],
+            json!({"reason": "ExitCode", "message": "3"})
+        );
+    }
+}

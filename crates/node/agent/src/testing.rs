@@ -1,0 +1,62 @@
+//! An agent over the fake runtime, for unit tests.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kontiki_base::clock::{ManualClock, SharedClock};
+use kontiki_base::random::SeededRandom;
+use kontiki_network::hollow::Hollow;
+use kontiki_runtime::fake::{Fake, once_ends};
+
+use crate::components::Components;
+use crate::config::{Capacity, Thresholds};
+use crate::node::NodeInfo;
+
+pub const EPOCH_MS: u64 = 1_800_000_000_000;
+
+/// A node with two CPUs, which writes files only if it has a `data_dir`.
+pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
+    let capacity = Capacity {
+        cpu_milli: 2000,
+        memory_bytes: 1 << 30,
+        ephemeral_storage_bytes: 1 << 30,
+        pods: 110,
+    };
+    NodeInfo {
+        name: "n1".into(),
+        cluster_id: "c".into(),
+        ip: [192, 0, 2, 1].into(),
+        ipv6: None,
+        capacity,
+        allocatable: capacity,
+        thresholds: Thresholds::default(),
+        unsafe_sysctls: Vec::new(),
+        clock,
+        random: Arc::new(SeededRandom::new(1)),
+        writes_files: data_dir.is_some(),
+        data_dir: data_dir.unwrap_or_default(),
+    }
+}
+
+pub fn default_node_info() -> NodeInfo {
+    node_info(ManualClock::at(EPOCH_MS), None)
+}
+
+pub fn components(node: NodeInfo, runtime: &Fake, network: Hollow) -> Components {
+    let kubelet_dir = node.data_dir.join("kubelet");
+    let log_dir = node.writes_files.then(|| node.data_dir.join("log"));
+    Components::new(
+        node,
+        Arc::new(runtime.clone()),
+        Arc::new(network),
+        kubelet_dir,
+        log_dir,
+    )
+}
+
+/// An agent whose clock stands still.
+pub fn agent_in(data_dir: Option<PathBuf>) -> Components {
+    let clock: SharedClock = ManualClock::at(EPOCH_MS);
+    let runtime = Fake::new(Arc::clone(&clock), once_ends);
+    components(node_info(clock, data_dir), &runtime, Hollow::default())
+}

@@ -1,0 +1,98 @@
+//! The volumes of pods. Each volume type has its own module; most are directories in the agent's data directory.
+
+pub(crate) mod atomic_writer;
+pub(crate) mod claims;
+pub(crate) mod dirs;
+pub(crate) mod empty_dir;
+pub(crate) mod host_path;
+pub(crate) mod image_volume;
+pub(crate) mod nfs;
+pub(crate) mod ownership;
+pub(crate) mod projected;
+pub(crate) mod sub_path;
+pub(crate) mod tokens;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, Volume};
+
+use super::containers::downward_api::PodAddresses;
+use super::pod::PodExt as _;
+use crate::cache::ObjectCache;
+use crate::csi;
+use crate::csi::CsiDrivers;
+use crate::node::NodeInfo;
+use crate::session::api_client::ApiClient;
+use crate::volumes::dirs::volume_dir;
+use crate::volumes::tokens::TokenManager;
+
+pub struct VolumeManager {
+    pub node: Arc<NodeInfo>,
+    pub cache: Arc<ObjectCache>,
+    pub csi: Arc<CsiDrivers>,
+    pub tokens: Arc<TokenManager>,
+    pub api_client: Arc<ApiClient>,
+}
+
+impl VolumeManager {
+    /// Creates or updates all volumes that a pod uses, even if one of them fails. Returns the first error.
+    pub fn ensure(&self, pod: &Pod, addresses: &PodAddresses) -> Result<(), String> {
+        let mut all = Ok(());
+        for volume in pod.used_volumes() {
+            let to_message = |error: String| format!("volume \"{}\" : {error}", volume.name);
+            all = all.and(self.ensure_one(pod, addresses, volume).map_err(to_message));
+        }
+        all
+    }
+
+    fn ensure_one(
+        &self,
+        pod: &Pod,
+        addresses: &PodAddresses,
+        volume: &Volume,
+    ) -> Result<(), String> {
+        let root = volume_dir(&self.node, pod, &volume.name);
+        let group = pod.fs_group();
+        if let Some(source) = &volume.empty_dir {
+            return empty_dir::ensure(&self.node, pod, source, &root, group);
+        }
+        if let Some(host) = &volume.host_path {
+            return host_path::ensure(&host.path, host.type_.as_deref().unwrap_or(""));
+        }
+        let is_of_driver = csi::name(&self.cache, pod, volume).is_some();
+        if volume.image.is_some() || is_of_driver || nfs::is_nfs(&self.cache, pod, volume) {
+            // These are mounted by an earlier, asynchronous step.
+            return Ok(());
+        }
+        if let Some(claim) = claims::name(pod, volume) {
+            return claims::ensure(&self.node, &self.cache, pod, &claim);
+        }
+        let files = projected::files(self, pod, addresses, volume)?;
+        let files = files.ok_or("this kind of volume is not supported")?;
+        // A volume that is already on disk stays there, because containers have mounted it.
+        let is_secret = volume.secret.is_some() || volume.projected.is_some();
+        let is_new = !atomic_writer::has_written(&root);
+        let placed = if is_secret && is_new {
+            empty_dir::in_memory(&self.node, &root)
+        } else {
+            Ok(())
+        };
+        let written = placed.and_then(|()| atomic_writer::write(&root, &files, group));
+        written.map_err(|error| error.to_string())
+    }
+
+    /// The host path of a volume.
+    pub fn source(&self, pod: &Pod, volume: &Volume) -> PathBuf {
+        if let Some(host) = &volume.host_path {
+            return PathBuf::from(&host.path);
+        }
+        if let Some(name) = csi::name(&self.cache, pod, volume) {
+            return self.csi.target_path(pod.uid(), &name);
+        }
+        // `ensure` has resolved the claim before. If it has lost its volume since, no other volume takes its place.
+        claims::name(pod, volume)
+            .and_then(|claim| claims::host_path_of(&self.node, &self.cache, pod, &claim).ok())
+            .unwrap_or_else(|| volume_dir(&self.node, pod, &volume.name))
+    }
+}

@@ -1,0 +1,149 @@
+//! Read-only volumes with the contents of an image, without copying them.
+//!
+//! Docker 28 and newer can mount images themselves. Then only the image's id is recorded, so that all containers of the pod see
+//! the same image. For older engines, the agent mounts the layers as an overlay.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
+use kontiki_runtime::Runtime;
+use nix::mount::{MsFlags, mount};
+
+use super::dirs::is_mounted;
+use crate::images::{ImageError, ImageManager};
+use crate::node::NodeInfo;
+use crate::pod::PodExt as _;
+use crate::volumes::dirs::volume_dir;
+
+/// The kernel accepts one page of mount options.
+const OPTION_BYTES: usize = 4095;
+/// Pause after an image could not be mounted.
+const RETRY_MS: u64 = 5_000;
+
+pub fn mounted_by<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = &'a Volume> {
+    pod.spec().volumes.iter().flatten().filter(move |volume| {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        volume.image.is_some() && mounts.any(|mount| mount.name == volume.name)
+    })
+}
+
+/// Pulls and mounts those image volumes of a container that are not mounted yet.
+pub async fn ensure(
+    images: &ImageManager,
+    pod: &Pod,
+    container: &Container,
+) -> Result<(), ImageError> {
+    for volume in mounted_by(pod, container) {
+        let target = volume_dir(&images.node, pod, &volume.name);
+        if engine_mounted_image(&images.node, pod, volume).is_some()
+            || is_mounted(&target).unwrap_or(false)
+        {
+            continue;
+        }
+        let source = volume.image.clone().unwrap_or_default();
+        let container_spec = Container {
+            name: volume.name.clone(),
+            image: source.reference,
+            image_pull_policy: source.pull_policy,
+            ..Container::default()
+        };
+        let image = images.ensure(pod, &container_spec).await?;
+        if let Err(error) = mount_image(
+            &images.node,
+            &*images.runtime,
+            pod,
+            &volume.name,
+            &image.id,
+            &target,
+        )
+        .await
+        {
+            let text = format!("volume \"{}\" : {error}", volume.name);
+            let message = format!("MountVolume.SetUp failed for {text}");
+            images.events.warning(pod, None, "FailedMount", &message);
+            return Err(ImageError {
+                reason: "CreateContainerError",
+                message: text,
+                retry_ms: Some(images.node.now_ms() + RETRY_MS),
+            });
+        }
+    }
+    Ok(())
+}
+
+async fn mount_image(
+    node: &NodeInfo,
+    runtime: &dyn Runtime,
+    pod: &Pod,
+    name: &str,
+    id: &str,
+    target: &Path,
+) -> Result<(), String> {
+    let layers = runtime.layers(id).await;
+    let layers = layers.map_err(|error| error.to_string())?;
+    let mounted = match layers {
+        Some(layers) => fs::create_dir_all(target).and_then(|()| mount_layers(&layers, target)),
+        None => write_record(&record_path(node, pod, name), id),
+    };
+    mounted.map_err(|error| format!("{}: {error}", target.display()))
+}
+
+fn write_record(file: &Path, id: &str) -> std::io::Result<()> {
+    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::write(file, id)
+}
+
+fn record_path(node: &NodeInfo, pod: &Pod, volume: &str) -> PathBuf {
+    node.pod_dir(pod.uid()).join("images").join(volume)
+}
+
+/// The image id of a volume that the engine mounts itself.
+pub fn engine_mounted_image(node: &NodeInfo, pod: &Pod, volume: &Volume) -> Option<String> {
+    volume.image.as_ref()?;
+    let id = fs::read_to_string(record_path(node, pod, &volume.name)).ok()?;
+    Some(id).filter(|id| !id.is_empty())
+}
+
+fn mount_layers(layers: &[PathBuf], target: &Path) -> std::io::Result<()> {
+    let none = None::<&str>;
+    if let [only] = layers {
+        mount(Some(only), target, none, MsFlags::MS_BIND, none)?;
+        // A bind mount needs a remount to become read-only. Otherwise, a missing `subPath` would be created in the image.
+        let read_only = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+        mount(none, target, none, read_only, none)?;
+        return Ok(());
+    }
+    let layers: Vec<String> = layers.iter().map(|layer| short(layer)).collect();
+    let options = format!("lowerdir={}", layers.join(":"));
+    if options.len() > OPTION_BYTES {
+        return Err(std::io::Error::other("the image has too many layers"));
+    }
+    let kind = Some("overlay");
+    mount(
+        kind,
+        target,
+        kind,
+        MsFlags::MS_RDONLY,
+        Some(options.as_str()),
+    )?;
+    Ok(())
+}
+
+/// The engine's short link to a layer, which lets more layers fit into the mount options.
+fn short(layer: &Path) -> String {
+    let name = || {
+        let dir = layer.parent()?;
+        let link = fs::read_to_string(dir.join("link")).ok()?;
+        let short = dir.parent()?.join("l").join(link.trim());
+        short.exists().then_some(short)
+    };
+    let path = name().unwrap_or_else(|| layer.to_owned());
+    path.to_string_lossy().into_owned()
+}
+
+/// The images that a pod mounts as volumes. No container uses them, but they must not be garbage collected.
+pub fn references(pod: &Pod) -> impl Iterator<Item = &str> {
+    let volumes = pod.spec().volumes.iter().flatten();
+    volumes.filter_map(|volume: &Volume| volume.image.as_ref()?.reference.as_deref())
+}

@@ -1,0 +1,240 @@
+//! The files of volumes that project API objects: ConfigMaps, Secrets, tokens and the downward API.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, ServiceAccountTokenProjection,
+    Volume, VolumeProjection,
+};
+use kontiki_base::resources;
+
+use super::atomic_writer::{File, Files};
+use crate::containers::downward_api::{PodAddresses, field, resource};
+use crate::pod::{PodExt as _, entries};
+use crate::volumes::VolumeManager;
+
+const DEFAULT_MODE: i32 = 0o644;
+/// The mode of tokens that only one user or group may read.
+const PRIVATE_MODE: u32 = 0o600;
+
+/// The files of a volume, or `None` if it does not project API objects.
+pub fn files(
+    volumes: &VolumeManager,
+    pod: &Pod,
+    addresses: &PodAddresses,
+    volume: &Volume,
+) -> Result<Option<Files>, String> {
+    let start = |mode: Option<i32>| Projection {
+        volumes,
+        pod,
+        addresses,
+        mode: mode.unwrap_or(DEFAULT_MODE),
+        files: Files::new(),
+    };
+    let projection = if let Some(source) = &volume.config_map {
+        let mut projection = start(source.default_mode);
+        projection.add_config_map(&source.name, source.items.as_deref(), source.optional)?;
+        projection
+    } else if let Some(source) = &volume.secret {
+        let mut projection = start(source.default_mode);
+        let name = source.secret_name.as_deref().unwrap_or_default();
+        projection.add_secret(name, source.items.as_deref(), source.optional)?;
+        projection
+    } else if let Some(source) = &volume.downward_api {
+        let mut projection = start(source.default_mode);
+        projection.add_fields(source.items.as_deref())?;
+        projection
+    } else if let Some(source) = &volume.projected {
+        let mut projection = start(source.default_mode);
+        for source in source.sources.iter().flatten() {
+            projection.add(source)?;
+        }
+        projection
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(projection.files))
+}
+
+/// Collects the files of a volume.
+struct Projection<'a> {
+    volumes: &'a VolumeManager,
+    pod: &'a Pod,
+    addresses: &'a PodAddresses,
+    mode: i32,
+    files: Files,
+}
+
+impl Projection<'_> {
+    fn add(&mut self, source: &VolumeProjection) -> Result<(), String> {
+        if let Some(map) = &source.config_map {
+            self.add_config_map(&map.name, map.items.as_deref(), map.optional)?;
+        }
+        if let Some(secret) = &source.secret {
+            self.add_secret(&secret.name, secret.items.as_deref(), secret.optional)?;
+        }
+        if let Some(fields) = &source.downward_api {
+            self.add_fields(fields.items.as_deref())?;
+        }
+        if let Some(token) = &source.service_account_token {
+            self.add_token(token)?;
+        }
+        Ok(())
+    }
+
+    fn add_config_map(
+        &mut self,
+        name: &str,
+        items: Option<&[KeyToPath]>,
+        optional: Option<bool>,
+    ) -> Result<(), String> {
+        let namespace = self.pod.namespace();
+        let map: Option<ConfigMap> =
+            self.volumes
+                .cache
+                .get(resources::CONFIG_MAPS, namespace, name);
+        let data = map.as_ref().map(|map| {
+            let texts = entries(map.data.as_ref()).map(|(key, text)| (&**key, text.as_bytes()));
+            let binary = entries(map.binary_data.as_ref()).map(|(key, bytes)| (&**key, &*bytes.0));
+            texts.chain(binary).collect()
+        });
+        self.select(data, items, optional, &format!("configmap \"{name}\""))
+    }
+
+    fn add_secret(
+        &mut self,
+        name: &str,
+        items: Option<&[KeyToPath]>,
+        optional: Option<bool>,
+    ) -> Result<(), String> {
+        let namespace = self.pod.namespace();
+        let secret: Option<Secret> = self.volumes.cache.get(resources::SECRETS, namespace, name);
+        let data = secret.as_ref().map(|secret| {
+            entries(secret.data.as_ref())
+                .map(|(key, bytes)| (&**key, &*bytes.0))
+                .collect()
+        });
+        self.select(data, items, optional, &format!("secret \"{name}\""))
+    }
+
+    /// Adds all keys of an object as files, or the listed ones at their paths.
+    fn select(
+        &mut self,
+        data: Option<BTreeMap<&str, &[u8]>>,
+        items: Option<&[KeyToPath]>,
+        optional: Option<bool>,
+        object: &str,
+    ) -> Result<(), String> {
+        let is_optional = optional == Some(true);
+        let Some(data) = data else {
+            return if is_optional {
+                Ok(())
+            } else {
+                Err(format!("{object} not found"))
+            };
+        };
+        let Some(items) = items.filter(|items| !items.is_empty()) else {
+            let mode = self.mode as u32;
+            let all = data
+                .into_iter()
+                .map(|(key, bytes)| (key.to_owned(), File::new(bytes, mode)));
+            self.files.extend(all);
+            return Ok(());
+        };
+        for item in items {
+            match data.get(item.key.as_str()) {
+                Some(bytes) => self.insert(&item.path, item.mode, *bytes),
+                None if is_optional => {}
+                None => {
+                    return Err(format!(
+                        "{object} references non-existent key: {}",
+                        item.key
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, path: &str, mode: Option<i32>, bytes: impl Into<Vec<u8>>) {
+        let mode = mode.unwrap_or(self.mode) as u32;
+        self.files.insert(path.to_owned(), File::new(bytes, mode));
+    }
+
+    /// Adds fields of the pod and resources of its containers (the downward API).
+    fn add_fields(&mut self, items: Option<&[DownwardAPIVolumeFile]>) -> Result<(), String> {
+        for item in items.unwrap_or_default() {
+            let text = match (&item.field_ref, &item.resource_field_ref) {
+                (Some(reference), _) => field(self.pod, self.addresses, &reference.field_path)?,
+                (None, Some(reference)) => {
+                    let name = reference.container_name.as_deref().unwrap_or("");
+                    let container = self.pod.container(name);
+                    let container = container.ok_or(format!("no container {name:?}"))?;
+                    resource(&self.volumes.node, container, reference)?
+                }
+                (None, None) => String::new(),
+            };
+            self.insert(&item.path, item.mode, text);
+        }
+        Ok(())
+    }
+
+    /// Adds a token that was fetched before (`tokens`). Only the pod's user and group may read it, if the pod has these.
+    fn add_token(&mut self, source: &ServiceAccountTokenProjection) -> Result<(), String> {
+        let token = self.volumes.tokens.get(self.pod, source);
+        let token = token.ok_or("failed to fetch token")?;
+        let owner = only_user(self.pod);
+        let mode = if owner.is_some() || self.pod.fs_group().is_some() {
+            PRIVATE_MODE
+        } else {
+            self.mode as u32
+        };
+        let file = File {
+            owner,
+            ..File::new(token, mode)
+        };
+        self.files.insert(source.path.clone(), file);
+        Ok(())
+    }
+}
+
+/// The user that all containers of the pod run as, or `None` if that is unknown or they differ.
+fn only_user(pod: &Pod) -> Option<u32> {
+    let of_pod = pod.spec().security_context.as_ref();
+    let of_pod = of_pod.and_then(|context| context.run_as_user);
+    let all = pod.init_containers().iter().chain(&pod.spec().containers);
+    let mut users = all.map(|container| {
+        let own = container.security_context.as_ref();
+        own.and_then(|context| context.run_as_user).or(of_pod)
+    });
+    let first = users.next()??;
+    let is_one = users.all(|user| user == Some(first));
+    u32::try_from(first).ok().filter(|_| is_one)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn token_owner_is_the_common_user_of_all_containers() {
+        let user = |spec: serde_json::Value| {
+            let pod = serde_json::from_value(json!({"metadata": {}, "spec": spec}));
+            only_user(&pod.unwrap())
+        };
+        let as_user = |user: i64| json!({"name": "c", "securityContext": {"runAsUser": user}});
+        let plain = json!({"name": "c"});
+        assert_eq!(user(json!({"containers": [plain]})), None);
+        assert_eq!(user(json!({"containers": [as_user(5), plain]})), None);
+        assert_eq!(user(json!({"containers": [as_user(5), as_user(6)]})), None);
+        let of_pod = json!({"runAsUser": 5});
+        let spec = json!({
+            "securityContext": of_pod,
+            "initContainers": [plain],
+            "containers": [as_user(5), plain],
+        });
+        assert_eq!(user(spec), Some(5));
+    }
+}
