@@ -59,7 +59,7 @@ async fn measure(n_services: usize) -> Result<(Duration, Vec<Duration>)> {
             domain: "cluster.local".to_owned(),
             node_ip: Ipv4Addr::LOCALHOST,
             peers: Vec::new(),
-            second: None,
+            ipv6: None,
         })
         .await?;
     let all: Vec<Change> = (0..n_services).map(|idx| service(idx, 0)).collect();
