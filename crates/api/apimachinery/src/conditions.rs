@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::Value;
 
 use crate::field_path::{Errors, Path};
-use crate::json::{list, text, typed};
+use crate::json::{list, text};
 use crate::meta::names::regex_error;
 use crate::names::label_name;
 use crate::time;
@@ -15,56 +14,47 @@ const MAX_REASON_BYTES: usize = 1 << 10;
 const MAX_MESSAGE_BYTES: usize = 32 << 10;
 const STATUSES: &[&str] = &["False", "True", "Unknown"];
 
-/// Checks the conditions at a JSON pointer, which messages call `at`.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, object: &Value, pointer: &str) {
+/// Validates the conditions at `pointer` in `object`, and reports errors under `path`.
+pub fn validate(errors: &mut Errors, path: &Path<'_>, object: &Value, pointer: &str) {
     let conditions = list(object, pointer);
     let mut seen = BTreeSet::new();
     for (i, value) in conditions.iter().enumerate() {
-        let at = at.index(i);
+        let path = path.index(i);
         let kind = text(value, "/type");
         if !seen.insert(kind) {
-            errors.duplicate(at.child("type"), kind);
+            errors.duplicate(path.child("type"), kind);
         }
-        validate_one(errors, &at, value);
+        validate_condition(errors, &path, value);
     }
 }
 
-fn validate_one(errors: &mut Errors, at: &Path<'_>, value: &Value) {
-    let condition: Condition =
-        serde_json::from_value(value.clone()).unwrap_or_else(|_| Condition {
-            // A condition without a time is not read: its other fields are, one by one.
-            last_transition_time: time::time(0),
-            message: text(value, "/message").to_owned(),
-            observed_generation: typed(value.get("observedGeneration")),
-            reason: text(value, "/reason").to_owned(),
-            status: text(value, "/status").to_owned(),
-            type_: text(value, "/type").to_owned(),
-        });
-    label_name(errors, at.child("type"), &condition.type_);
-    if !STATUSES.contains(&condition.status.as_str()) {
-        errors.not_supported(at.child("status"), condition.status, STATUSES);
+fn validate_condition(errors: &mut Errors, path: &Path<'_>, value: &Value) {
+    let status = text(value, "/status");
+    label_name(errors, path.child("type"), text(value, "/type"));
+    if !STATUSES.contains(&status) {
+        errors.not_supported(path.child("status"), status, STATUSES);
     }
-    if let Some(generation) = condition.observed_generation.filter(|number| *number < 0) {
+    if let Some(generation @ ..0) = value["observedGeneration"].as_i64() {
         let detail = "must be greater than or equal to zero";
-        errors.invalid(at.child("observedGeneration"), generation, detail);
+        errors.invalid(path.child("observedGeneration"), generation, detail);
     }
     if time::is_unset(text(value, "/lastTransitionTime")) {
-        errors.required(at.child("lastTransitionTime"), "must be set");
+        errors.required(path.child("lastTransitionTime"), "must be set");
     }
-    let reason = condition.reason.as_str();
-    let reason_at = at.child("reason");
+    let reason = text(value, "/reason");
+    let reason_path = path.child("reason");
     if reason.is_empty() {
-        errors.required(reason_at, "must be set");
+        errors.required(reason_path, "must be set");
     } else {
         if !is_reason(reason) {
-            errors.invalid(reason_at, reason, reason_rule());
+            errors.invalid(reason_path, reason, invalid_reason_message());
         }
         if reason.len() > MAX_REASON_BYTES {
-            errors.too_long(reason_at, MAX_REASON_BYTES);
+            errors.too_long(reason_path, MAX_REASON_BYTES);
         }
     }
-    if condition.message.len() > MAX_MESSAGE_BYTES {
-        errors.too_long(at.child("message"), MAX_MESSAGE_BYTES);
+    if text(value, "/message").len() > MAX_MESSAGE_BYTES {
+        errors.too_long(path.child("message"), MAX_MESSAGE_BYTES);
     }
 }
 
@@ -76,7 +66,7 @@ fn is_reason(reason: &str) -> bool {
         && bytes.iter().all(|byte| word(byte) || b",:".contains(byte))
 }
 
-fn reason_rule() -> String {
+fn invalid_reason_message() -> String {
     regex_error(
         "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric \
          characters or '_,:', and must end with an alphanumeric character or '_'",
@@ -98,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_are_checked_field_by_field() {
+    fn each_condition_field_is_validated() {
         let good = json!({"type": "Ready", "status": "True", "reason": "A_b:C", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
         for (field, value, expected) in [
@@ -121,7 +111,10 @@ mod tests {
             (
                 "reason",
                 json!("a b"),
-                &format!("c[0].reason: Invalid value: \"a b\": {}", reason_rule()),
+                &format!(
+                    "c[0].reason: Invalid value: \"a b\": {}",
+                    invalid_reason_message()
+                ),
             ),
         ] {
             let mut condition = good.clone();
@@ -149,7 +142,7 @@ mod tests {
         );
     }
 
-    fn broken(path: &'static str, conditions: Value) -> Vec<String> {
+    fn errors_of(path: &'static str, conditions: Value) -> Vec<String> {
         let mut errors = Errors::default();
         let object = json!({"c": conditions});
         validate(&mut errors, &Path::root(path), &object, "/c");
@@ -157,12 +150,12 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_whole_and_unique() {
+    fn conditions_must_be_complete_and_unique() {
         let good = json!({"type": "A", "status": "True", "reason": "It_is:so",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        assert_eq!(broken("status.conditions", json!([good])), [""; 0]);
+        assert_eq!(errors_of("status.conditions", json!([good])), [""; 0]);
         let bad = json!({"type": "A", "status": "Maybe", "reason": "1"});
-        let errors = broken("c", json!([good, bad]));
+        let errors = errors_of("c", json!([good, bad]));
         assert_eq!(errors[0], "c[1].type: Duplicate value: \"A\"");
         assert_eq!(
             errors[1],

@@ -9,27 +9,23 @@ use kontiki_base::status::{Cause, Details, Reason, Status, qualified};
 use serde::Serialize;
 use serde_json::Value;
 
-/// Errors that are collected for one object. It is refused anyway, and a malicious one could have millions.
+/// Maximum number of errors collected for one object. It is rejected anyway, and a malicious one could have millions.
 pub const MAX_ERRORS: usize = 1_000;
-/// Longest path in an error; a longer one is cut.
+/// Maximum length of a path in an error; longer paths are truncated.
 pub const MAX_PATH_BYTES: usize = 1024;
-/// Longest detail of an error, and largest value that it shows. Many errors can quote the same large value.
+/// Maximum size of an error's detail and of the value that it shows. Many errors can quote the same large value.
 const MAX_PART_BYTES: usize = 16 * 1024;
-/// What an error shows in place of a larger value.
+/// Placeholder for a value that exceeds `MAX_PART_BYTES`.
 const OMITTED: &str = "(too large to show)";
-/// Once the errors in an answer have this many bytes, the others are left out.
+/// Once the errors in a response reach this size, the remaining ones are omitted.
 const MAX_REPORT_BYTES: usize = 256 * 1024;
 
-/// What sort of rule a field broke.
+/// The category of a validation error (upstream's `field.ErrorType`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// No value where one must be.
     Required,
-    /// A value against the rules.
     Invalid,
-    /// A value of the wrong type.
     TypeInvalid,
-    /// A value twice where values are unique.
     Duplicate,
     /// A field that may not be set or changed now.
     Forbidden,
@@ -39,7 +35,7 @@ pub enum ErrorKind {
     TooLong,
     /// A list with too many items.
     TooMany,
-    /// A reference to nothing.
+    /// A reference to something that does not exist.
     NotFound,
 }
 
@@ -59,7 +55,7 @@ impl ErrorKind {
         }
     }
 
-    const fn words(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             Self::Required => "Required value",
             Self::Invalid | Self::TypeInvalid => "Invalid value",
@@ -73,16 +69,15 @@ impl ErrorKind {
     }
 }
 
-/// One broken rule.
+/// A validation error of one field.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FieldError {
-    /// The sort of rule.
     pub kind: ErrorKind,
     /// Path, such as `spec.containers[0].name`.
     pub field: String,
     /// The offending value; `None` when the message shows none.
     pub bad_value: Option<Value>,
-    /// The rule, in words.
+    /// Explains the rule that the value violates.
     pub detail: String,
 }
 
@@ -101,12 +96,10 @@ impl FieldError {
         }
     }
 
-    /// A missing value.
     pub fn required(field: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(ErrorKind::Required, field, None, detail)
     }
 
-    /// A value against the rules.
     pub fn invalid(
         field: impl Into<String>,
         value: impl Serialize,
@@ -115,7 +108,6 @@ impl FieldError {
         Self::new(ErrorKind::Invalid, field, Some(to_value(value)), detail)
     }
 
-    /// A value of the wrong type.
     pub fn type_invalid(
         field: impl Into<String>,
         value: impl Serialize,
@@ -124,12 +116,10 @@ impl FieldError {
         Self::new(ErrorKind::TypeInvalid, field, Some(to_value(value)), detail)
     }
 
-    /// A value that appears twice.
     pub fn duplicate(field: impl Into<String>, value: impl Serialize) -> Self {
         Self::new(ErrorKind::Duplicate, field, Some(to_value(value)), "")
     }
 
-    /// A field that may not be set.
     pub fn forbidden(field: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(ErrorKind::Forbidden, field, None, detail)
     }
@@ -161,14 +151,13 @@ impl FieldError {
         Self::new(ErrorKind::TooLong, field, None, detail)
     }
 
-    /// A list of `actual` items where `max` may be.
+    /// A list with `actual` items where at most `max` are allowed.
     pub fn too_many(field: impl Into<String>, actual: usize, max: usize) -> Self {
         let items = if max == 1 { "item" } else { "items" };
         let detail = format!("must have at most {max} {items}");
         Self::new(ErrorKind::TooMany, field, Some(actual.into()), detail)
     }
 
-    /// A reference to nothing.
     pub fn not_found(field: impl Into<String>, value: impl Serialize) -> Self {
         Self::new(ErrorKind::NotFound, field, Some(to_value(value)), "")
     }
@@ -190,11 +179,11 @@ impl FieldError {
 
     /// The message without the path: upstream's `ErrorBody`.
     pub fn body(&self) -> String {
-        let words = self.kind.words();
+        let description = self.kind.description();
         let mut body = match &self.bad_value {
-            None => words.to_owned(),
-            Some(Value::String(text)) => format!("{words}: {}", go_quote(text)),
-            Some(value) => format!("{words}: {value}"),
+            None => description.to_owned(),
+            Some(Value::String(text)) => format!("{description}: {}", go_quote(text)),
+            Some(value) => format!("{description}: {value}"),
         };
         if !self.detail.is_empty() {
             body.push_str(": ");
@@ -203,7 +192,7 @@ impl FieldError {
         body
     }
 
-    /// As one cause of a `Status`.
+    /// Converts the error to a cause of a `Status`.
     pub fn cause(&self) -> Cause {
         Cause {
             reason: self.kind.reason().into(),
@@ -219,7 +208,7 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// Cuts a text that is longer than `max_bytes`, and marks the cut.
+/// Truncates a string to `max_bytes`, and appends `...` if it was longer.
 pub fn truncated(text: String, max_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text;
@@ -277,14 +266,14 @@ pub fn go_quote(text: &str) -> String {
     quoted
 }
 
-/// The `Invalid` answer (422) of one object, as upstream's `errors.NewInvalid`.
+/// The `Invalid` response (422) for one object (upstream's `errors.NewInvalid`).
 pub fn invalid_status(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Status {
-    let mut n_bytes = 0;
+    let mut total_bytes = 0;
     let mut messages: Vec<String> = (errors.iter().take(MAX_ERRORS))
         .map(ToString::to_string)
         .take_while(|message| {
-            let fits = n_bytes < MAX_REPORT_BYTES;
-            n_bytes += message.len();
+            let fits = total_bytes < MAX_REPORT_BYTES;
+            total_bytes += message.len();
             fits
         })
         .collect();
@@ -292,9 +281,12 @@ pub fn invalid_status(group: &str, kind: &str, name: &str, errors: &[FieldError]
     if !omitted.is_empty() {
         messages.push("and more errors".to_owned());
     }
-    let mut known = HashSet::new();
-    let messages = messages.iter().map(String::as_str);
-    let messages: Vec<&str> = messages.filter(|message| known.insert(*message)).collect();
+    let mut seen = HashSet::new();
+    let messages: Vec<&str> = messages
+        .iter()
+        .map(String::as_str)
+        .filter(|message| seen.insert(*message))
+        .collect();
     let list = match messages.as_slice() {
         [one] => (*one).to_owned(),
         many => format!("[{}]", many.join(", ")),
@@ -318,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_upstreams() {
+    fn messages_match_upstream() {
         for (error, text) in [
             (
                 FieldError::required("metadata.name", "name or generateName is required"),
@@ -354,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_lists_each_message_once() {
+    fn invalid_status_deduplicates_messages() {
         let one = FieldError::required("a", "");
         let two = FieldError::required("b", "");
         let status = invalid_status("apps", "Deployment", "web", &[one.clone(), two, one]);

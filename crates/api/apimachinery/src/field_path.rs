@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::field_error::{FieldError, MAX_ERRORS, MAX_PATH_BYTES};
 
-/// A field's place, such as `spec.containers[0].name`.
+/// The path of a field, such as `spec.containers[0].name`.
 #[derive(Debug, Clone, Copy)]
 pub struct Path<'a> {
     parent: Option<&'a Path<'a>>,
@@ -31,7 +31,6 @@ impl<'a> Path<'a> {
         self.parent.is_none() && matches!(self.step, Step::Field(""))
     }
 
-    /// A path's first step.
     pub const fn root(field: &'a str) -> Self {
         Self {
             parent: None,
@@ -39,7 +38,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// A field below; dots in `field` are steps, as with several arguments of upstream's `Child`.
+    /// A nested field. `field` may contain dots, which equals passing several arguments to upstream's `Child`.
     pub const fn child(&'a self, field: &'a str) -> Self {
         Self {
             parent: Some(self),
@@ -70,28 +69,31 @@ impl fmt::Display for Path<'_> {
             parent.fmt(f)?;
         }
         match self.step {
-            Step::Field(field) if self.parent.is_none_or(Path::is_empty) => f.write_str(cut(field)),
-            Step::Field(field) => write!(f, ".{}", cut(field)),
+            Step::Field(field) if self.parent.is_none_or(Path::is_empty) => {
+                f.write_str(truncate(field))
+            }
+            Step::Field(field) => write!(f, ".{}", truncate(field)),
             Step::Index(index) => write!(f, "[{index}]"),
-            Step::Key(key) => write!(f, "[{}]", cut(key)),
+            Step::Key(key) => write!(f, "[{}]", truncate(key)),
         }
     }
 }
 
-/// The part of a name that an error has room for. A long name can be in the paths of many errors.
-fn cut(name: &str) -> &str {
+/// Truncates a name to what fits in an error. A long name can appear in the paths of many errors.
+fn truncate(name: &str) -> &str {
     &name[..name.floor_char_boundary(MAX_PATH_BYTES)]
 }
 
-/// Beyond this many errors, one about a large value is the last. Some rules quote a whole list for each of its invalid items.
+/// After this many errors, collection stops at an error whose value is too large to show. Some rules quote a whole list for
+/// each of its invalid items.
 const MAX_EXPENSIVE_ERRORS: usize = 10;
 
-/// What validation found, in the order of finding, which is upstream's.
+/// Validation errors in the order in which they were found, which matches upstream's.
 #[derive(Debug, Default)]
 pub struct Errors(pub Vec<FieldError>);
 
 impl Errors {
-    /// Adds an error, unless there are more than anybody reads.
+    /// Adds an error, unless the list is full.
     pub fn push(&mut self, error: FieldError) {
         if !self.is_full() {
             self.0.push(error);
@@ -104,108 +106,100 @@ impl Errors {
         self.0.len() >= MAX_ERRORS || (self.0.len() >= MAX_EXPENSIVE_ERRORS && is_expensive())
     }
 
-    /// A needed field is absent.
-    pub fn required(&mut self, at: Path<'_>, detail: impl Into<String>) {
-        self.push(FieldError::required(at.to_string(), detail.into()));
+    pub fn required(&mut self, path: Path<'_>, detail: impl Into<String>) {
+        self.push(FieldError::required(path.to_string(), detail.into()));
     }
 
-    /// A value breaks a rule.
-    pub fn invalid(&mut self, at: Path<'_>, value: impl Into<Value>, detail: impl Into<String>) {
+    pub fn invalid(&mut self, path: Path<'_>, value: impl Into<Value>, detail: impl Into<String>) {
         if self.is_full() {
             return;
         }
         self.push(FieldError::invalid(
-            at.to_string(),
+            path.to_string(),
             value.into(),
             detail.into(),
         ));
     }
 
-    /// A rule of a whole part is broken, which the message does not show.
-    pub fn invalid_without_value(&mut self, at: Path<'_>, detail: impl Into<String>) {
-        let mut error = FieldError::invalid(at.to_string(), (), detail);
+    /// Reports an invalid field without showing its value.
+    pub fn invalid_without_value(&mut self, path: Path<'_>, detail: impl Into<String>) {
+        let mut error = FieldError::invalid(path.to_string(), (), detail);
         error.bad_value = None;
         self.push(error);
     }
 
-    /// A value may not stand here.
-    pub fn forbidden(&mut self, at: Path<'_>, detail: impl Into<String>) {
-        self.push(FieldError::forbidden(at.to_string(), detail.into()));
+    pub fn forbidden(&mut self, path: Path<'_>, detail: impl Into<String>) {
+        self.push(FieldError::forbidden(path.to_string(), detail.into()));
     }
 
-    /// A value stands twice.
-    pub fn duplicate(&mut self, at: Path<'_>, value: impl Into<Value>) {
-        self.push(FieldError::duplicate(at.to_string(), value.into()));
+    pub fn duplicate(&mut self, path: Path<'_>, value: impl Into<Value>) {
+        self.push(FieldError::duplicate(path.to_string(), value.into()));
     }
 
-    /// A reference leads nowhere.
-    pub fn not_found(&mut self, at: Path<'_>, value: impl Into<Value>) {
-        self.push(FieldError::not_found(at.to_string(), value.into()));
+    pub fn not_found(&mut self, path: Path<'_>, value: impl Into<Value>) {
+        self.push(FieldError::not_found(path.to_string(), value.into()));
     }
 
-    /// A value is none of those known.
-    pub fn not_supported(&mut self, at: Path<'_>, value: impl Into<Value>, supported: &[&str]) {
+    pub fn not_supported(&mut self, path: Path<'_>, value: impl Into<Value>, supported: &[&str]) {
         self.push(FieldError::not_supported(
-            at.to_string(),
+            path.to_string(),
             value.into(),
             supported,
         ));
     }
 
-    /// A text is longer than `max` bytes.
-    pub fn too_long(&mut self, at: Path<'_>, max: usize) {
-        self.push(FieldError::too_long(at.to_string(), max));
+    pub fn too_long(&mut self, path: Path<'_>, max: usize) {
+        self.push(FieldError::too_long(path.to_string(), max));
     }
 
-    /// A list has more than `max` items.
-    pub fn too_many(&mut self, at: Path<'_>, actual: usize, max: usize) {
-        self.push(FieldError::too_many(at.to_string(), actual, max));
+    pub fn too_many(&mut self, path: Path<'_>, actual: usize, max: usize) {
+        self.push(FieldError::too_many(path.to_string(), actual, max));
     }
 
-    /// `value` breaks each rule of `messages`.
-    pub fn invalid_each(&mut self, at: Path<'_>, value: &str, messages: Vec<String>) {
+    /// Reports one `Invalid` error for each message.
+    pub fn invalid_each(&mut self, path: Path<'_>, value: &str, messages: Vec<String>) {
         for message in messages {
-            self.push(FieldError::invalid(at.to_string(), value, message));
+            self.push(FieldError::invalid(path.to_string(), value, message));
         }
     }
 
-    /// A number must not be negative.
-    pub fn nonnegative(&mut self, at: Path<'_>, value: impl Into<i64>) {
+    pub fn nonnegative(&mut self, path: Path<'_>, value: impl Into<i64>) {
         let value = value.into();
         if value < 0 {
-            self.invalid(at, value, "must be greater than or equal to 0");
+            self.invalid(path, value, "must be greater than or equal to 0");
         }
     }
 
-    /// An optional number must not be negative.
-    pub fn nonnegative_if<N: Into<i64>>(&mut self, at: Path<'_>, value: Option<N>) {
+    #[deprecated = "nonnegative_if=>nonnegative_if_set later 85260003"]
+    pub fn nonnegative_if<N: Into<i64>>(&mut self, path: Path<'_>, value: Option<N>) {
         if let Some(value) = value {
-            self.nonnegative(at, value);
+            self.nonnegative(path, value);
         }
     }
 
     /// Checks that a value is one of `supported`. An empty value counts as missing.
-    pub fn one_of(&mut self, at: Path<'_>, value: &str, supported: &[&str]) {
+    pub fn one_of(&mut self, path: Path<'_>, value: &str, supported: &[&str]) {
         if value.is_empty() {
-            self.required(at, "");
+            self.required(path, "");
         } else if !supported.contains(&value) {
-            self.not_supported(at, value, supported);
+            self.not_supported(path, value, supported);
         }
     }
 
-    /// Like [`Errors::one_of`], for an optional value.
-    pub fn one_of_if(&mut self, at: Path<'_>, value: Option<&str>, supported: &[&str]) {
+    /// Like [`Errors::one_of`], but accepts an absent value.
+    #[deprecated = "one_of_if=>one_of_if_set later 85260004"]
+    pub fn one_of_if(&mut self, path: Path<'_>, value: Option<&str>, supported: &[&str]) {
         if let Some(value) = value
             && !supported.contains(&value)
         {
-            self.not_supported(at, value, supported);
+            self.not_supported(path, value, supported);
         }
     }
 
-    /// A part of an object must not change.
-    pub fn immutable<T: PartialEq + serde::Serialize>(&mut self, at: Path<'_>, new: &T, old: &T) {
+    /// Reports an error if `new` differs from `old`.
+    pub fn immutable<T: PartialEq + serde::Serialize>(&mut self, path: Path<'_>, new: &T, old: &T) {
         if new != old {
-            self.invalid(at, to_value(new), "field is immutable");
+            self.invalid(path, to_value(new), "field is immutable");
         }
     }
 }
@@ -215,11 +209,12 @@ pub fn to_value<T: serde::Serialize>(value: &T) -> Value {
     serde_json::to_value(value).unwrap_or_default()
 }
 
-/// What an optional field holds, absence being the empty value, as in Go's structs.
+/// Reads an optional field the way Go does: an absent value is an empty one.
+#[deprecated = "Given=>OrEmpty later 85260001"]
 pub trait Given {
-    /// The borrowed form.
     type Target: ?Sized;
-    /// The value or an empty one.
+
+    #[deprecated = "given=>or_empty later 85260002"]
     fn given(&self) -> &Self::Target;
 }
 
@@ -242,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_print_as_upstreams() {
+    fn paths_are_formatted_like_upstream() {
         let spec = Path::root("spec");
         let list = spec.child("containers");
         let item = list.index(2);
@@ -254,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_without_end_are_not_kept() {
+    fn number_of_errors_is_limited() {
         let mut errors = Errors::default();
         for i in 0..=MAX_ERRORS {
             errors.required(Path::root("containers").index(i), "");

@@ -1,28 +1,31 @@
 //! Parses addresses and networks like upstream: leniently in fields that existed before 1.33, strictly in newer ones.
 //!
-//! Sloppy means leading zeros in IPv4, IPv4 mapped into IPv6, and networks with host bits; each of these is warned of.
+//! Lenient parsing accepts leading zeros in IPv4, IPv4-mapped IPv6 addresses, and networks with host bits, with a warning each.
 
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
 
 use crate::field_error::go_quote;
 use crate::field_path::{Errors, Path};
 
-const BAD_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-const BAD_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+pub(crate) const BAD_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+pub(crate) const BAD_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
-/// A network in CIDR notation, read sloppily.
+/// An address with a prefix length. It differs from [`IpNet`], which does its arithmetic, in parsing like Go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
     /// The address as written.
     pub ip: IpAddr,
     /// The address without host bits.
     pub network: IpAddr,
-    /// Bits of the network.
+    /// The prefix length in bits.
     pub prefix: u8,
 }
 
 impl Cidr {
-    /// Reads `text`; an IPv4 address mapped into IPv6 is one of IPv4, as in Go.
+    /// Parses leniently. As in Go, an IPv4-mapped IPv6 address becomes an IPv4 address.
     pub fn parse(text: &str) -> Option<Self> {
         let (address, bits) = text.split_once('/')?;
         let is_digits = !bits.is_empty() && bits.bytes().all(|byte| byte.is_ascii_digit());
@@ -35,55 +38,59 @@ impl Cidr {
         if ip.is_ipv4() && written_bits == 128 {
             prefix = prefix.saturating_sub(96);
         }
-        let network = masked(ip, prefix);
-        Some(Self {
-            ip,
-            network,
-            prefix,
-        })
+        IpNet::new(ip, prefix).ok().map(Self::from)
     }
 
-    /// Whether an address belongs to it.
+    /// Parses like Go's `netip.ParsePrefix`, and also rejects IPv4-mapped IPv6 addresses. Host bits are allowed.
+    pub fn parse_strict(text: &str) -> Option<Self> {
+        Self::parse(text).filter(|_| !has_leading_zeros(text) && !has_mapped_address(text))
+    }
+
     pub fn contains(&self, ip: IpAddr) -> bool {
-        self.network.is_ipv4() == ip.is_ipv4() && masked(ip, self.prefix) == self.network
+        IpNet::new(self.ip, self.prefix).is_ok_and(|net| net.contains(&ip))
     }
 
-    fn canonical(&self) -> String {
-        format!("{}/{}", self.network, self.prefix)
-    }
-}
-
-fn masked(ip: IpAddr, prefix: u8) -> IpAddr {
-    match ip {
-        IpAddr::V4(ip) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(prefix.min(32)));
-            Ipv4Addr::from(u32::from(ip) & mask.unwrap_or(0)).into()
-        }
-        IpAddr::V6(ip) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(prefix.min(128)));
-            Ipv6Addr::from(u128::from(ip) & mask.unwrap_or(0)).into()
+    /// Clears the host bits.
+    #[must_use]
+    pub fn masked(self) -> Self {
+        Self {
+            ip: self.network,
+            ..self
         }
     }
 }
 
-/// An address, read sloppily.
+impl From<IpNet> for Cidr {
+    fn from(net: IpNet) -> Self {
+        Self {
+            ip: net.addr(),
+            network: net.network(),
+            prefix: net.prefix_len(),
+        }
+    }
+}
+
+impl fmt::Display for Cidr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.ip, self.prefix)
+    }
+}
+
+/// Parses an address leniently.
 pub fn parse(text: &str) -> Option<IpAddr> {
     if !text.contains(':') {
-        return sloppy_v4(text).map(IpAddr::V4);
+        return parse_lenient_v4(text).map(IpAddr::V4);
     }
     let (head, tail) = text.rsplit_once(':')?;
     let ip: Ipv6Addr = if tail.contains('.') {
-        format!("{head}:{}", sloppy_v4(tail)?).parse().ok()?
+        format!("{head}:{}", parse_lenient_v4(tail)?).parse().ok()?
     } else {
         text.parse().ok()?
     };
-    Some(match ip.to_ipv4_mapped() {
-        Some(ip) => ip.into(),
-        None => ip.into(),
-    })
+    Some(ip.to_canonical())
 }
 
-fn sloppy_v4(text: &str) -> Option<Ipv4Addr> {
+fn parse_lenient_v4(text: &str) -> Option<Ipv4Addr> {
     let mut octets = [0; 4];
     let mut parts = text.split('.');
     for octet in &mut octets {
@@ -106,7 +113,8 @@ fn is_mapped(text: &str) -> bool {
         .is_ok_and(|ip| ip.to_ipv4_mapped().is_some())
 }
 
-/// What is wrong with an address in a new field.
+/// Validates an address in a strictly parsed field, and returns the error messages.
+#[deprecated = "strict_messages=>validate_strict later 85260005"]
 pub fn strict_messages(text: &str) -> Vec<String> {
     let Some(ip) = parse(text) else {
         return vec![BAD_IP.to_owned()];
@@ -117,17 +125,11 @@ pub fn strict_messages(text: &str) -> Vec<String> {
     if is_mapped(text) {
         return vec!["must not be an IPv4-mapped IPv6 address".to_owned()];
     }
-    let canonical = ip.to_string();
-    if canonical == text {
-        return Vec::new();
-    }
-    vec![format!(
-        "must be in canonical form ({})",
-        go_quote(&canonical)
-    )]
+    require_canonical(text, &ip.to_string())
 }
 
-/// What is wrong with a network in a new field.
+/// Validates a network in a strictly parsed field, and returns the error messages.
+#[deprecated = "strict_cidr_messages=>validate_strict_cidr later 85260006"]
 pub fn strict_cidr_messages(text: &str) -> Vec<String> {
     let Some(cidr) = Cidr::parse(text) else {
         return vec![BAD_CIDR.to_owned()];
@@ -135,39 +137,38 @@ pub fn strict_cidr_messages(text: &str) -> Vec<String> {
     if has_leading_zeros(text) {
         return vec!["must not have leading 0s in IP or prefix length".to_owned()];
     }
-    if text
-        .split_once('/')
-        .is_some_and(|(address, _)| is_mapped(address))
-    {
+    if has_mapped_address(text) {
         return vec!["must not have an IPv4-mapped IPv6 address".to_owned()];
     }
     if cidr.ip != cidr.network {
         return vec!["must not have bits set beyond the prefix length".to_owned()];
     }
-    let canonical = cidr.canonical();
-    if canonical == text {
-        return Vec::new();
-    }
-    vec![format!(
-        "must be in canonical form ({})",
-        go_quote(&canonical)
-    )]
+    require_canonical(text, &cidr.to_string())
 }
 
-/// What is wrong with an address and the length of its network's prefix, such as `192.168.1.5/24`.
+/// Validates an interface address with its prefix length, such as `192.168.1.5/24`, and returns the error messages.
+#[deprecated = "interface_messages=>validate_interface_address later 85260007"]
 pub fn interface_messages(text: &str) -> Vec<String> {
     let Some(cidr) = Cidr::parse(text) else {
         let message = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
         return vec![message.to_owned()];
     };
-    let canonical = format!("{}/{}", cidr.ip, cidr.prefix);
+    require_canonical(text, &cidr.to_string())
+}
+
+fn require_canonical(text: &str, canonical: &str) -> Vec<String> {
     if canonical == text {
         return Vec::new();
     }
     vec![format!(
         "must be in canonical form ({})",
-        go_quote(&canonical)
+        go_quote(canonical)
     )]
+}
+
+fn has_mapped_address(cidr: &str) -> bool {
+    cidr.split_once('/')
+        .is_some_and(|(address, _)| is_mapped(address))
 }
 
 fn has_leading_zeros(cidr: &str) -> bool {
@@ -177,23 +178,25 @@ fn has_leading_zeros(cidr: &str) -> bool {
     })
 }
 
-/// Checks an address of an old field.
-pub fn legacy(errors: &mut Errors, at: Path<'_>, text: &str) {
+/// Validates an address in a leniently parsed field (upstream's `IsValidIPForLegacyField`).
+#[deprecated = "legacy=>validate_legacy later 85260008"]
+pub fn legacy(errors: &mut Errors, path: Path<'_>, text: &str) {
     if parse(text).is_none() {
-        errors.invalid(at, text, BAD_IP);
+        errors.invalid(path, text, BAD_IP);
     }
 }
 
-/// Checks a network of an old field, and reads it.
-pub fn legacy_cidr(errors: &mut Errors, at: Path<'_>, text: &str) -> Option<Cidr> {
+/// Validates and returns a network in a leniently parsed field.
+#[deprecated = "legacy_cidr=>validate_legacy_cidr later 85260009"]
+pub fn legacy_cidr(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<Cidr> {
     let cidr = Cidr::parse(text);
     if cidr.is_none() {
-        errors.invalid(at, text, BAD_CIDR);
+        errors.invalid(path, text, BAD_CIDR);
     }
     cidr
 }
 
-/// Warns of an address of an old field that a later version will refuse.
+/// Warnings for an address in a leniently parsed field that a future Kubernetes release will reject.
 pub fn warnings(path: &str, text: &str) -> Vec<String> {
     let Some(ip) = parse(text) else {
         return Vec::new();
@@ -215,13 +218,13 @@ pub fn warnings(path: &str, text: &str) -> Vec<String> {
     Vec::new()
 }
 
-/// Warns of a network of an old field that a later version will refuse.
+/// Warnings for a network in a leniently parsed field that a future Kubernetes release will reject.
 pub fn cidr_warnings(path: &str, text: &str) -> Vec<String> {
     let Some(cidr) = Cidr::parse(text) else {
         return Vec::new();
     };
     let mut warnings = Vec::new();
-    let (quoted, canonical) = (go_quote(text), go_quote(&cidr.canonical()));
+    let (quoted, canonical) = (go_quote(text), go_quote(&cidr.masked().to_string()));
     if cidr.ip != cidr.network {
         let bits = if cidr.ip.is_ipv4() { 32 } else { 128 };
         let single = go_quote(&format!("{}/{bits}", cidr.ip));
@@ -229,16 +232,13 @@ pub fn cidr_warnings(path: &str, text: &str) -> Vec<String> {
             "{path}: CIDR value {quoted} is ambiguous in this context (should be {canonical} or {single}?)"
         ));
     }
-    let mapped = text
-        .split_once('/')
-        .is_some_and(|(address, _)| is_mapped(address));
-    if has_leading_zeros(text) || mapped {
+    if has_leading_zeros(text) || has_mapped_address(text) {
         warnings.push(format!(
             "{path}: non-standard CIDR value {quoted} will be considered invalid in a future Kubernetes release: use \
              {canonical}"
         ));
     }
-    if warnings.is_empty() && cidr.ip.is_ipv6() && cidr.canonical() != text {
+    if warnings.is_empty() && cidr.ip.is_ipv6() && cidr.to_string() != text {
         warnings.push(format!(
             "{path}: IPv6 CIDR value {quoted} should be in RFC 5952 canonical format ({canonical})"
         ));
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_fields_are_read_strictly() {
+    fn strict_validation_rejects_non_canonical_values() {
         for (text, message) in [
             ("1.2.3.4", ""),
             ("::", ""),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn old_fields_are_read_sloppily_and_warned_of() {
+    fn legacy_fields_are_parsed_leniently_with_warnings() {
         let cidr = Cidr::parse("192.012.002.8/024").unwrap();
         assert_eq!(cidr.network.to_string(), "192.12.2.0");
         assert!(cidr.contains(parse("192.12.2.200").unwrap()));

@@ -1,14 +1,16 @@
-//! Helpers to set defaults in JSON trees.
+//! Helpers to read, default and compare JSON trees.
 //!
-//! Go's zero values count as absent where upstream's defaulting treats them so: null and `""` always, 0 where the
-//! field is no pointer ([`or_zero`]).
+//! Go's zero values count as absent where upstream's defaulting treats them so: null and `""` always, and 0 if the field is not a
+//! pointer.
 
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// A JSON object's fields.
 pub type Fields = Map<String, Value>;
 
 /// Whether `key` is absent, null or an empty string.
+#[deprecated = "unset=>is_unset later 85260014"]
 pub fn unset(fields: &Fields, key: &str) -> bool {
     match fields.get(key) {
         None | Some(Value::Null) => true,
@@ -17,54 +19,62 @@ pub fn unset(fields: &Fields, key: &str) -> bool {
     }
 }
 
-/// Sets `key` unless it is set already.
+/// Sets `key` if it is absent, null or an empty string.
+#[deprecated = "or=>default_if_empty later 85260010"]
 pub fn or(fields: &mut Fields, key: &str, value: impl Into<Value>) {
     if unset(fields, key) {
         fields.insert(key.to_owned(), value.into());
     }
 }
 
-/// Sets `key` where upstream's field is a plain integer, for which 0 is unset.
+/// Sets `key` if it is unset or 0, for fields that are plain integers upstream.
+#[deprecated = "or_zero=>default_if_zero later 85260011"]
 pub fn or_zero(fields: &mut Fields, key: &str, value: i64) {
     if unset(fields, key) || fields[key] == 0 {
         fields.insert(key.to_owned(), value.into());
     }
 }
 
-/// Sets `key` where upstream's field is a pointer: an empty string stays.
+/// Sets `key` if it is absent or null, for fields that are pointers upstream. An empty string is kept.
+#[deprecated = "or_pointer=>default_if_null later 85260012"]
 pub fn or_pointer(fields: &mut Fields, key: &str, value: impl Into<Value>) {
     if fields.get(key).is_none_or(Value::is_null) {
         fields.insert(key.to_owned(), value.into());
     }
 }
 
-/// The object at `key`, when there is one.
+/// The object at `key`, if there is one.
+#[deprecated = "child=>child_mut later 85260015"]
 pub fn child<'a>(fields: &'a mut Fields, key: &str) -> Option<&'a mut Fields> {
     fields.get_mut(key).and_then(Value::as_object_mut)
 }
 
-/// The object at `key`, made when absent or of another type.
+/// The object at `key`, which is created if it is absent or of another type.
+#[deprecated = "ensure=>ensure_object later 85260016"]
 pub fn ensure<'a>(fields: &'a mut Fields, key: &str) -> &'a mut Fields {
     let value = fields.entry(key).or_insert(Value::Null);
     into_object(value)
 }
 
-/// The value as an object; anything else becomes an empty one.
+/// Borrows the value as an object, replacing any other value with an empty object.
+#[deprecated = "into_object=>object_mut later 85260017"]
 pub fn into_object(value: &mut Value) -> &mut Fields {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
-    value.as_object_mut().expect("made an object above")
+    value
+        .as_object_mut()
+        .expect("the value was just set to an object")
 }
 
-/// Each object of the list at `key`.
+/// The objects in the list at `key`.
+#[deprecated = "each=>items_mut later 85260013"]
 pub fn each<'a>(fields: &'a mut Fields, key: &str) -> impl Iterator<Item = &'a mut Fields> {
     let items = fields.get_mut(key).and_then(Value::as_array_mut);
     items.into_iter().flatten().filter_map(Value::as_object_mut)
 }
 
-/// The value at a JSON pointer without escapes, as all are that code names: `Value::pointer` makes two texts of each
-/// name.
+/// The value at a JSON pointer that has no escapes. Faster than `Value::pointer`, which allocates two strings per segment.
 pub fn find<'a>(object: &'a Value, pointer: &str) -> Option<&'a Value> {
     let mut names = pointer.split('/').skip(1);
     names.try_fold(object, |value, name| match value {
@@ -74,7 +84,7 @@ pub fn find<'a>(object: &'a Value, pointer: &str) -> Option<&'a Value> {
     })
 }
 
-/// The text at a JSON pointer, or an empty one.
+/// The string at a JSON pointer, or an empty one.
 pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     find(object, pointer)
         .and_then(Value::as_str)
@@ -95,15 +105,25 @@ pub fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
         .map_or(&[], Vec::as_slice)
 }
 
-/// The typed form of a part of an object; an absent part is a default one. Schema checks run before, so a part that
-/// does not fit its type is a defect, answered with a default value.
+/// Decodes a part of an object. An absent or null part decodes as the default value.
+pub fn decode<T: DeserializeOwned + Default>(
+    value: Option<&Value>,
+) -> Result<T, serde_json::Error> {
+    match value {
+        None | Some(Value::Null) => Ok(T::default()),
+        Some(value) => T::deserialize(value),
+    }
+}
+
+/// Like [`decode`], but hides a decoding error behind the default value. Prefer [`decode`].
 pub fn typed<T: serde::de::DeserializeOwned + Default>(value: Option<&Value>) -> T {
     value
         .and_then(|value| T::deserialize(value).ok())
         .unwrap_or_default()
 }
 
-/// Whether two trees say the same: null, absence and empty lists and objects are one.
+/// Whether two trees are equal if null, absent fields, and empty lists and objects all count as the same.
+#[deprecated = "same=>semantic_eq later 85260018"]
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
@@ -131,26 +151,27 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// What differs between two trees, for people: a line with `-` and one with `+` for each place.
+/// A human-readable diff of two trees: a `-` line and a `+` line for each path that differs.
+#[deprecated = "difference=>diff later 85260019"]
 pub fn difference(old: &Value, new: &Value) -> String {
     let mut lines = String::new();
-    differ(&mut lines, String::new(), old, new);
+    write_diff(&mut lines, String::new(), old, new);
     lines
 }
 
-fn differ(lines: &mut String, path: String, old: &Value, new: &Value) {
+fn write_diff(lines: &mut String, path: String, old: &Value, new: &Value) {
     match (old, new) {
         _ if same(old, new) => {}
         (Value::Object(a), Value::Object(b)) => {
             let added = b.keys().filter(|key| !a.contains_key(*key));
             for key in a.keys().chain(added) {
                 let dot = if path.is_empty() { "" } else { "." };
-                differ(lines, format!("{path}{dot}{key}"), &old[key], &new[key]);
+                write_diff(lines, format!("{path}{dot}{key}"), &old[key], &new[key]);
             }
         }
         (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
             for (i, (a, b)) in a.iter().zip(b).enumerate() {
-                differ(lines, format!("{path}[{i}]"), a, b);
+                write_diff(lines, format!("{path}[{i}]"), a, b);
             }
         }
         _ => {
@@ -170,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pointers_lead_through_objects_and_lists() {
+    fn find_matches_json_pointer() {
         let object = json!({"a": [{"b": 1}], "": 2});
         for pointer in ["", "/", "/a/0/b", "/a/1", "/a/x", "/a/0/b/c", "/c"] {
             assert_eq!(find(&object, pointer), object.pointer(pointer), "{pointer}");
@@ -178,7 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn emptiness_is_no_difference() {
+    fn decode_defaults_absent_parts_and_rejects_mistyped_ones() {
+        assert_eq!(decode::<i64>(None).unwrap(), 0);
+        assert_eq!(decode::<i64>(Some(&Value::Null)).unwrap(), 0);
+        assert_eq!(decode::<i64>(Some(&json!(3))).unwrap(), 3);
+        assert!(decode::<i64>(Some(&json!("3"))).is_err());
+    }
+
+    #[test]
+    fn empty_and_absent_values_are_equal() {
         let a = json!({"a": [], "b": {"c": null}, "d": 1});
         let b = json!({"d": 1, "e": {}});
         assert!(same(&a, &b) && same(&b, &a));

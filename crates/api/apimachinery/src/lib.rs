@@ -1,5 +1,9 @@
-//! The building blocks of the Kubernetes API, named after upstream's `k8s.io/apimachinery`: metadata, quantities, selectors,
-//! field errors, schemas and the protobuf encoding, and helpers for pods, volumes and scheduling that several components share.
+//! The building blocks of the Kubernetes API, named after upstream's `k8s.io/apimachinery`.
+//!
+//! - Values: [`quantity`], [`time`], [`ip`], [`semver`], [`pattern`], [`selector`].
+//! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
+//! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`].
+//! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`], [`request_info`].
 //!
 //! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the store.
 

@@ -1,19 +1,23 @@
 //! `metadata`: a read-only view, and the steps that prepare it for a write of any kind.
 //!
-//! Rules are in `meta/validate.rs`, names in `meta/names.rs`. Not here: who sets uid and timestamps (apiserver does).
+//! Not here: assigning the uid and timestamps, which the API server does.
 
 use serde_json::{Map, Value, json};
 
-pub mod names;
 mod validate;
 
+pub(crate) use validate::validate_labels_map;
 pub use validate::{
-    validate, validate_annotations, validate_finalizer_domains, validate_labels,
-    validate_labels_map, validate_owners, validate_update, warn_of_finalizers,
+    finalizer_warnings, validate, validate_annotations, validate_finalizer_domains,
+    validate_labels, validate_update,
 };
 
-/// Annotation with the SHA-256 of authorities' certificates, once those were rotated: on the Service `default/kubernetes`
-/// of the ones to trust, on a Node of the ones that it follows.
+pub use crate::json::into_object as object_mut;
+pub use crate::names;
+
+/// Annotation with the SHA-256 of the CA certificates after a rotation. On the Service `default/kubernetes` it identifies the CAs
+/// to trust, and on a Node the CAs that the node currently uses.
+#[deprecated = "AUTHORITIES=>AUTHORITIES_ANNOTATION later 85260020"]
 pub const AUTHORITIES: &str = "kontiki.io/authorities";
 
 pub const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating \
@@ -30,12 +34,11 @@ lists. More info: https://git.k8s.io/community/contributors/devel/sig-architectu
 pub struct Meta<'a>(Option<&'a Map<String, Value>>);
 
 impl<'a> Meta<'a> {
-    /// The metadata of `object`.
+    #[deprecated = "of=>new later 85260021"]
     pub fn of(object: &'a Value) -> Self {
         Self(object.get("metadata").and_then(Value::as_object))
     }
 
-    /// Any field.
     pub fn get(self, field: &str) -> Option<&'a Value> {
         self.0?.get(field)
     }
@@ -45,32 +48,26 @@ impl<'a> Meta<'a> {
         self.get(field).and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// Name.
     pub fn name(self) -> &'a str {
         self.text("name")
     }
 
-    /// Prefix of a name to make.
     pub fn generate_name(self) -> &'a str {
         self.text("generateName")
     }
 
-    /// Namespace.
     pub fn namespace(self) -> &'a str {
         self.text("namespace")
     }
 
-    /// Uid.
     pub fn uid(self) -> &'a str {
         self.text("uid")
     }
 
-    /// Resource version as text.
     pub fn resource_version(self) -> &'a str {
         self.text("resourceVersion")
     }
 
-    /// Creation time as text.
     pub fn creation_timestamp(self) -> &'a str {
         self.text("creationTimestamp")
     }
@@ -88,7 +85,8 @@ impl<'a> Meta<'a> {
             .is_some_and(|time| !time.is_null())
     }
 
-    /// Whether it is known who set which field.
+    /// Whether the object has `managedFields`.
+    #[deprecated = "is_tracked=>has_managed_fields later 85260022"]
     pub fn is_tracked(self) -> bool {
         self.get("managedFields").is_some()
     }
@@ -103,28 +101,25 @@ impl<'a> Meta<'a> {
         self.strings("annotations")
     }
 
-    /// One annotation.
     pub fn annotation(self, key: &str) -> Option<&'a str> {
         self.get("annotations")?.get(key)?.as_str()
     }
 
-    /// Finalizers.
     pub fn finalizers(self) -> Vec<&'a str> {
-        let list = self.get("finalizers").and_then(Value::as_array);
-        list.into_iter()
+        self.get("finalizers")
+            .and_then(Value::as_array)
+            .into_iter()
             .flatten()
             .filter_map(Value::as_str)
             .collect()
     }
 
-    /// Owner references.
     pub fn owners(self) -> &'a [Value] {
         self.get("ownerReferences")
             .and_then(Value::as_array)
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Uids of all owners.
     pub fn owner_uids(self) -> impl Iterator<Item = &'a str> {
         self.owners()
             .iter()
@@ -139,7 +134,7 @@ impl<'a> Meta<'a> {
     }
 }
 
-/// The metadata of `object`, made when absent; a non-object value is replaced.
+/// The metadata of `object`, which is created if it is absent or not an object.
 pub fn metadata_mut(object: &mut Value) -> &mut Map<String, Value> {
     object_mut(
         object_mut(object)
@@ -150,19 +145,19 @@ pub fn metadata_mut(object: &mut Value) -> &mut Map<String, Value> {
 
 /// Adds a finalizer, unless the object has it already.
 pub fn add_finalizer(object: &mut Value, finalizer: &str) {
-    let finalizers = metadata_mut(object).entry("finalizers");
-    let finalizers = finalizers.or_insert(Value::Null);
+    let finalizers = metadata_mut(object)
+        .entry("finalizers")
+        .or_insert(Value::Null);
     if finalizers.is_null() {
         *finalizers = json!([]);
     }
     if let Some(list) = finalizers.as_array_mut()
-        && !list.iter().any(|known| known == finalizer)
+        && !list.iter().any(|name| name == finalizer)
     {
         list.push(finalizer.into());
     }
 }
 
-/// Removes a finalizer.
 pub fn remove_finalizer(object: &mut Value, finalizer: &str) {
     let metadata = metadata_mut(object);
     let Some(list) = metadata.get_mut("finalizers").and_then(Value::as_array_mut) else {
@@ -174,15 +169,7 @@ pub fn remove_finalizer(object: &mut Value, finalizer: &str) {
     }
 }
 
-/// `value` as a JSON object, made so when it is none.
-pub fn object_mut(value: &mut Value) -> &mut Map<String, Value> {
-    if !value.is_object() {
-        *value = Value::Object(Map::new());
-    }
-    value.as_object_mut().expect("just made one")
-}
-
-/// Drops what a user may not set at a create, and starts the generation for kinds that count it.
+/// Drops the fields that a client may not set on create, and initializes the generation for kinds that have one.
 pub fn prepare_create(object: &mut Value, counts_generation: bool) {
     let metadata = metadata_mut(object);
     for field in [
@@ -198,8 +185,8 @@ pub fn prepare_create(object: &mut Value, counts_generation: bool) {
     }
 }
 
-/// Maps and lists of nothing are left out, as upstream reads them: `kubectl diff` sends empty annotations, which nobody
-/// is then the manager of.
+/// Removes empty maps and lists from the metadata, as upstream's decoding does. `kubectl diff` sends empty annotations, which
+/// must not get a field manager.
 pub fn drop_empty(object: &mut Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
@@ -216,32 +203,32 @@ pub fn drop_empty(object: &mut Value) {
     }
 }
 
-/// Fills in what a client may leave out of an update, and keeps what no client may change.
+/// Fills in the fields that a client may omit from an update, and restores those that it may not change.
 pub fn prepare_update(new: &mut Value, old: &Value) {
     let old = Meta::of(old);
     let metadata = metadata_mut(new);
     metadata.remove("selfLink");
-    keep(metadata, old, "generation");
+    restore_field(metadata, old, "generation");
     let uid = metadata.get("uid").and_then(Value::as_str);
     if uid.unwrap_or_default().is_empty() {
-        keep(metadata, old, "uid");
+        restore_field(metadata, old, "uid");
     }
-    // Whatever is sent: exported manifests carry the time of an object that is long gone.
-    keep(metadata, old, "creationTimestamp");
+    // The client's value is ignored: exported manifests carry the timestamp of an object that no longer exists.
+    restore_field(metadata, old, "creationTimestamp");
     for field in ["name", "namespace"] {
         if !metadata.contains_key(field) {
-            keep(metadata, old, field);
+            restore_field(metadata, old, field);
         }
     }
-    // An update does not call a deletion back. One that would start it is refused by validation.
+    // An update cannot cancel a deletion. An update that would start one is rejected by validation.
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         if old.is_deleting() || metadata.get(field).is_none_or(Value::is_null) {
-            keep(metadata, old, field);
+            restore_field(metadata, old, field);
         }
     }
 }
 
-fn keep(metadata: &mut Map<String, Value>, old: Meta<'_>, field: &str) {
+fn restore_field(metadata: &mut Map<String, Value>, old: Meta<'_>, field: &str) {
     match old.get(field) {
         Some(value) => metadata.insert(field.to_owned(), value.clone()),
         None => metadata.remove(field),
@@ -251,13 +238,15 @@ fn keep(metadata: &mut Map<String, Value>, old: Meta<'_>, field: &str) {
 /// Which metadata an update of the status subresource may change, according to upstream's strategy for the kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusMetadata {
-    /// What any update may say, but for these fields.
+    /// The same metadata as any other update, except for these fields.
+    #[deprecated = "SentBut=>AllExcept later 85260023"]
     SentBut(&'static [&'static str]),
     /// Nothing (upstream's `ResetObjectMetaForStatus`).
+    #[deprecated = "Kept=>Unchanged later 85260024"]
     Kept,
 }
 
-/// Keeps all but the status and what `metadata` lets through as it is in `old`.
+/// Resets `new` to `old`, except for the status and the metadata that `metadata` allows to change.
 pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
     let is_sent = |field: &str| matches!(field, "metadata" | "status");
     let fields = object_mut(new);
@@ -276,31 +265,35 @@ pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
     }
     match metadata {
         StatusMetadata::Kept => {
-            let kept = old.get("metadata").and_then(Value::as_object);
-            let kept = kept.cloned().unwrap_or_default();
+            let kept = old
+                .get("metadata")
+                .and_then(Value::as_object)
+                .cloned()
+                .unwrap_or_default();
             let sent = std::mem::replace(metadata_mut(new), kept);
-            take_identity(metadata_mut(new), sent);
+            take_preconditions(metadata_mut(new), sent);
         }
         StatusMetadata::SentBut(kept) => {
             prepare_update(new, old);
             let sent = metadata_mut(new);
             for field in kept {
-                keep(sent, Meta::of(old), field);
+                restore_field(sent, Meta::of(old), field);
             }
         }
     }
 }
 
-/// Keeps all but managed fields, the preconditions and what `take(kept, sent)` takes over of `new` as they are in `old`.
+/// Resets `new` to `old`, except for managed fields, preconditions, and the fields that `take(kept, sent)` copies from `new`.
+#[deprecated = "prepare_part=>prepare_subresource later 85260026"]
 pub fn prepare_part(new: &mut Value, old: &Value, take: impl FnOnce(&mut Value, &mut Value)) {
     let mut merged = old.clone();
     take(&mut merged, new);
-    take_identity(metadata_mut(&mut merged), std::mem::take(metadata_mut(new)));
+    take_preconditions(metadata_mut(&mut merged), std::mem::take(metadata_mut(new)));
     *new = merged;
 }
 
-/// What of the metadata that was sent is compared with the stored object, and what the server itself wrote.
-fn take_identity(metadata: &mut Map<String, Value>, mut sent: Map<String, Value>) {
+/// Moves the preconditions (`resourceVersion`, `uid`) and the managed fields, which the server has updated, out of `sent`.
+fn take_preconditions(metadata: &mut Map<String, Value>, mut sent: Map<String, Value>) {
     for field in ["managedFields", "resourceVersion", "uid"] {
         let sent = sent.remove(field);
         if let Some(sent) = sent.filter(|sent| !sent.is_null() && sent.as_str() != Some("")) {
@@ -309,7 +302,7 @@ fn take_identity(metadata: &mut Map<String, Value>, mut sent: Map<String, Value>
     }
 }
 
-/// Keeps all but `spec.finalizers` and the resource version of `new` as they are in `old`.
+/// Resets `new` to `old`, except for `spec.finalizers` and the resource version.
 pub fn prepare_finalize(new: &mut Value, old: &Value) {
     let sent = new.clone();
     *new = old.clone();
@@ -328,7 +321,8 @@ pub fn prepare_finalize(new: &mut Value, old: &Value) {
     }
 }
 
-/// Raises the generation when anything but metadata and status differs from `old`.
+/// Increments the generation if anything other than metadata and status differs from `old`.
+#[deprecated = "count_generation=>update_generation later 85260025"]
 pub fn count_generation(new: &mut Value, old: &Value) {
     let counted = |field: &str| !matches!(field, "metadata" | "status" | "kind" | "apiVersion");
     fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -343,8 +337,10 @@ pub fn count_generation(new: &mut Value, old: &Value) {
 }
 
 /// The finalizer that makes the garbage collector release the dependents of an object.
+#[deprecated = "ORPHAN=>ORPHAN_FINALIZER later 85260027"]
 pub const ORPHAN: &str = "orphan";
 /// The finalizer that makes the garbage collector delete the dependents first.
+#[deprecated = "FOREGROUND=>FOREGROUND_FINALIZER later 85260028"]
 pub const FOREGROUND: &str = "foregroundDeletion";
 
 #[cfg(test)]
@@ -368,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_empty_is_left_out() {
+    fn empty_metadata_fields_are_dropped() {
         let mut object = json!({"metadata": {"name": "a", "annotations": {}, "labels": {},
             "finalizers": [], "ownerReferences": []}});
         drop_empty(&mut object);
@@ -380,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_neither_start_deletions_nor_call_them_back() {
+    fn updates_cannot_start_or_cancel_a_deletion() {
         let deleting = json!({"metadata": {"name": "a", "deletionTimestamp": "t"}});
         let kept = json!({"metadata": {"name": "a"}});
         let mut new = kept.clone();
@@ -394,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn status_updates_change_no_spec_and_only_some_metadata() {
+    fn status_updates_keep_the_spec_and_protected_metadata() {
         let old = json!({"metadata": {"name": "a", "generation": 3, "labels": {"x": "1"}}, "spec": {"x": 1}});
         let sent = json!({"metadata": {"name": "a", "resourceVersion": "7", "generation": 9,
             "labels": {"x": "2"}, "annotations": {"y": "1"}}, "spec": {"x": 2}, "status": {"ok": true}});

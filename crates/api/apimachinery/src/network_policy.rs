@@ -1,26 +1,25 @@
-//! NetworkPolicies in the form that nodes get: with addresses in place of the selectors of peers. The dispatcher creates them,
-//! agents enforce them.
+//! The wire form of NetworkPolicies, in which peer selectors are resolved to addresses. The dispatcher creates them, and agents
+//! enforce them.
 
 use std::net::Ipv4Addr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::{Deserialize, Serialize};
 
-/// Resource id by which they travel.
+/// The resource id under which the dispatcher sends them.
 pub const RESOURCE: &str = "networkpolicies.networking.k8s.io";
 
-/// One policy.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Pods of its namespace that it isolates.
+    /// Selects the pods in the policy's namespace that it isolates.
     pub pods: LabelSelector,
     /// Allowed incoming traffic; `None` if the policy does not restrict it.
     pub ingress: Option<Vec<Rule>>,
-    /// Where they may go.
+    /// Allowed outgoing traffic; `None` if the policy does not restrict it.
     pub egress: Option<Vec<Rule>>,
 }
 
-/// One rule: a peer and a port that it names may meet.
+/// Allows traffic that matches one of the peers and one of the ports.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rule {
     /// Peers; `None` means all.
@@ -29,33 +28,32 @@ pub struct Rule {
     pub ports: Option<Vec<Port>>,
 }
 
-/// Who a rule speaks of.
+/// The peers that a rule matches.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Peers {
     /// Addresses of pods, sorted.
     pub pods: Vec<Ipv4Addr>,
-    /// Prefixes, each with its exceptions.
+    /// CIDR blocks, each with its exceptions.
     pub blocks: Vec<(String, Vec<String>)>,
 }
 
-/// Ports that a rule speaks of.
+/// The ports of one protocol that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Port {
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
-    /// The numbers.
     pub to: To,
 }
 
-/// Numbers of ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[deprecated = "To=>PortNumbers later 85260046"]
 pub enum To {
-    /// All of the protocol.
+    /// All ports of the protocol.
     Any,
-    /// From the first to the last.
+    /// An inclusive range.
     Range(u16, u16),
-    /// What the isolated pod itself calls so.
+    /// A named port of the isolated pod.
     Named(String),
-    /// What each peer calls so, sorted.
+    /// A named port of the peers, resolved to a number for each peer address. Sorted.
     At(Vec<(Ipv4Addr, u16)>),
 }

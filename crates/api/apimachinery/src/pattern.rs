@@ -1,8 +1,8 @@
 //! Compiles the regular expressions that users write: translates them from the syntax of Go to that of the `regex` crate, and
 //! limits their size.
 //!
-//! In Go's `\w` and its like know ASCII alone, a class has neither classes nor operators in it, and a brace that counts
-//! nothing is a brace.
+//! The differences: in Go, `\w` and similar classes only match ASCII, a character class has no nested classes or set operators,
+//! and a brace that does not start a repetition is a literal.
 
 use std::cell::Cell;
 use std::str::Chars;
@@ -42,12 +42,12 @@ pub fn with_budget<T>(validate: impl FnOnce() -> T) -> T {
 /// The `regex` crate does not report the size of a program, so this tries ever larger limits.
 pub fn compile(pattern: &str, max_bytes: usize) -> (Result<Regex, String>, usize) {
     if BYTES_LEFT.get() == Some(0) {
-        let why = format!(
+        let message = format!(
             "the regular expressions of this object compile to more than {OBJECT_PROGRAM_BYTES} bytes"
         );
-        return (Err(why), 0);
+        return (Err(message), 0);
     }
-    let mut builder = RegexBuilder::new(&of_go(pattern));
+    let mut builder = RegexBuilder::new(&translate(pattern));
     builder.dfa_size_limit(max_bytes.min(DFA_BYTES));
     let mut limit = FIRST_LIMIT_BYTES;
     let compiled = loop {
@@ -67,16 +67,16 @@ pub fn compile(pattern: &str, max_bytes: usize) -> (Result<Regex, String>, usize
     (compiled, limit)
 }
 
-/// The same pattern for the engine.
-fn of_go(pattern: &str) -> String {
+/// Translates a pattern from Go's syntax to that of the `regex` crate.
+fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len());
     let mut rest = pattern.chars();
     let mut in_class = false;
     while let Some(c) = rest.next() {
         match c {
-            '\\' => escaped(&mut out, &mut rest, in_class),
-            // `[:alpha:]` has an end of its own.
-            '[' if in_class && names_class(rest.as_str()) => {
+            '\\' => translate_escape(&mut out, &mut rest, in_class),
+            // The closing bracket of `[:alpha:]` does not end the enclosing class.
+            '[' if in_class && is_posix_class(rest.as_str()) => {
                 out.push('[');
                 copy_through(&mut out, &mut rest, ']');
             }
@@ -84,14 +84,14 @@ fn of_go(pattern: &str) -> String {
             '[' => {
                 in_class = true;
                 out.push('[');
-                // A bracket that comes first ends nothing.
+                // A closing bracket at the start of a class is a literal.
                 for first in ['^', ']'] {
                     if rest.as_str().starts_with(first) {
                         out.extend(rest.next());
                     }
                 }
             }
-            '{' if !in_class && !counts(rest.as_str()) => out.push_str(r"\{"),
+            '{' if !in_class && !is_repetition(rest.as_str()) => out.push_str(r"\{"),
             c => {
                 in_class &= c != ']';
                 out.push(c);
@@ -101,8 +101,8 @@ fn of_go(pattern: &str) -> String {
     out
 }
 
-/// What a backslash makes of the next character.
-fn escaped(out: &mut String, rest: &mut Chars<'_>, in_class: bool) {
+/// Translates the escape sequence after a backslash.
+fn translate_escape(out: &mut String, rest: &mut Chars<'_>, in_class: bool) {
     match rest.next() {
         Some('d') => out.push_str("[0-9]"),
         Some('D') => out.push_str("[^0-9]"),
@@ -133,8 +133,8 @@ fn copy_through(out: &mut String, rest: &mut Chars<'_>, end: char) {
     }
 }
 
-/// Whether what follows a bracket makes it a class with a name: `:alpha:]` or `:^alpha:]`.
-fn names_class(rest: &str) -> bool {
+/// Whether the text after a bracket is a POSIX class: `:alpha:]` or `:^alpha:]`.
+fn is_posix_class(rest: &str) -> bool {
     let Some(rest) = rest.strip_prefix(':') else {
         return false;
     };
@@ -142,13 +142,13 @@ fn names_class(rest: &str) -> bool {
     after_name.starts_with(":]")
 }
 
-/// Whether what follows a brace makes it a repetition: `2}`, `2,}` or `2,3}`.
-fn counts(rest: &str) -> bool {
+/// Whether the text after a brace is a repetition: `2}`, `2,}` or `2,3}`.
+fn is_repetition(rest: &str) -> bool {
     let is_digit = |c: char| c.is_ascii_digit();
-    let after_least = rest.trim_start_matches(is_digit);
-    let after_most = (after_least.strip_prefix(','))
-        .map_or(after_least, |most| most.trim_start_matches(is_digit));
-    after_least.len() < rest.len() && after_most.starts_with('}')
+    let after_min = rest.trim_start_matches(is_digit);
+    let after_max =
+        (after_min.strip_prefix(',')).map_or(after_min, |max| max.trim_start_matches(is_digit));
+    after_min.len() < rest.len() && after_max.starts_with('}')
 }
 
 #[cfg(test)]
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_do_in_go() {
+    fn patterns_match_like_in_go() {
         for (pattern, matched, other) in [
             (r"^[\w-.]+$", "a-.", "a/"),
             (r"^[^[\]]+$", "x", "["),
@@ -173,7 +173,7 @@ mod tests {
             (r"^\p{Greek}\x{3b1}\<$", "βα<", "bα<"),
             (r"\bb\b", "a b", "ab"),
         ] {
-            let compiled = Regex::new(&of_go(pattern)).expect(pattern);
+            let compiled = Regex::new(&translate(pattern)).expect(pattern);
             assert!(compiled.is_match(matched), "{pattern} {matched}");
             assert!(!compiled.is_match(other), "{pattern} {other}");
         }

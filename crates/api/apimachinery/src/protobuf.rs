@@ -1,8 +1,8 @@
 //! Kubernetes' protobuf format (`application/vnd.kubernetes.protobuf`): converts objects between JSON trees and the messages
 //! that client-go and kubectl use for built-in kinds.
 //!
-//! One transcoder for all kinds, driven by a table of facts (`messages.txt`, read by `table`): a kind that joins `KINDS`
-//! needs nothing here. Custom resources have no protobuf form, as upstream. Not here: HTTP, streams of frames (gateway).
+//! One transcoder serves all kinds, driven by a table of messages (`messages.txt`, read by `table`), so a new built-in kind needs
+//! no code here. As upstream, custom resources have no protobuf form. Not here: HTTP and the framing of streams.
 
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::{Map, Value};
@@ -20,10 +20,9 @@ use table::Message;
 pub use table::omitted_when_zero;
 use wire::{Reader, Writer as _};
 
-/// The media type.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// What stands before every object that tells its own type.
+/// The prefix of every enveloped object.
 const MAGIC: &[u8; 4] = b"k8s\0";
 
 /// Field numbers of the envelope (`runtime.Unknown`) and of the type in it.
@@ -34,7 +33,7 @@ const CONTENT_TYPE: u32 = 4;
 const API_VERSION: u32 = 1;
 const KIND: u32 = 2;
 
-/// Field numbers of every list; a test holds all kinds to them.
+/// Field numbers that all lists share, which a test verifies.
 const LIST_METADATA: u32 = 1;
 const LIST_ITEMS: u32 = 2;
 
@@ -43,13 +42,15 @@ const EVENT_TYPE: u32 = 1;
 const EVENT_OBJECT: u32 = 2;
 const EXTENSION_RAW: u32 = 1;
 
-/// Bytes that are no object, or a tree that has no bytes.
+/// An object failed to decode or encode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct Error {
     /// `apiVersion` and `kind`, if they could be decoded before the error.
+    #[deprecated = "told=>type_meta later 85260060"]
     pub told: Option<(String, String)>,
     /// The error message of Go's decoder.
+    #[deprecated = "why=>message later 85260061"]
     pub why: String,
 }
 
@@ -63,11 +64,12 @@ impl Error {
 }
 
 /// Whether objects of this type have a protobuf form.
+#[deprecated = "knows=>supports later 85260062"]
 pub fn knows(api_version: &str, kind: &str) -> bool {
     table::root(api_version, kind).is_some()
 }
 
-/// Reads an object in its envelope; `default` is the (`apiVersion`, `kind`) of one that does not tell its own.
+/// Decodes an enveloped object. `default` is the (`apiVersion`, `kind`) to assume if the envelope has none.
 pub fn decode(bytes: &[u8], default: (&str, &str)) -> Result<Value, Error> {
     if bytes.is_empty() {
         return Err(Error::new("empty data"));
@@ -81,18 +83,17 @@ pub fn decode(bytes: &[u8], default: (&str, &str)) -> Result<Value, Error> {
     if bytes.is_empty() {
         return Err(Error::new("empty body"));
     }
-    let (mut api_version, mut kind, raw) = open(bytes)?;
+    let (mut api_version, mut kind, raw) = open_envelope(bytes)?;
     if kind.is_empty() {
         default.1.clone_into(&mut kind);
     }
     if api_version.is_empty() {
         default.0.clone_into(&mut api_version);
     }
-    let object = object(&api_version, &kind, raw).map_err(|error| Error {
+    object(&api_version, &kind, raw).map_err(|error| Error {
         told: Some((api_version.clone(), kind.clone())),
         ..error
-    })?;
-    Ok(object)
+    })
 }
 
 fn object(api_version: &str, kind: &str, raw: &[u8]) -> Result<Value, Error> {
@@ -108,8 +109,8 @@ fn object(api_version: &str, kind: &str, raw: &[u8]) -> Result<Value, Error> {
     Ok(fields.into())
 }
 
-/// `apiVersion`, `kind` and the object's own bytes.
-fn open(bytes: &[u8]) -> Result<(String, String, &[u8]), Error> {
+/// Splits an envelope into `apiVersion`, `kind` and the encoded object.
+fn open_envelope(bytes: &[u8]) -> Result<(String, String, &[u8]), Error> {
     let (mut api_version, mut kind) = (String::new(), String::new());
     let mut object: &[u8] = &[];
     let mut envelope = Reader::new(bytes);
@@ -126,7 +127,7 @@ fn open(bytes: &[u8]) -> Result<(String, String, &[u8]), Error> {
                 }
             }
             RAW => object = raw.bytes("raw")?,
-            // Upstream reads an object's bytes as they are, whatever these two say.
+            // Upstream ignores these two fields.
             CONTENT_ENCODING | CONTENT_TYPE => drop(raw.bytes("contentType")?),
             _ => {}
         }
@@ -140,21 +141,22 @@ fn go_bytes(bytes: &[u8]) -> String {
     format!("[{}]", bytes.join(" "))
 }
 
-/// Writes an object in its envelope.
+/// Encodes an object with its envelope.
 pub fn encode(object: &Value) -> Result<Vec<u8>, Error> {
     let text = |field: &str| object[field].as_str().unwrap_or_default();
-    let form = Form::of(text("apiVersion"), text("kind"))?;
+    let encoder = Form::of(text("apiVersion"), text("kind"))?;
     let mut raw = Vec::new();
-    form.write(object, &mut raw)?;
+    encoder.write(object, &mut raw)?;
     let mut out = Vec::with_capacity(raw.len() + 64);
-    form.write_head(raw.len(), &mut out);
+    encoder.write_head(raw.len(), &mut out);
     out.extend_from_slice(&raw);
     write_tail(&mut out);
     Ok(out)
 }
 
-/// The protobuf form of one type, for writing it piece by piece.
+/// Encodes objects of one type incrementally, such as the items of a list.
 #[derive(Debug, Clone)]
+#[deprecated = "Form=>Encoder later 85260063"]
 pub struct Form {
     api_version: String,
     kind: String,
@@ -162,7 +164,8 @@ pub struct Form {
 }
 
 impl Form {
-    /// Of a type; an error names one that has none.
+    /// Fails if the type has no protobuf form.
+    #[deprecated = "of=>new later 85260064"]
     pub fn of(api_version: &str, kind: &str) -> Result<Self, Error> {
         let message = table::root(api_version, kind).ok_or_else(|| {
             Error::new(format!(
@@ -177,40 +180,41 @@ impl Form {
         })
     }
 
-    /// Appends the object's own bytes, without the envelope.
+    /// Appends the object without an envelope.
     fn write(&self, object: &Value, out: &mut Vec<u8>) -> Result<(), Error> {
         encode::message(self.message, object, out)
     }
 
-    /// Appends the envelope up to the object's own bytes, of which there will be `n_bytes`.
-    pub fn write_head(&self, n_bytes: usize, out: &mut Vec<u8>) {
+    /// Appends the part of the envelope that precedes an encoded object of length `len`.
+    pub fn write_head(&self, len: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(MAGIC);
         out.delimited(TYPE_META, |out| {
             out.bytes(API_VERSION, self.api_version.as_bytes());
             out.bytes(KIND, self.kind.as_bytes());
         });
-        out.delimiter(RAW, n_bytes);
+        out.delimiter(RAW, len);
     }
 
-    /// Appends a list's metadata, the first of the list's own bytes.
+    /// Appends the metadata of a list, which is its first field.
     pub fn write_list_metadata(metadata: &Value, out: &mut Vec<u8>) -> Result<(), Error> {
         let message = table::meta("ListMeta");
         out.try_delimited(LIST_METADATA, |out| encode::message(message, metadata, out))
     }
 
-    /// Appends one item of a list, of which this is the type of the items.
+    /// Appends one item of a list. `self` is the encoder of the item type.
     pub fn write_item(&self, item: &Value, out: &mut Vec<u8>) -> Result<(), Error> {
         out.try_delimited(LIST_ITEMS, |out| self.write(item, out))
     }
 }
 
-/// Appends the end of the envelope. As Go writes it: fields that are no pointers are written even when empty.
+/// Appends the end of the envelope. Like Go, this writes non-pointer fields even if they are empty.
 pub fn write_tail(out: &mut Vec<u8>) {
     out.bytes(CONTENT_ENCODING, b"");
     out.bytes(CONTENT_TYPE, b"");
 }
 
-/// A `WatchEvent` around an object in its envelope.
+/// Wraps an enveloped object in a `WatchEvent`.
+#[deprecated = "event=>watch_event later 85260065"]
 pub fn event(kind: &str, object: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(object.len() + 32);
     out.bytes(EVENT_TYPE, kind.as_bytes());

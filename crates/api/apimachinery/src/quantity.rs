@@ -9,24 +9,21 @@ use std::str::FromStr;
 
 const NANO: i128 = 1_000_000_000;
 const MAX: i128 = i64::MAX as i128 * NANO;
-/// Digits beyond these cannot matter under the cap; longer inputs are refused, so that parsing is bounded.
+/// Longer inputs are rejected to bound parsing. Further digits could not change a capped value.
 const MAX_DIGITS: usize = 4096;
 
-/// Why a text is no quantity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Not of the grammar.
     #[error(
         "quantities must match the regular expression \
          '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
     )]
     Format,
-    /// Suffix unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
 
-/// The family of suffixes that a quantity was written with, and will be again.
+/// The suffix family that a quantity was parsed with, and is formatted with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Format {
     /// `m`, none, `k`, `M`, ...
@@ -38,7 +35,7 @@ pub enum Format {
     DecimalExponent,
 }
 
-/// A number and how to write it. Compares by number alone.
+/// A number with its format. Comparisons ignore the format.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Quantity {
     nanos: i128,
@@ -47,6 +44,7 @@ pub struct Quantity {
 
 impl Quantity {
     /// A whole number.
+    #[deprecated = "units=>from_units later 85260066"]
     pub fn units(units: i64, format: Format) -> Self {
         Self {
             nanos: i128::from(units) * NANO,
@@ -55,6 +53,7 @@ impl Quantity {
     }
 
     /// A number of thousandths.
+    #[deprecated = "milli=>from_milli later 85260067"]
     pub fn milli(milli: i64) -> Self {
         Self {
             nanos: i128::from(milli) * (NANO / 1000),
@@ -73,6 +72,7 @@ impl Quantity {
     }
 
     /// The nearest double.
+    #[deprecated = "approximate=>to_f64 later 85260070"]
     pub fn approximate(self) -> f64 {
         self.nanos as f64 / NANO as f64
     }
@@ -89,6 +89,7 @@ impl Quantity {
 
     /// The sum, capped, in this quantity's format.
     #[must_use]
+    #[deprecated = "plus=>saturating_add later 85260068"]
     pub fn plus(self, other: Self) -> Self {
         Self {
             nanos: (self.nanos + other.nanos).clamp(-MAX, MAX),
@@ -98,6 +99,7 @@ impl Quantity {
 
     /// The difference, capped, in this quantity's format.
     #[must_use]
+    #[deprecated = "minus=>saturating_sub later 85260069"]
     pub fn minus(self, other: Self) -> Self {
         Self {
             nanos: (self.nanos - other.nanos).clamp(-MAX, MAX),
@@ -105,7 +107,7 @@ impl Quantity {
         }
     }
 
-    /// A count begins with a 0 of no unit, and is read in that of what it counts.
+    /// The format of a sum or difference. A running total starts at zero, and adopts the format of its first operand.
     const fn format_with(self, other: Self) -> Format {
         if self.nanos == 0 {
             other.format
@@ -116,7 +118,7 @@ impl Quantity {
 
     /// Rounded up to thousandths.
     #[must_use]
-    pub fn round_up_to_milli(self) -> Self {
+    pub(crate) fn round_up_to_milli(self) -> Self {
         Self {
             nanos: self.milli_value() * (NANO / 1000),
             format: self.format,
@@ -160,7 +162,7 @@ impl FromStr for Quantity {
         if n_digits == 0 || n_digits > MAX_DIGITS || fraction.contains('.') {
             return Err(Error::Format);
         }
-        let (base, exponent, format) = interpret(suffix)?;
+        let (base, exponent, format) = parse_suffix(suffix)?;
         let nanos = scale(whole, fraction, base, exponent);
         let format = match format {
             Format::BinarySi if nanos > 0 && nanos < NANO => Format::DecimalSi,
@@ -174,17 +176,17 @@ impl FromStr for Quantity {
 }
 
 /// Base, exponent and format of a suffix.
-fn interpret(suffix: &str) -> Result<(u32, i32, Format), Error> {
-    let known = |c: char| "eEinumkKMGTP+-".contains(c) || c.is_ascii_digit();
-    if !suffix.chars().all(known) {
+fn parse_suffix(suffix: &str) -> Result<(u32, i32, Format), Error> {
+    let candidate = |c: char| "eEinumkKMGTP+-".contains(c) || c.is_ascii_digit();
+    if !suffix.chars().all(candidate) {
         return Err(Error::Format);
     }
     let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
-    if let Some(idx) = decimal.iter().position(|known| *known == suffix) {
+    if let Some(idx) = decimal.iter().position(|candidate| *candidate == suffix) {
         return Ok((10, (idx as i32 - 3) * 3, Format::DecimalSi));
     }
     let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-    if let Some(idx) = binary.iter().position(|known| *known == suffix) {
+    if let Some(idx) = binary.iter().position(|candidate| *candidate == suffix) {
         return Ok((2, (idx as i32 + 1) * 10, Format::BinarySi));
     }
     let exponent = suffix.strip_prefix(['e', 'E']).ok_or(Error::Suffix)?;
@@ -322,14 +324,15 @@ impl Ord for Quantity {
     }
 }
 
-/// The quantity in canonical form. Upstream keeps some texts that are not, such as `1E3`, `+5` and `1.500`, and compares amounts by
-/// number. Here templates, fixed fields and applied ones are compared as texts: each number has one in each format.
+/// The canonical form of a quantity. Upstream keeps some non-canonical strings, such as `1E3`, `+5` and `1.500`, and compares
+/// quantities numerically. Kontiki compares templates, immutable fields and applied fields as strings, so each number must have
+/// exactly one string in each format.
 pub fn canonical(text: &str) -> Result<String, Error> {
     Ok(text.parse::<Quantity>()?.to_string())
 }
 
-/// An amount of a resource in canonical form: of these upstream keeps thousandths (`SetDefaults_ResourceList`).
-pub fn canonical_amount(text: &str) -> Result<String, Error> {
+/// The canonical form of a resource amount, which upstream rounds up to thousandths (`SetDefaults_ResourceList`).
+pub(crate) fn canonical_amount(text: &str) -> Result<String, Error> {
     Ok(text.parse::<Quantity>()?.round_up_to_milli().to_string())
 }
 
@@ -348,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canonical_forms_are_upstreams() {
+    fn canonical_forms_match_upstream() {
         for (text, form) in [
             ("0", "0"),
             ("1000m", "1"),
@@ -383,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_texts_are_refused() {
+    fn malformed_quantities_are_rejected() {
         for text in [
             "", "-", ".", "1..2", "1.2.3", "x", "1 ", "1ki", "1mi", "1e", "1ee3", "1KiKi",
         ] {

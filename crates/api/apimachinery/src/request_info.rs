@@ -1,14 +1,11 @@
 //! The attributes of a request that policies match: user, verb, and resource or path (upstream `RequestInfo`).
 //!
-//! What the audit policy and the flow schemas are matched against. Not here: reading it from a URL (gateway) or from a
-//! message (rpc).
+//! The audit policy and flow schemas match against these. Not here: extracting them from a URL or a gRPC message.
 
 /// The user of a request, if known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Subject<'a> {
-    /// Name.
     pub name: &'a str,
-    /// Groups.
     pub groups: &'a [String],
 }
 
@@ -17,28 +14,26 @@ pub struct Subject<'a> {
 pub struct Resource<'a> {
     /// API group, empty for the core group.
     pub group: &'a str,
-    /// Version.
     pub version: &'a str,
-    /// Plural.
+    /// The plural name, such as `pods`.
     pub resource: &'a str,
     /// Empty for the object itself.
     pub subresource: &'a str,
-    /// Empty for the cluster.
+    /// Empty for a cluster-scoped request.
     pub namespace: &'a str,
     /// Empty for a collection.
     pub name: &'a str,
 }
 
-/// A request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RequestInfo<'a> {
-    /// Who; none when nobody that we know.
+    /// `None` if the user is unknown.
     pub subject: Option<Subject<'a>>,
     /// `get`, `list`, `create`, ... or an HTTP method in lower case for a path.
     pub verb: &'a str,
     /// The URL's path.
     pub path: &'a str,
-    /// What about; none for a path that is no resource's.
+    /// `None` for a non-resource request.
     pub resource: Option<Resource<'a>>,
 }
 

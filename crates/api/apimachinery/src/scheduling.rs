@@ -1,6 +1,6 @@
 //! Scheduling rules that the scheduler, controllers and agents share: taints and tolerations, and node selectors.
 //!
-//! Not here: decisions. These functions only say whether a rule matches.
+//! Not here: placement decisions. These functions only report whether a rule matches.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 /// The id under which a node receives its own labels and taints, as a Node object without other fields.
+#[deprecated = "STANDING=>OWN_NODE_RESOURCE later 85260071"]
 pub const STANDING: &str = "nodes.own";
 
 /// Whether `toleration` covers `taint`, as `v1helper.Toleration.ToleratesTaint`.
@@ -94,22 +95,22 @@ fn compare(value: &str, values: &[String]) -> Option<(i64, i64)> {
 }
 
 /// Whether the pod's nodeSelector and required node affinity admit a node.
+#[deprecated = "node_affinity_admits=>matches_node_affinity later 85260072"]
 pub fn node_affinity_admits(pod: &Pod, labels: &BTreeMap<String, String>, name: &str) -> bool {
     let Some(spec) = &pod.spec else { return true };
-    let selector = spec.node_selector.iter().flatten();
-    let mut chosen = selector.map(|(key, value)| labels.get(key) == Some(value));
-    if !chosen.all(|matches| matches) {
+    let has_label = |(key, value)| labels.get::<String>(key) == Some(value);
+    if !spec.node_selector.iter().flatten().all(has_label) {
         return false;
     }
-    let affinity = spec
+    let required = spec
         .affinity
         .as_ref()
-        .and_then(|affinity| affinity.node_affinity.as_ref());
-    let required = affinity.and_then(|affinity| {
-        affinity
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()
-    });
+        .and_then(|affinity| affinity.node_affinity.as_ref())
+        .and_then(|affinity| {
+            affinity
+                .required_during_scheduling_ignored_during_execution
+                .as_ref()
+        });
     required.is_none_or(|required| node_terms_match(&required.node_selector_terms, labels, name))
 }
 
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerations_follow_upstreams_table() {
+    fn tolerations_match_like_upstream() {
         let toleration = |key: &str, operator: &str, value: &str, effect: &str| Toleration {
             key: Some(key.into()),
             operator: Some(operator.into()),
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn node_terms_know_all_operators() {
+    fn node_selector_terms_support_all_operators() {
         let labels = BTreeMap::from([("cores".to_owned(), "8".to_owned())]);
         for (operator, values, matches) in [
             ("In", vec!["4", "8"], true),

@@ -1,7 +1,7 @@
 //! The schema of each kind, compiled once from k8s-openapi's generated JSON schemas and upstream's list and merge rules.
 //!
-//! Read by: strict decoding (`check`), strategic merge and server-side apply (apiserver), OpenAPI. Kept small, since
-//! every replica holds it: no descriptions, shared definitions, no schemars tree.
+//! Used by strict decoding (`check`), strategic merge patches, server-side apply and OpenAPI. Every replica keeps the schemas in
+//! memory, so they are compact: no descriptions, shared definitions, and no schemars tree.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,28 +17,21 @@ pub use check::{Checked, Error, check, check_applied};
 pub use compile::compile;
 pub use rules::{ListRule, is_atomic, rule};
 
-/// The shape of one value.
+/// The schema of one value.
 #[derive(Debug, Clone)]
 pub enum Schema {
     /// A struct with known fields.
     Object(Arc<Object>),
-    /// A map from any string.
+    /// A map with string keys.
     Map(Arc<Schema>),
-    /// A list.
     List(Arc<List>),
-    /// Text.
     String,
-    /// True or false.
     Bool,
-    /// 32-bit integer.
     Int32,
-    /// 64-bit integer.
     Int64,
-    /// Floating point.
     Double,
-    /// Base64 text.
+    /// A base64 string.
     Bytes,
-    /// Integer or text.
     IntOrString,
     /// A `resource.Quantity`.
     Quantity,
@@ -48,16 +41,19 @@ pub enum Schema {
     MicroTime,
     /// Anything (raw extension, fieldsV1).
     Any,
-    /// Anything, a map being one of anything: what no schema names of a custom object.
+    /// Any value, where objects are treated as maps: the parts of a custom resource that its schema does not specify.
     Deduced,
-    /// A struct that contains itself (`JSONSchemaProps`).
+    /// A reference to a struct that contains itself (`JSONSchemaProps`).
+    #[deprecated = "Later=>Recursive later 85260074"]
     Later(Later),
-    /// That struct, or anything that is no object.
+    /// Such a reference, or any value that is not an object.
+    #[deprecated = "Either=>RecursiveOrAny later 85260075"]
     Either(Later),
 }
 
-/// A schema that is known once the one that holds it is.
+/// A reference to a recursive schema, which is set once that schema is compiled.
 #[derive(Clone, Default)]
+#[deprecated = "Later=>Recursive later 85260073"]
 pub struct Later(Arc<OnceLock<Schema>>);
 
 impl Later {
@@ -66,7 +62,7 @@ impl Later {
     }
 }
 
-// Not derived: it would never end.
+// A derived implementation would recurse forever.
 impl fmt::Debug for Later {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Later")
@@ -82,18 +78,17 @@ pub struct Object {
     pub definition: Box<str>,
     /// Fields by JSON name.
     pub fields: BTreeMap<Box<str>, Field>,
-    /// Whether it is one value to server-side apply (`x-kubernetes-map-type: atomic`).
+    /// Whether server-side apply treats it as a single value (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
-    /// What fields beyond those may be; none where there are no others.
+    /// The schema of fields that are not in `fields`; `None` if there can be no others.
+    #[deprecated = "rest=>additional later 85260076"]
     pub rest: Option<Schema>,
-    /// Times that Go writes although nobody has set them. Without one typed readers refuse the whole object.
+    /// Time fields that Go writes even if they are unset. Typed clients reject an object that lacks one.
     pub times: Vec<(Box<str>, Schema)>,
 }
 
-/// A field of a struct.
 #[derive(Debug, Clone)]
 pub struct Field {
-    /// Its shape.
     pub schema: Schema,
     /// Whether Go writes it even when empty.
     pub required: bool,
@@ -103,25 +98,23 @@ pub struct Field {
     pub by_value: bool,
     /// Strategic merge: `retainKeys` among the field's patch strategies.
     pub retain_keys: bool,
-    /// Whether a map or struct at this field is one value to server-side apply.
+    /// Whether server-side apply treats a map or struct in this field as a single value.
     pub atomic: bool,
 }
 
-/// A list.
 #[derive(Debug)]
 pub struct List {
-    /// Shape of its items.
     pub item: Schema,
-    /// How server-side apply tells items apart.
+    /// How server-side apply identifies items.
     pub kind: ListKind,
     /// Strategic merge: `None` replaces the list.
     pub merge: Option<Merge>,
 }
 
-/// How server-side apply tells items apart (`x-kubernetes-list-type`).
+/// How server-side apply identifies items (`x-kubernetes-list-type`).
 #[derive(Debug, Clone, PartialEq)]
 pub enum ListKind {
-    /// One value.
+    /// The list is a single value.
     Atomic,
     /// A set of scalars.
     Set,
@@ -132,17 +125,18 @@ pub enum ListKind {
 /// A key field of a list's items.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Key {
-    /// Its name.
     pub name: Box<str>,
-    /// What it is when it is left out.
+    /// The value to assume if an item omits the field.
     pub default: Option<Value>,
 }
 
 impl Key {
-    /// The field of an item, or what it is when it is left out.
+    /// The value of this key field in an item, or its default.
+    #[deprecated = "of=>value_in later 85260079"]
     pub fn of<'a>(&'a self, item: &'a Value) -> Option<&'a Value> {
-        let given = item.get(&*self.name).filter(|value| !value.is_null());
-        given.or(self.default.as_ref())
+        item.get(&*self.name)
+            .filter(|value| !value.is_null())
+            .or(self.default.as_ref())
     }
 }
 
@@ -156,11 +150,12 @@ pub enum Merge {
 }
 
 impl Schema {
-    /// Itself, or what it became known as.
+    /// Follows a recursive reference; any other schema resolves to itself.
+    #[deprecated = "known=>resolved later 85260077"]
     pub fn known(&self) -> &Self {
         match self {
-            Self::Later(later) | Self::Either(later) => later.get(),
-            known => known,
+            Self::Later(reference) | Self::Either(reference) => reference.get(),
+            other => other,
         }
     }
 
@@ -176,7 +171,8 @@ impl Schema {
         }
     }
 
-    /// The shape at a path of field names; lists are stepped into with `[]`.
+    /// The schema at a path of field names, in which `[]` selects the items of a list.
+    #[deprecated = "at=>at_path later 85260080"]
     pub fn at(&self, path: &[&str]) -> Option<&Schema> {
         path.iter()
             .try_fold(self, |schema, step| match (schema, *step) {
@@ -185,7 +181,8 @@ impl Schema {
             })
     }
 
-    /// A struct that nobody has set, as Go writes it: with the numbers and truth values that it never leaves out.
+    /// The zero value of a struct as Go writes it, with the numbers and booleans that it never omits.
+    #[deprecated = "unset=>zero_value later 85260078"]
     pub fn unset(&self) -> Value {
         let Self::Object(object) = self.known() else {
             return Value::Object(Map::new());
@@ -202,7 +199,6 @@ impl Schema {
         zeros.collect()
     }
 
-    /// The list, if it is one.
     pub fn list(&self) -> Option<&List> {
         if let Self::List(list) = self {
             Some(list)
@@ -212,8 +208,8 @@ impl Schema {
     }
 }
 
-/// The schema of a built-in kind. `Kind::schema` will not do in this crate's tests: it belongs to the copy of this crate that
-/// `kontiki-kinds` links.
+/// The schema of a built-in kind. This crate's tests cannot use `Kind::schema`, whose result is a type of the copy of this
+/// crate that `kontiki-kinds` links.
 #[cfg(test)]
 pub(crate) fn for_test(kind: &kontiki_scheme::kind::Kind) -> &'static Schema {
     let kontiki_scheme::kind::Kind::BuiltIn(kind) = kind else {

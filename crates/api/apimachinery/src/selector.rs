@@ -15,7 +15,7 @@ pub mod typed;
 pub use field::{FieldSelector, FieldTerm};
 pub use label::{LabelSelector, Operator, Requirement, validate};
 
-/// Why a text is no selector.
+/// A selector is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(pub String);
@@ -47,7 +47,7 @@ impl<T: Lookup + ?Sized> Lookup for &T {
 impl Lookup for [(Arc<str>, Arc<str>)] {
     fn lookup(&self, key: &str) -> Option<&str> {
         self.iter()
-            .find(|(known, _)| &**known == key)
+            .find(|(name, _)| &**name == key)
             .map(|(_, value)| &**value)
     }
 }
@@ -61,7 +61,7 @@ impl Lookup for Vec<(Arc<str>, Arc<str>)> {
 impl Lookup for [(&str, &str)] {
     fn lookup(&self, key: &str) -> Option<&str> {
         self.iter()
-            .find(|(known, _)| *known == key)
+            .find(|(name, _)| *name == key)
             .map(|(_, value)| *value)
     }
 }

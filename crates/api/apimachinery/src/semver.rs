@@ -2,15 +2,15 @@
 
 use std::cmp::Ordering;
 
-/// A version. Its build is read and means nothing.
+/// A version. Build metadata is validated and then ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
     /// Major, minor, patch.
     pub numbers: [u64; 3],
-    before: Vec<Identifier>,
+    pre_release: Vec<Identifier>,
 }
 
-/// A part of what stands behind the numbers.
+/// A pre-release identifier.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
     Number(u64),
@@ -18,7 +18,7 @@ enum Identifier {
 }
 
 impl Version {
-    /// Reads a version, or says what is wrong with it.
+    /// Parses a version strictly. The error is upstream's message.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Err("Version string empty".to_owned());
@@ -26,7 +26,7 @@ impl Version {
         let (text, build) = text
             .split_once('+')
             .map_or((text, None), |(a, b)| (a, Some(b)));
-        let (core, before) = text
+        let (core, pre_release) = text
             .split_once('-')
             .map_or((text, None), |(a, b)| (a, Some(b)));
         let parts: Vec<&str> = core.split('.').collect();
@@ -34,26 +34,29 @@ impl Version {
             return Err("No Major.Minor.Patch elements found".to_owned());
         };
         let numbers = [number(major)?, number(minor)?, number(patch)?];
-        let before = before.map_or(Ok(Vec::new()), |before| {
-            before.split('.').map(Identifier::parse).collect()
+        let pre_release = pre_release.map_or(Ok(Vec::new()), |pre_release| {
+            pre_release.split('.').map(Identifier::parse).collect()
         })?;
         for part in build.into_iter().flat_map(|build| build.split('.')) {
-            check_letters(part, "Build meta data")?;
+            check_identifier(part, "Build meta data")?;
         }
-        Ok(Self { numbers, before })
+        Ok(Self {
+            numbers,
+            pre_release,
+        })
     }
 
-    /// Reads a version that may begin with `v`, lack its last numbers and have zeroes ahead of them.
-    pub fn parse_tolerantly(text: &str) -> Result<Self, String> {
+    /// Parses a version that may start with `v`, omit trailing numbers, and have leading zeros.
+    pub fn parse_lenient(text: &str) -> Result<Self, String> {
         let text = text.trim().trim_start_matches('v');
         let end = text.find(['-', '+']).unwrap_or(text.len());
         let (core, rest) = text.split_at(end);
         let mut parts: Vec<&str> = core.split('.').collect();
         for part in &mut parts {
-            // The last zero is a number, the others are not.
+            // Strips leading zeros, but keeps a single `0`.
             let n_zeroes = part.len() - part.trim_start_matches('0').len();
-            let kept = n_zeroes.min(part.len().saturating_sub(1));
-            *part = &part[kept..];
+            let start = n_zeroes.min(part.len().saturating_sub(1));
+            *part = &part[start..];
         }
         if parts.len() < 3 && !rest.is_empty() {
             return Err("Short version cannot contain PreRelease/Build meta data".to_owned());
@@ -68,11 +71,14 @@ impl Version {
 impl Ord for Version {
     fn cmp(&self, other: &Self) -> Ordering {
         let by_numbers = self.numbers.cmp(&other.numbers);
-        // What comes before a version is less than it.
-        let is_release = self.before.is_empty().cmp(&other.before.is_empty());
+        // A pre-release is less than its release.
+        let is_release = self
+            .pre_release
+            .is_empty()
+            .cmp(&other.pre_release.is_empty());
         by_numbers
             .then(is_release)
-            .then_with(|| self.before.cmp(&other.before))
+            .then_with(|| self.pre_release.cmp(&other.pre_release))
     }
 }
 
@@ -84,7 +90,7 @@ impl PartialOrd for Version {
 
 impl Identifier {
     fn parse(text: &str) -> Result<Self, String> {
-        check_letters(text, "Prerelease")?;
+        check_identifier(text, "Prerelease")?;
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             Ok(Self::Number(number(text)?))
         } else {
@@ -93,12 +99,12 @@ impl Identifier {
     }
 }
 
-fn check_letters(text: &str, what: &str) -> Result<(), String> {
-    let is_known = |c: char| c.is_ascii_alphanumeric() || c == '-';
+fn check_identifier(text: &str, what: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
     if text.is_empty() {
         return Err(format!("{what} is empty"));
     }
-    if text.chars().all(is_known) {
+    if text.chars().all(is_allowed) {
         Ok(())
     } else {
         Err(format!("Invalid character(s) found in {what} {text:?}"))
@@ -121,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_ordered_as_the_standard_orders_them() {
+    fn versions_are_ordered_by_semver_precedence() {
         let ascending = [
             "1.0.0-alpha",
             "1.0.0-alpha.1",
@@ -145,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version() {
+    fn malformed_versions_are_rejected() {
         for text in [
             "",
             "1",
@@ -169,13 +175,13 @@ mod tests {
             ("v001.2.3-a", "1.2.3-a"),
         ] {
             assert_eq!(
-                Version::parse_tolerantly(text),
+                Version::parse_lenient(text),
                 Version::parse(plain),
                 "{text}"
             );
         }
         for text in ["", "v", "a", "1.2-a", "1..2"] {
-            assert!(Version::parse_tolerantly(text).is_err(), "{text}");
+            assert!(Version::parse_lenient(text).is_err(), "{text}");
         }
     }
 }

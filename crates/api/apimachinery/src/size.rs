@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::schema::Schema;
 
-/// Non-empty JSON objects in one tree. Each takes some 700 bytes of memory however short it is, and at least six bytes of JSON
-/// (`{"a":}`), so a tree with more cannot be stored.
+/// Maximum number of non-empty JSON objects in one tree. Each takes about 700 bytes of memory however short it is, and at least
+/// six bytes of JSON (`{"a":}`), so a tree with more cannot be stored.
 pub const MAX_OBJECTS: usize = OBJECT_BYTES / 6;
 
 /// Largest [`item_cost`] of an object of a built-in kind: about 36,000 containers, or 75,000 addresses of Endpoints.
@@ -43,6 +43,7 @@ pub struct Size {
 
 impl Size {
     /// Measures a tree. This recurses, so the tree must come from a decoder or a step that limits its depth.
+    #[deprecated = "of=>measure later 85260084"]
     pub fn of(value: &Value) -> Self {
         let mut size = Self::default();
         size.add(value, 0);
@@ -81,7 +82,7 @@ impl Size {
         }
     }
 
-    /// Refuses an intermediate result of a write that is larger than a request may be. `what` names the result.
+    /// Rejects an intermediate result of a write that is larger than a request may be. `what` names it in the error.
     pub fn check(self, what: &'static str) -> Result<(), TooLarge> {
         Budget::new(what, REQUEST_BYTES, MAX_OBJECTS).charge(self)
     }
@@ -142,12 +143,14 @@ impl Budget {
 pub fn item_cost(schema: &Schema, value: &Value) -> usize {
     match (schema.known(), value) {
         (Schema::List(list), Value::Array(items)) => {
-            let own = match list.item.known() {
+            let base_cost = match list.item.known() {
                 Schema::Object(object) => ITEM_BASE_COST + object.fields.len(),
                 _ => 0,
             };
-            let costs = items.iter().map(|item| own + item_cost(&list.item, item));
-            costs.sum()
+            items
+                .iter()
+                .map(|item| base_cost + item_cost(&list.item, item))
+                .sum()
         }
         (schema @ (Schema::Object(_) | Schema::Map(_)), Value::Object(fields)) => fields
             .iter()

@@ -1,4 +1,4 @@
-//! Times in the formats of Kubernetes: RFC 3339 in UTC with seconds or microseconds, and durations for people.
+//! Kubernetes' time formats: RFC 3339 in UTC with seconds or microseconds, and human-readable durations.
 //!
 //! Not here: the clock; callers pass milliseconds since the Unix epoch.
 
@@ -6,23 +6,22 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-/// Go's zero time: nobody has set it. Upstream's JSON shows it as null, which typed readers in other languages refuse.
-pub const UNSET: &str = "0001-01-01T00:00:00Z";
-/// The same by microseconds.
-pub const UNSET_MICRO: &str = "0001-01-01T00:00:00.000000Z";
+/// Go's zero time, which means unset. Upstream's JSON has null instead, which typed clients in other languages reject.
+pub(crate) const UNSET: &str = "0001-01-01T00:00:00Z";
+/// The zero `MicroTime`.
+pub(crate) const UNSET_MICRO: &str = "0001-01-01T00:00:00.000000Z";
 
-/// Whether nobody has set a time.
 pub fn is_unset(text: &str) -> bool {
     matches!(text, "" | UNSET | UNSET_MICRO)
 }
 
-/// The timestamp of a moment; the epoch when out of range.
+/// Converts Unix milliseconds to a timestamp, or to the epoch if they are out of range.
 pub fn timestamp(unix_ms: u64) -> Timestamp {
     let unix_ms = i64::try_from(unix_ms).unwrap_or_default();
     Timestamp::from_millisecond(unix_ms).unwrap_or_default()
 }
 
-/// `metav1.Time` of a moment, whole seconds.
+/// Converts Unix milliseconds to a `metav1.Time`, rounding down to seconds.
 pub fn time(unix_ms: u64) -> Time {
     Time(timestamp(unix_ms / 1000 * 1000))
 }
@@ -37,13 +36,13 @@ pub fn rfc3339_micro(unix_ms: u64) -> String {
     format!("{:.6}", timestamp(unix_ms))
 }
 
-/// Milliseconds since the epoch of an RFC 3339 text.
+/// Parses an RFC 3339 time into Unix milliseconds.
 pub fn parse(text: &str) -> Option<u64> {
     let timestamp: Timestamp = text.parse().ok()?;
     u64::try_from(timestamp.as_millisecond()).ok()
 }
 
-/// Milliseconds since the epoch of a typed time, 0 before the epoch.
+/// Converts a `metav1.Time` to Unix milliseconds; 0 for times before the epoch.
 pub fn unix_ms(time: &Time) -> u64 {
     u64::try_from(time.0.as_millisecond()).unwrap_or_default()
 }
@@ -63,9 +62,9 @@ pub fn human_since(then_unix_ms: u64, now_unix_ms: u64) -> String {
     human_duration_ms(signed(now_unix_ms).saturating_sub(signed(then_unix_ms)))
 }
 
-/// Upstream's `duration.HumanDuration`: two units at most, coarser with length.
+/// Upstream's `duration.HumanDuration`: at most two units, with less precision for longer durations.
 pub fn human_duration_ms(duration_ms: i64) -> String {
-    // A second or two of clock skew is no negative age.
+    // Up to two seconds of clock skew are shown as zero.
     let seconds = duration_ms / 1000;
     if seconds < -1 {
         return "<invalid>".to_owned();
@@ -74,7 +73,7 @@ pub fn human_duration_ms(duration_ms: i64) -> String {
         return "0s".to_owned();
     }
     let (minutes, hours) = (seconds / 60, seconds / 3600);
-    let two = |high: i64, high_unit: &str, low: i64, low_unit: &str| match low {
+    let two_units = |high: i64, high_unit: &str, low: i64, low_unit: &str| match low {
         0 => format!("{high}{high_unit}"),
         low => format!("{high}{high_unit}{low}{low_unit}"),
     };
@@ -82,13 +81,13 @@ pub fn human_duration_ms(duration_ms: i64) -> String {
     const YEAR: i64 = 365 * DAY;
     match (seconds, minutes, hours) {
         (seconds, _, _) if seconds < 120 => format!("{seconds}s"),
-        (_, minutes, _) if minutes < 10 => two(minutes, "m", seconds % 60, "s"),
+        (_, minutes, _) if minutes < 10 => two_units(minutes, "m", seconds % 60, "s"),
         (_, minutes, _) if minutes < 180 => format!("{minutes}m"),
-        (_, _, hours) if hours < 8 => two(hours, "h", minutes % 60, "m"),
+        (_, _, hours) if hours < 8 => two_units(hours, "h", minutes % 60, "m"),
         (_, _, hours) if hours < 2 * DAY => format!("{hours}h"),
-        (_, _, hours) if hours < 8 * DAY => two(hours / DAY, "d", hours % DAY, "h"),
+        (_, _, hours) if hours < 8 * DAY => two_units(hours / DAY, "d", hours % DAY, "h"),
         (_, _, hours) if hours < 2 * YEAR => format!("{}d", hours / DAY),
-        (_, _, hours) if hours < 8 * YEAR => two(hours / YEAR, "y", hours / DAY % 365, "d"),
+        (_, _, hours) if hours < 8 * YEAR => two_units(hours / YEAR, "y", hours / DAY % 365, "d"),
         (_, _, hours) => format!("{}y", hours / YEAR),
     }
 }
@@ -98,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_round_trip() {
+    fn rfc3339_round_trips() {
         assert_eq!(rfc3339(1_767_322_845_678), "2026-01-02T03:00:45Z");
         assert_eq!(
             rfc3339_micro(1_767_322_845_678),
@@ -113,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_upstreams() {
+    fn human_durations_match_upstream() {
         for (seconds, text) in [
             (-2, "<invalid>"),
             (-1, "0s"),

@@ -1,7 +1,7 @@
 //! Rules about volumes and claims that controllers, the scheduler, the dispatcher and agents share: what a claim requests,
 //! which volumes satisfy it, and from which nodes a volume can be accessed.
 //!
-//! Not here: decisions, and what the API checks of either kind.
+//! Not here: binding decisions, and the validation of volumes and claims.
 
 use std::collections::BTreeMap;
 
@@ -12,37 +12,41 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use crate::pod::resources;
 use crate::quantity::Quantity;
 use crate::scheduling::node_terms_match;
 use crate::selector::typed;
 use crate::time;
 
-/// Provisioner and driver of the directories that agents keep.
+/// Provisioner and driver name of the local directories that agents manage.
 pub const LOCAL_PATH: &str = "local-path.kontiki.io";
-/// Attribute of such a volume with the name of its node.
+/// The volume attribute that names the node of a local-path volume.
 pub const NODE_ATTRIBUTE: &str = "node";
 /// Annotation of a claim with the node that the scheduler chose for its first consumer.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Annotation of a claim with the nodes that could not have its volume lately: when the last one refused, then their
-/// names, with spaces between them.
+/// Claim annotation with the nodes that recently failed to provision its volume: the time of the last failure and then the node
+/// names, separated by spaces.
+#[deprecated = "REFUSING_NODES=>FAILED_NODES later 85260096"]
 pub const REFUSING_NODES: &str = "storage.kontiki.io/refusing-nodes";
-/// Finalizer of claims, until no pod uses them.
+/// Finalizer that protects a claim while a pod uses it.
+#[deprecated = "CLAIM_IN_USE=>PVC_PROTECTION_FINALIZER later 85260085"]
 pub const CLAIM_IN_USE: &str = "kubernetes.io/pvc-protection";
-/// Finalizer of volumes, until nobody needs their objects: no claim, no node, and no driver that is to delete them.
+/// Finalizer that protects a volume while a claim or node uses it, or a driver has yet to delete it.
+#[deprecated = "VOLUME_IN_USE=>PV_PROTECTION_FINALIZER later 85260086"]
 pub const VOLUME_IN_USE: &str = "kubernetes.io/pv-protection";
-/// Finalizer of attributes classes, until no claim or volume names them.
+/// Finalizer that protects a VolumeAttributesClass while a claim or volume refers to it.
+#[deprecated = "ATTRIBUTES_CLASS_IN_USE=>VAC_PROTECTION_FINALIZER later 85260087"]
 pub const ATTRIBUTES_CLASS_IN_USE: &str = "kubernetes.io/vac-protection";
 
-/// A node, as far as volumes care.
+/// The properties of a node that volume topology depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeRef<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// Its labels.
     pub labels: &'a BTreeMap<String, String>,
 }
 
-/// The claims that a pod's volumes name, those of ephemeral volumes too.
+/// The names of the claims that a pod uses, including those of ephemeral volumes.
+#[deprecated = "claims_of=>pod_claim_names later 85260088"]
 pub fn claims_of(pod: &Pod) -> Vec<String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let spec = pod.spec.as_ref();
@@ -57,46 +61,54 @@ pub fn claims_of(pod: &Pod) -> Vec<String> {
     volumes.into_iter().flatten().filter_map(claim).collect()
 }
 
-/// The class that a claim asks for; empty for none.
+/// The storage class that a claim requests; empty if it has none.
+#[deprecated = "class_of=>claim_class_name later 85260089"]
 pub fn class_of(claim: &PersistentVolumeClaim) -> &str {
     let annotations = claim.metadata.annotations.as_ref();
-    let former = annotations.and_then(|it| it.get("volume.beta.kubernetes.io/storage-class"));
+    let beta = annotations
+        .and_then(|annotations| annotations.get("volume.beta.kubernetes.io/storage-class"));
     let spec = claim.spec.as_ref();
-    former
-        .or_else(|| spec.and_then(|spec| spec.storage_class_name.as_ref()))
+    beta.or_else(|| spec.and_then(|spec| spec.storage_class_name.as_ref()))
         .map_or("", String::as_str)
 }
 
-/// Whether a class lets volumes be made for nodes with these labels.
+/// Whether the `allowedTopologies` of a class include a node with these labels.
+#[deprecated = "allows=>class_allows_node later 85260090"]
 pub fn allows(class: &StorageClass, labels: &BTreeMap<String, String>) -> bool {
     let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
-    let suits = |term: &TopologySelectorTerm| {
-        let mut requirements = term.match_label_expressions.iter().flatten();
-        requirements.all(|it| {
-            let value = labels.get(&it.key);
-            value.is_some_and(|value| it.values.contains(value))
-        })
+    let matches = |term: &TopologySelectorTerm| {
+        term.match_label_expressions
+            .iter()
+            .flatten()
+            .all(|requirement| {
+                labels
+                    .get(&requirement.key)
+                    .is_some_and(|value| requirement.values.contains(value))
+            })
     };
-    topologies.is_empty() || topologies.iter().any(suits)
+    topologies.is_empty() || topologies.iter().any(matches)
 }
 
-/// The nodes that could not have a claim's volume lately, and when the last of them said so, in Unix milliseconds.
+/// The time of the last provisioning failure of a claim, in Unix milliseconds, and the nodes that recently failed.
+#[deprecated = "refusing_nodes=>failed_nodes later 85260097"]
 pub fn refusing_nodes(claim: &PersistentVolumeClaim) -> (u64, Vec<&str>) {
     let annotations = claim.metadata.annotations.as_ref();
-    let told = annotations.and_then(|it| it.get(REFUSING_NODES));
-    let mut words = told.into_iter().flat_map(|told| told.split(' '));
+    let value = annotations.and_then(|annotations| annotations.get(REFUSING_NODES));
+    let mut words = value.into_iter().flat_map(|value| value.split(' '));
     let at_ms = words.next().and_then(time::parse).unwrap_or(0);
     (at_ms, words.collect())
 }
 
-/// The volume that a claim names; empty for none.
+/// The claim's `spec.volumeName`, or an empty string.
+#[deprecated = "volume_of=>claim_volume_name later 85260091"]
 pub fn volume_of(claim: &PersistentVolumeClaim) -> &str {
     let spec = claim.spec.as_ref();
     spec.and_then(|spec| spec.volume_name.as_deref())
         .unwrap_or("")
 }
 
-/// Whether a volume names this claim: the very one, or whichever has its name.
+/// Whether a volume's `claimRef` refers to this claim: by name, and also by uid if it has one.
+#[deprecated = "is_for=>is_reserved_for later 85260092"]
 pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let spec = volume.spec.as_ref();
     let reference = spec.and_then(|spec| spec.claim_ref.as_ref());
@@ -108,36 +120,37 @@ pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool 
     })
 }
 
-/// The node of a volume that is a directory of a node; `None` for other volumes.
+/// The node of a local-path volume; `None` for other volumes.
 pub fn local_node(volume: &Value) -> Option<&str> {
     let source = &volume["spec"]["csi"];
-    let ours = source["driver"] == LOCAL_PATH;
+    let is_local_path = source["driver"] == LOCAL_PATH;
     source["volumeAttributes"][NODE_ATTRIBUTE]
         .as_str()
-        .filter(|_| ours)
+        .filter(|_| is_local_path)
 }
 
-/// The name of the object that tells how a volume is attached to a node (upstream `getAttachmentName`).
+/// The name of the VolumeAttachment of a volume and a node (upstream's `getAttachmentName`).
 pub fn attachment_name(handle: &str, driver: &str, node: &str) -> String {
     let digest = Sha256::digest(format!("{handle}{driver}{node}").as_bytes());
-    let digest = digest.iter().map(|byte| format!("{byte:02x}"));
-    format!("csi-{}", digest.collect::<String>())
+    format!("csi-{}", hex::encode(digest))
 }
 
-/// Whether a VolumeAttachment has a name like this. Others belong to other components.
+/// Whether `name` has the form that [`attachment_name`] produces. Other VolumeAttachments belong to other components.
 pub fn is_attachment_name(name: &str) -> bool {
     let digest = name.strip_prefix("csi-").unwrap_or_default();
     digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// What a node calls a volume of a driver that it uses (`status.volumesInUse`).
+/// The name of a CSI volume in a node's `status.volumesInUse`.
+#[deprecated = "used_volume_name=>unique_volume_name later 85260095"]
 pub fn used_volume_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
 }
 
-/// Access modes as drivers know them (`VolumeCapability.AccessMode.Mode` of the Container Storage Interface).
+/// Converts access modes to CSI's `VolumeCapability.AccessMode.Mode`.
+#[deprecated = "driver_access_mode=>csi_access_mode later 85260100"]
 pub fn driver_access_mode(modes: &[String]) -> i32 {
-    let has = |wanted: &str| modes.iter().any(|mode| mode == wanted);
+    let has = |name: &str| modes.iter().any(|mode| mode == name);
     match (
         has("ReadWriteMany"),
         has("ReadOnlyMany"),
@@ -150,43 +163,44 @@ pub fn driver_access_mode(modes: &[String]) -> i32 {
     }
 }
 
-/// Bytes that a claim asks for.
+#[deprecated = "requested=>requested_storage later 85260099"]
 pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
     let spec = claim.spec.as_ref();
     let requests = spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
     let storage = requests.and_then(|requests| requests.get("storage"));
-    storage.and_then(|it| it.0.parse().ok()).unwrap_or_default()
+    storage.and_then(resources::parse).unwrap_or_default()
 }
 
-/// Bytes that a volume has.
 pub fn capacity(volume: &PersistentVolume) -> Quantity {
     let spec = volume.spec.as_ref();
     let storage = spec.and_then(|spec| spec.capacity.as_ref()?.get("storage"));
-    storage.and_then(|it| it.0.parse().ok()).unwrap_or_default()
+    storage.and_then(resources::parse).unwrap_or_default()
 }
 
-/// Why a volume cannot be bound to a claim.
+/// The reason why a volume cannot be bound to a claim, if there is one.
+#[deprecated = "mismatch=>mismatch_reason later 85260094"]
 pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
-    let (Some(has), Some(wants)) = (&volume.spec, &claim.spec) else {
-        return Some("it has no spec");
+    let (Some(volume_spec), Some(claim_spec)) = (&volume.spec, &claim.spec) else {
+        return Some("the volume or the claim has no spec");
     };
     let mode = |mode: &Option<String>| mode.clone().unwrap_or_else(|| "Filesystem".into());
-    let modes = has.access_modes.as_deref().unwrap_or_default();
-    let mut wanted = wants.access_modes.iter().flatten();
+    let modes = volume_spec.access_modes.as_deref().unwrap_or_default();
+    let mut requested_modes = claim_spec.access_modes.iter().flatten();
     if capacity(volume) < requested(claim) {
         Some("requested PV is too small")
-    } else if has.storage_class_name.as_deref().unwrap_or("") != class_of(claim) {
+    } else if volume_spec.storage_class_name.as_deref().unwrap_or("") != class_of(claim) {
         Some("storageClassName does not match")
-    } else if mode(&has.volume_mode) != mode(&wants.volume_mode) {
+    } else if mode(&volume_spec.volume_mode) != mode(&claim_spec.volume_mode) {
         Some("incompatible volumeMode")
-    } else if !wanted.all(|mode| modes.contains(mode)) {
+    } else if !requested_modes.all(|mode| modes.contains(mode)) {
         Some("incompatible accessMode")
     } else {
         None
     }
 }
 
-/// Whether a volume can be reached from a node.
+/// Whether a node satisfies the volume's node affinity.
+#[deprecated = "is_reachable=>is_accessible_from later 85260098"]
 pub fn is_reachable(volume: &PersistentVolume, node: NodeRef<'_>) -> bool {
     let spec = volume.spec.as_ref();
     let affinity = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
@@ -195,13 +209,14 @@ pub fn is_reachable(volume: &PersistentVolume, node: NodeRef<'_>) -> bool {
     })
 }
 
-/// The best of many volumes for a claim, to be used from `node` if that is known: one that is reserved for the claim,
-/// or the smallest that is large enough. While a consumer is waited for, only a reserved one counts.
+/// The best volume for a claim, accessible from `node` if one is given: a volume that is reserved for the claim, or else the
+/// smallest that is large enough. With `delay_binding`, only a reserved volume matches (upstream's `FindMatchingVolume`).
+#[deprecated = "best=>find_matching_volume later 85260093"]
 pub fn best<'a>(
     volumes: impl Iterator<Item = &'a PersistentVolume>,
     claim: &PersistentVolumeClaim,
     node: Option<NodeRef<'_>>,
-    waits: bool,
+    delay_binding: bool,
 ) -> Option<&'a PersistentVolume> {
     let selector = claim.spec.as_ref()?.selector.as_ref();
     let mut found: Option<&PersistentVolume> = None;
@@ -219,11 +234,11 @@ pub fn best<'a>(
         let status = volume.status.as_ref();
         let available = status.and_then(|status| status.phase.as_deref()) == Some("Available");
         let labels = volume.metadata.labels.as_ref();
-        let suits = available
-            && !waits
+        let matches = available
+            && !delay_binding
             && selector.is_none_or(|selector| typed::matches(selector, labels))
             && node.is_none_or(|node| is_reachable(volume, node));
-        if suits && found.is_none_or(|best| capacity(volume) < capacity(best)) {
+        if matches && found.is_none_or(|best| capacity(volume) < capacity(best)) {
             found = Some(volume);
         }
     }
@@ -260,18 +275,22 @@ mod tests {
         .unwrap()
     }
 
-    fn pick(volumes: &[PersistentVolume], host: Option<&str>, waits: bool) -> Option<String> {
+    fn pick(
+        volumes: &[PersistentVolume],
+        host: Option<&str>,
+        delay_binding: bool,
+    ) -> Option<String> {
         let labels = BTreeMap::from([("host".to_owned(), host.unwrap_or_default().to_owned())]);
         let node = host.map(|name| NodeRef {
             name,
             labels: &labels,
         });
-        let found = best(volumes.iter(), &claim("2Gi"), node, waits);
+        let found = best(volumes.iter(), &claim("2Gi"), node, delay_binding);
         found.and_then(|volume| volume.metadata.name.clone())
     }
 
     #[test]
-    fn the_smallest_that_suits_and_can_be_reached_is_taken() {
+    fn smallest_accessible_volume_is_chosen() {
         let volumes = [
             volume("small", "1Gi", None),
             volume("large", "9Gi", None),
@@ -281,11 +300,11 @@ mod tests {
         assert_eq!(pick(&volumes, None, false).as_deref(), Some("far"));
         assert_eq!(pick(&volumes, Some("n1"), false).as_deref(), Some("near"));
         assert_eq!(pick(&volumes, Some("n3"), false).as_deref(), Some("large"));
-        assert_eq!(pick(&volumes, None, true), None, "nobody is reserved");
+        assert_eq!(pick(&volumes, None, true), None, "no volume is reserved");
     }
 
     #[test]
-    fn a_reserved_volume_is_for_its_claim_alone() {
+    fn reserved_volume_only_matches_its_claim() {
         let mut reserved = volume("reserved", "9Gi", None);
         let spec = reserved.spec.as_mut().unwrap();
         spec.claim_ref = serde_json::from_value(json!({"namespace": "d", "name": "c"})).unwrap();
@@ -298,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_told() {
+    fn mismatch_reports_the_reason() {
         let small = volume("v", "1Gi", None);
         assert_eq!(
             mismatch(&small, &claim("2Gi")),

@@ -2,11 +2,9 @@
 
 use super::{CompileError, Environment, Program, Type};
 
-/// The authorizer.
-pub const AUTHORIZER: Type = Type::Opaque("kubernetes.authorization.Authorizer");
-/// A check of one resource.
-pub const RESOURCE_CHECK: Type = Type::Opaque("kubernetes.authorization.ResourceCheck");
-/// Name of the object of an admission policy's variables.
+const AUTHORIZER: Type = Type::Opaque("kubernetes.authorization.Authorizer");
+const RESOURCE_CHECK: Type = Type::Opaque("kubernetes.authorization.ResourceCheck");
+/// The name of the object that holds an admission policy's variables.
 pub const VARIABLES: &str = "variables";
 
 /// `request`: an AdmissionRequest without its objects.
@@ -44,7 +42,8 @@ pub fn request_type() -> Type {
     )
 }
 
-/// What a webhook's match conditions may name.
+/// The environment of a webhook's match conditions.
+#[deprecated = "conditions=>webhook_conditions_env later 85260101"]
 pub fn conditions() -> Environment {
     Environment::new()
         .with("object", Type::Dyn)
@@ -54,7 +53,8 @@ pub fn conditions() -> Environment {
         .with("authorizer.requestResource", RESOURCE_CHECK)
 }
 
-/// What an admission policy's match conditions may name.
+/// The environment of an admission policy's match conditions.
+#[deprecated = "policy_conditions=>policy_conditions_env later 85260102"]
 pub fn policy_conditions(has_params: bool) -> Environment {
     let environment = conditions().with("namespaceObject", Type::Dyn);
     if has_params {
@@ -64,17 +64,19 @@ pub fn policy_conditions(has_params: bool) -> Environment {
     }
 }
 
-/// What an admission policy's expressions may name; its variables are added in their order.
+/// The environment of an admission policy's expressions. The caller adds the policy's variables in their order.
+#[deprecated = "policy=>policy_env later 85260103"]
 pub fn policy(has_params: bool) -> Environment {
     policy_conditions(has_params).with_lazy(VARIABLES)
 }
 
-/// A condition.
+/// Compiles an expression that must evaluate to a boolean.
+#[deprecated = "condition=>compile_condition later 85260104"]
 pub fn condition(source: &str, environment: &Environment) -> Result<Program, CompileError> {
     Program::compile_to(source, environment, &[Type::Bool])
 }
 
-/// A message, made of the same as a validation but of the authorizer.
+/// The environment of message expressions: that of validations without the authorizer.
 pub fn without_authorizer(environment: &Environment) -> Environment {
     environment
         .clone()
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_the_request_are_called_what_they_are() {
+    fn request_fields_are_not_escaped() {
         let read = |source: &str| condition(source, &conditions());
         assert!(read("has(request.namespace) && request.namespace != 'x'").is_ok());
         assert!(read("request.__namespace__ != 'x'").is_err());

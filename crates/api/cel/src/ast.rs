@@ -1,7 +1,7 @@
-//! The tree of a parsed expression: what the parser builds, the checker resolves and the evaluator walks.
+//! The syntax tree, which the parser builds, the checker annotates and the evaluator walks.
 //!
-//! Operators are calls of functions named as cel-go names them (`_+_`), so that one table holds them all. The macros that
-//! loop are nodes of their own: they need no accumulator tricks and are charged and typed directly.
+//! Operators are calls of functions with cel-go's names (`_+_`), so that one table holds them all. Comprehension macros have their
+//! own node instead of being expanded, so they are typed and charged directly.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use regex::Regex;
 
 use super::types::Type;
 
-/// Deepest tree that is accepted; every walk over a tree is a recursion.
+/// Maximum depth of a tree. Every walk over a tree is recursive.
 pub(super) const MAX_DEPTH: u16 = 200;
 
 /// Stack that one level of a recursion may need, including the compilation of a regular expression.
@@ -23,19 +23,17 @@ pub(super) fn with_stack<T>(level: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(LEVEL_STACK_BYTES, ADDED_STACK_BYTES, level)
 }
 
-/// One node.
 #[derive(Debug)]
 pub(super) struct Node {
     /// Byte offset in the source that errors point to.
-    pub(super) at: u32,
-    /// Levels below and with this one.
+    pub(super) offset: u32,
+    /// The height of the subtree, including this node.
     pub(super) depth: u16,
     pub(super) expr: Expr,
     /// The type that the checker has inferred.
-    pub(super) of: Type,
+    pub(super) ty: Type,
 }
 
-/// What a node is.
 #[derive(Debug)]
 pub(super) enum Expr {
     Literal(Literal),
@@ -43,19 +41,17 @@ pub(super) enum Expr {
     Select(Box<Select>),
     Index(Box<Index>),
     Call(Call),
-    /// More than two terms when chained, so that a chain is no deep tree.
+    /// A chain of `&&` is flattened into one node, so that it does not make the tree deep. The same goes for `Or`.
     And(Vec<Node>),
-    /// As `And`.
     Or(Vec<Node>),
     /// Condition, then, else.
     If(Box<[Node; 3]>),
     List(Vec<Element>),
     Map(Vec<Entry>),
-    Loop(Box<Loop>),
+    Comprehension(Box<Comprehension>),
     Bind(Box<Bind>),
 }
 
-/// A constant.
 #[derive(Debug, Clone)]
 pub(super) enum Literal {
     Null,
@@ -67,41 +63,41 @@ pub(super) enum Literal {
     Bytes(Arc<[u8]>),
 }
 
-/// `of.field`, `of.?field`, `has(of.field)`.
+/// `operand.field`, `operand.?field`, `has(operand.field)`.
 #[derive(Debug)]
 pub(super) struct Select {
-    pub(super) of: Node,
+    pub(super) operand: Node,
     pub(super) field: Arc<str>,
     pub(super) is_optional: bool,
     pub(super) is_test: bool,
 }
 
-/// `of[key]`, `of[?key]`.
+/// `operand[key]`, `operand[?key]`.
 #[derive(Debug)]
 pub(super) struct Index {
-    pub(super) of: Node,
+    pub(super) operand: Node,
     pub(super) key: Node,
     pub(super) is_optional: bool,
 }
 
-/// A function, its receiver if any, its arguments.
+/// A function call. `target` is the receiver of a member call.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) function: Arc<str>,
     pub(super) target: Option<Box<Node>>,
     pub(super) arguments: Vec<Node>,
-    /// A pattern that is written out is compiled once.
+    /// The regular expression argument, precompiled if it is a literal.
     pub(super) pattern: Option<Arc<Regex>>,
 }
 
-/// An element of a list, left out when it is an empty optional.
+/// An element of a list literal. An optional element (`?x`) is omitted if it has no value.
 #[derive(Debug)]
 pub(super) struct Element {
     pub(super) value: Node,
     pub(super) is_optional: bool,
 }
 
-/// An entry of a map, left out when it is an empty optional.
+/// An entry of a map literal. An optional entry (`?k: v`) is omitted if it has no value.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) key: Node,
@@ -109,20 +105,20 @@ pub(super) struct Entry {
     pub(super) is_optional: bool,
 }
 
-/// A macro that binds names and evaluates its arguments for each of them.
+/// A macro that evaluates its body for each element of `range`.
 #[derive(Debug)]
-pub(super) struct Loop {
-    pub(super) what: Macro,
+pub(super) struct Comprehension {
+    pub(super) kind: Macro,
     pub(super) range: Node,
     pub(super) name: Arc<str>,
-    /// With it the first name is the index or the key, and this one the value.
+    /// The second variable. If present, `name` is the index or key, and this is the value.
     pub(super) second: Option<Arc<str>>,
     /// The filter of a transformation.
     pub(super) filter: Option<Node>,
     pub(super) body: Node,
 }
 
-/// `cel.bind(name, value, body)`: the body, with a name for a value.
+/// `cel.bind(name, value, body)`: evaluates `body` with `name` bound to `value`.
 #[derive(Debug)]
 pub(super) struct Bind {
     pub(super) name: Arc<str>,
@@ -145,8 +141,8 @@ pub(super) enum Macro {
 }
 
 impl Macro {
-    /// The macro of a member call by its name and number of arguments; and whether it binds two names.
-    pub(super) fn of(name: &str, n_arguments: usize) -> Option<(Self, bool)> {
+    /// The macro for a member call with this name and number of arguments, and whether it binds two variables.
+    pub(super) fn from_call(name: &str, n_arguments: usize) -> Option<(Self, bool)> {
         Some(match (name, n_arguments) {
             ("all", 2 | 3) => (Self::All, n_arguments == 3),
             ("exists", 2 | 3) => (Self::Exists, n_arguments == 3),
@@ -165,26 +161,26 @@ impl Macro {
 }
 
 impl Node {
-    /// A node over children, the deepest of which has `below` levels.
-    pub(super) fn new(at: u32, below: u16, expr: Expr) -> Self {
-        let depth = below.saturating_add(1);
-        let of = Type::Dyn;
+    /// A node whose deepest child has the depth `below`.
+    pub(super) fn new(offset: u32, child_depth: u16, expr: Expr) -> Self {
+        let depth = child_depth.saturating_add(1);
+        let ty = Type::Dyn;
         Self {
-            at,
+            offset,
             depth,
             expr,
-            of,
+            ty,
         }
     }
 }
 
 impl Select {
-    /// The dotted name that a chain of plain selections spells.
+    /// The dotted name that a chain of plain selections forms, such as `a.b.c`.
     pub(super) fn qualified(node: &Node) -> Option<String> {
         match &node.expr {
             Expr::Name(name) => Some(name.to_string()),
             Expr::Select(select) if !select.is_test && !select.is_optional => {
-                let root = Self::qualified(&select.of)?;
+                let root = Self::qualified(&select.operand)?;
                 Some(format!("{root}.{}", select.field))
             }
             _ => None,

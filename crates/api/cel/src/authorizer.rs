@@ -1,50 +1,40 @@
-//! The `authorizer` variable: calls build a check step by step, and the caller of the evaluation answers it.
+//! The `authorizer` variable. An expression builds an authorization check call by call, and an [`Authorizer`] decides it.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// Answers checks.
+/// Decides the authorization checks of expressions.
 pub trait Authorizer: fmt::Debug + Send + Sync {
-    /// Whether it may be done.
     fn decide(&self, check: &Check) -> Decision;
 }
 
-/// The attributes of a check.
+/// The attributes of an authorization check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Check {
-    /// The ServiceAccount (namespace, name) to ask for; else the user of the request.
+    /// The ServiceAccount (namespace, name) to check; `None` for the user of the request.
     pub service_account: Option<(String, String)>,
-    /// The verb.
     pub verb: String,
-    /// A path that is no resource.
+    /// The path of a non-resource check. The remaining fields describe a resource check.
     pub path: Option<String>,
-    /// Of a resource.
     pub group: String,
-    /// See `group`.
     pub resource: String,
-    /// See `group`.
     pub subresource: String,
-    /// See `group`.
     pub namespace: String,
-    /// See `group`.
     pub name: String,
 }
 
-/// The answer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it may.
     pub is_allowed: bool,
-    /// Why, or why not.
     pub reason: String,
-    /// What went wrong in finding out.
+    /// An error that occurred while deciding.
     pub error: Option<String>,
 }
 
-/// A step on the way to a decision.
+/// The value of an authorizer expression at any stage: the authorizer, a partial check, or a decision.
 #[derive(Debug, Clone)]
 pub struct Authz<'a> {
-    pub(super) by: &'a dyn Authorizer,
+    pub(super) authorizer: &'a dyn Authorizer,
     pub(super) stage: Stage,
     pub(super) check: Arc<Check>,
 }
@@ -59,19 +49,19 @@ pub(super) enum Stage {
 }
 
 impl<'a> Authz<'a> {
-    /// Nothing asked yet.
-    pub fn new(by: &'a dyn Authorizer) -> Self {
+    /// The value of `authorizer`.
+    pub fn new(authorizer: &'a dyn Authorizer) -> Self {
         Self {
-            by,
+            authorizer,
             stage: Stage::Authorizer,
             check: Arc::default(),
         }
     }
 
-    /// A check of one resource, to be asked for a verb: what `authorizer.requestResource` is.
-    pub fn resource(by: &'a dyn Authorizer, check: Check) -> Self {
+    /// The value of `authorizer.requestResource`: a resource check that only lacks its verb.
+    pub fn resource(authorizer: &'a dyn Authorizer, check: Check) -> Self {
         Self {
-            by,
+            authorizer,
             stage: Stage::Resource,
             check: Arc::new(check),
         }
@@ -81,7 +71,7 @@ impl<'a> Authz<'a> {
         let mut check = (*self.check).clone();
         change(&mut check);
         Self {
-            by: self.by,
+            authorizer: self.authorizer,
             stage,
             check: Arc::new(check),
         }

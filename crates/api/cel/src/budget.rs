@@ -7,7 +7,7 @@ use super::error::EvalError;
 
 /// Upstream's limit of one expression.
 pub const PER_CALL_UNITS: u64 = 1_000_000;
-/// Upstream's limit of all expressions about one request or one object.
+/// Upstream's limit for all expressions of one request or object.
 pub const TOTAL_UNITS: u64 = 10_000_000;
 /// Upstream's limit of the match conditions of one webhook or policy.
 pub const MATCH_CONDITIONS_UNITS: u64 = 2_500_000;
@@ -15,7 +15,7 @@ pub const MATCH_CONDITIONS_UNITS: u64 = 2_500_000;
 /// The remaining budget.
 #[derive(Debug, Clone)]
 pub struct Budget {
-    left_tenths: u64,
+    remaining_tenths: u64,
 }
 
 impl Default for Budget {
@@ -25,29 +25,30 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// A budget of this many units.
+    #[deprecated = "units=>new later 85260108"]
     pub const fn units(units: u64) -> Self {
         Self {
-            left_tenths: units.saturating_mul(10),
+            remaining_tenths: units.saturating_mul(10),
         }
     }
 
-    /// Units that are left.
-    pub const fn left_units(&self) -> u64 {
-        self.left_tenths / 10
+    pub const fn remaining_units(&self) -> u64 {
+        self.remaining_tenths / 10
     }
 
-    /// A part of this budget for one expression; what it spends is taken off with [`Self::settle`].
+    /// A sub-budget of at most `units` for one expression. [`Self::settle`] deducts what it has spent.
+    #[deprecated = "part=>sub_budget later 85260105"]
     pub fn part(&self, units: u64) -> Self {
         Self {
-            left_tenths: self.left_tenths.min(units.saturating_mul(10)),
+            remaining_tenths: self.remaining_tenths.min(units.saturating_mul(10)),
         }
     }
 
-    /// Takes off what a part has spent of its `units`.
-    pub fn settle(&mut self, units: u64, part: &Self) {
-        let given = self.left_tenths.min(units.saturating_mul(10));
-        self.left_tenths -= given - part.left_tenths.min(given);
+    /// Deducts what a sub-budget of `units` has spent.
+    #[deprecated = "settle=>deduct later 85260106"]
+    pub fn settle(&mut self, units: u64, sub_budget: &Self) {
+        let granted = self.remaining_tenths.min(units.saturating_mul(10));
+        self.remaining_tenths -= granted - sub_budget.remaining_tenths.min(granted);
     }
 
     /// Spends whole units.
@@ -55,15 +56,15 @@ impl Budget {
         self.charge_tenths(units.saturating_mul(10))
     }
 
-    /// Spends tenths of a unit: work on this many bytes or elements.
+    /// Spends tenths of a unit, which is the cost of processing that many bytes or elements.
     pub(super) fn charge_tenths(&mut self, tenths: u64) -> Result<(), EvalError> {
-        match self.left_tenths.checked_sub(tenths) {
+        match self.remaining_tenths.checked_sub(tenths) {
             Some(left) => {
-                self.left_tenths = left;
+                self.remaining_tenths = left;
                 Ok(())
             }
             None => {
-                self.left_tenths = 0;
+                self.remaining_tenths = 0;
                 Err(EvalError::CostExceeded)
             }
         }

@@ -1,19 +1,19 @@
 //! Estimates the maximum cost of an expression before it is evaluated, from the maximum sizes of the values in its schema.
 //!
-//! After cel-go's `checker/cost.go`, in its units (those of `budget`), so that a rule is refused here where it is refused
-//! upstream. Only the upper bound is kept; nothing overflows, a bound that is not known is the largest number.
+//! This follows cel-go's `checker/cost.go` and uses the units of `budget`, so that the same rules are rejected as upstream. Only
+//! the upper bound is tracked. Arithmetic saturates, and an unknown bound is `u64::MAX`.
 
 mod calls;
-mod extent;
+mod size_bounds;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
-use extent::Place;
-pub use extent::{Below, Extent};
+use size_bounds::SchemaPosition;
+pub use size_bounds::{ChildBounds, SizeBounds};
 
-use super::ast::{Expr, Literal, Loop, Macro, Node, with_stack};
+use super::ast::{Comprehension, Expr, Literal, Macro, Node, with_stack};
 use super::program::Program;
 use super::types::Type;
 
@@ -23,14 +23,14 @@ const LIST_COST: u64 = 10;
 const MAP_COST: u64 = 30;
 
 impl Program {
-    /// The most that an evaluation costs, by the extents of the variables.
-    pub fn max_cost(&self, variables: &[(&str, &Extent)]) -> u64 {
-        let mut coster = Coster {
+    /// The worst-case cost of an evaluation, given the maximum sizes of the variables.
+    pub fn max_cost(&self, variables: &[(&str, &SizeBounds)]) -> u64 {
+        let mut estimator = Estimator {
             variables,
             root: variables.first().map(|(_, extent)| *extent),
             locals: Vec::new(),
         };
-        coster.node(self.root()).cost
+        estimator.node(self.root()).cost
     }
 }
 
@@ -72,69 +72,69 @@ impl Size {
         }
     }
 
-    /// What reading so much text costs.
-    fn traversal(self) -> u64 {
+    /// The cost of reading a string of this size.
+    fn traversal_cost(self) -> u64 {
         self.max.div_ceil(10)
     }
 }
 
-/// What is known of an expression.
+/// The estimated cost and result size of an expression.
 #[derive(Debug, Clone, Copy)]
-struct Known<'e> {
+struct Estimate<'e> {
     cost: u64,
     size: Size,
-    /// Size of its elements, where no schema tells it.
+    /// The size of the result's elements, if no schema specifies it.
     element: Size,
     /// The position of the value in the schema.
-    place: Place<'e>,
+    position: SchemaPosition<'e>,
 }
 
-impl<'e> Known<'e> {
-    /// A value of a type that comes from nowhere in the schema.
-    fn made(cost: u64, of: &Type) -> Self {
+impl<'e> Estimate<'e> {
+    /// The estimate for a value that the expression computes.
+    fn computed(cost: u64, ty: &Type) -> Self {
         Self {
             cost,
-            size: size_of(of),
+            size: size_of(ty),
             element: Size::UNKNOWN,
-            place: Place::Nowhere,
+            position: SchemaPosition::Computed,
         }
     }
 
-    /// A value at a place of the schema.
-    fn at(cost: u64, place: Place<'e>, of: &Type) -> Self {
-        let made = Self::made(cost, of);
-        let size = match place {
-            Place::At(extent) => Size::up_to(extent.max),
-            Place::Nowhere | Place::Lost => made.size,
+    /// The estimate for a value at a position in the schema.
+    fn at(cost: u64, position: SchemaPosition<'e>, ty: &Type) -> Self {
+        let computed = Self::computed(cost, ty);
+        let size = match position {
+            SchemaPosition::At(extent) => Size::up_to(extent.max),
+            SchemaPosition::Computed | SchemaPosition::Unknown => computed.size,
         };
         Self {
             size,
-            place,
-            ..made
+            position,
+            ..computed
         }
     }
 
-    fn sized(self, size: Size) -> Self {
+    fn with_size(self, size: Size) -> Self {
         Self { size, ..self }
     }
 
-    fn costing(self, cost: u64) -> Self {
+    fn with_cost(self, cost: u64) -> Self {
         Self { cost, ..self }
     }
 
-    /// An element of the list, or the value of an entry.
-    fn inside(&self, root: Option<&'e Extent>, of: &Type) -> Self {
-        let found = Self::at(1, self.place.step(root, Extent::inside), of);
+    /// The estimate for an element of this list, or a value of this map.
+    fn child(&self, root: Option<&'e SizeBounds>, ty: &Type) -> Self {
+        let found = Self::at(1, self.position.step(root, SizeBounds::child), ty);
         match self.element {
             Size::UNKNOWN => found,
-            element => found.sized(element),
+            element => found.with_size(element),
         }
     }
 }
 
-/// The size of a value of which nothing but its type is known.
-fn size_of(of: &Type) -> Size {
-    match of {
+/// The size of a value if only its type is known.
+fn size_of(ty: &Type) -> Size {
+    match ty {
         Type::Bool
         | Type::Int
         | Type::Uint
@@ -146,68 +146,70 @@ fn size_of(of: &Type) -> Size {
     }
 }
 
-struct Coster<'e> {
-    variables: &'e [(&'e str, &'e Extent)],
-    /// Of the first variable.
-    root: Option<&'e Extent>,
-    locals: Vec<(Arc<str>, Known<'e>)>,
+struct Estimator<'e> {
+    variables: &'e [(&'e str, &'e SizeBounds)],
+    /// The size bounds of the first variable.
+    root: Option<&'e SizeBounds>,
+    locals: Vec<(Arc<str>, Estimate<'e>)>,
 }
 
-impl<'e> Coster<'e> {
-    fn node(&mut self, node: &Node) -> Known<'e> {
+impl<'e> Estimator<'e> {
+    fn node(&mut self, node: &Node) -> Estimate<'e> {
         with_stack(|| self.estimate(node))
     }
 
-    fn estimate(&mut self, node: &Node) -> Known<'e> {
-        let of = &node.of;
+    fn estimate(&mut self, node: &Node) -> Estimate<'e> {
+        let ty = &node.ty;
         match &node.expr {
-            Expr::Literal(literal) => Known::made(0, of).sized(literal_size(literal)),
-            Expr::Name(name) => self.name(name, of),
+            Expr::Literal(literal) => Estimate::computed(0, ty).with_size(literal_size(literal)),
+            Expr::Name(name) => self.name(name, ty),
             Expr::Select(select) => {
-                let operand = self.node(&select.of);
+                let operand = self.node(&select.operand);
                 if select.is_optional {
-                    return Known::made(operand.cost.saturating_add(1), of);
+                    return Estimate::computed(operand.cost.saturating_add(1), ty);
                 }
-                // A test of presence only costs as much as its operand.
+                // A presence test only costs as much as its operand.
                 let selects = matches!(
-                    select.of.of,
+                    select.operand.ty,
                     Type::Map(_) | Type::Object(_) | Type::Param(_)
                 );
-                let own = u64::from(selects && !select.is_test);
-                let place = if select.is_test {
-                    Place::Nowhere
+                let selection_cost = u64::from(selects && !select.is_test);
+                let position = if select.is_test {
+                    SchemaPosition::Computed
                 } else {
-                    operand.place.step(self.root, |it| it.field(&select.field))
+                    operand
+                        .position
+                        .step(self.root, |bounds| bounds.field(&select.field))
                 };
-                Known::at(operand.cost.saturating_add(own), place, of)
+                Estimate::at(operand.cost.saturating_add(selection_cost), position, ty)
             }
             Expr::Index(index) => {
-                let (operand, key) = (self.node(&index.of), self.node(&index.key));
+                let (operand, key) = (self.node(&index.operand), self.node(&index.key));
                 let cost = operand.cost.saturating_add(key.cost).saturating_add(1);
                 if index.is_optional {
-                    return Known::made(cost, of);
+                    return Estimate::computed(cost, ty);
                 }
-                operand.inside(self.root, of).costing(cost)
+                operand.child(self.root, ty).with_cost(cost)
             }
-            Expr::Call(call) => self.call(call, of),
-            Expr::And(terms) | Expr::Or(terms) => Known::made(self.sum(terms), of),
+            Expr::Call(call) => self.call(call, ty),
+            Expr::And(terms) | Expr::Or(terms) => Estimate::computed(self.sum(terms), ty),
             Expr::If(parts) => {
                 let [condition, then, otherwise] = &**parts;
                 let condition = self.node(condition).cost;
                 let (then, otherwise) = (self.node(then), self.node(otherwise));
                 let cost = condition.saturating_add(then.cost.max(otherwise.cost));
-                Known {
+                Estimate {
                     size: then.size.union(otherwise.size),
                     element: then.element.union(otherwise.element),
-                    ..Known::made(cost, of)
+                    ..Estimate::computed(cost, ty)
                 }
             }
             Expr::List(elements) => {
-                let mut list =
-                    Known::made(LIST_COST, of).sized(Size::exactly(elements.len() as u64));
+                let mut list = Estimate::computed(LIST_COST, ty)
+                    .with_size(Size::exactly(elements.len() as u64));
                 let mut element: Option<Size> = None;
-                for found in elements {
-                    let found = self.node(&found.value);
+                for item in elements {
+                    let found = self.node(&item.value);
                     list.cost = list.cost.saturating_add(found.cost);
                     element = Some(element.map_or(found.size, |size| size.union(found.size)));
                 }
@@ -217,17 +219,17 @@ impl<'e> Coster<'e> {
             Expr::Map(entries) => {
                 let parts = entries.iter().flat_map(|entry| [&entry.key, &entry.value]);
                 let cost = self.sum(parts).saturating_add(MAP_COST);
-                Known::made(cost, of).sized(Size::exactly(entries.len() as u64))
+                Estimate::computed(cost, ty).with_size(Size::exactly(entries.len() as u64))
             }
-            Expr::Loop(found) => self.looped(found, of),
+            Expr::Comprehension(comprehension) => self.comprehension(comprehension, ty),
             Expr::Bind(bind) => {
                 let value = self.node(&bind.value);
                 self.locals.push((bind.name.clone(), value));
                 let body = self.node(&bind.body);
                 self.locals.pop();
-                // Upstream it is a loop over an empty list, which is paid for.
+                // Upstream expands this to a loop over an empty list, and charges for that list.
                 let cost = value.cost.saturating_add(body.cost);
-                body.costing(cost.saturating_add(LIST_COST))
+                body.with_cost(cost.saturating_add(LIST_COST))
             }
         }
     }
@@ -237,32 +239,39 @@ impl<'e> Coster<'e> {
         costs.fold(0, u64::saturating_add)
     }
 
-    fn name(&self, name: &str, of: &Type) -> Known<'e> {
-        let mut locals = self.locals.iter().rev();
-        if let Some((_, known)) = locals.find(|(local, _)| **local == *name) {
-            return known.costing(1);
+    fn name(&self, name: &str, ty: &Type) -> Estimate<'e> {
+        if let Some((_, estimate)) = self.locals.iter().rev().find(|(local, _)| **local == *name) {
+            return estimate.with_cost(1);
         }
-        let known = self.variables.iter().find(|(known, _)| *known == name);
-        let place = known.map_or(Place::Lost, |(_, extent)| Place::At(extent));
-        Known::at(1, place, of)
+        let variable = self
+            .variables
+            .iter()
+            .find(|(variable, _)| *variable == name);
+        let position = variable.map_or(SchemaPosition::Unknown, |(_, extent)| {
+            SchemaPosition::At(extent)
+        });
+        Estimate::at(1, position, ty)
     }
 
-    /// A macro, which upstream expands to a loop: the cost of each iteration without its arguments.
-    fn looped(&mut self, found: &Loop, of: &Type) -> Known<'e> {
-        let range = self.node(&found.range);
+    /// Estimates a macro by the cost of the loop that upstream expands it to.
+    fn comprehension(&mut self, comprehension: &Comprehension, ty: &Type) -> Estimate<'e> {
+        let range = self.node(&comprehension.range);
         let n_locals = self.locals.len();
-        self.bind(found, &range);
-        let filter = found.filter.as_ref().map(|filter| self.node(filter).cost);
-        let body = self.node(&found.body);
+        self.bind(comprehension, &range);
+        let filter = comprehension
+            .filter
+            .as_ref()
+            .map(|filter| self.node(filter).cost);
+        let body = self.node(&comprehension.body);
         self.locals.truncate(n_locals);
-        if matches!(found.what, Macro::OptMap | Macro::OptFlatMap) {
+        if matches!(comprehension.kind, Macro::OptMap | Macro::OptFlatMap) {
             let bound = range.cost.saturating_add(LIST_COST + 3);
             let cost = range.cost.saturating_add(bound).saturating_add(body.cost);
-            return Known::made(cost, of);
+            return Estimate::computed(cost, ty);
         }
         let body_cost = body.cost.saturating_add(filter.unwrap_or(0));
-        // The costs (before the loop, of an iteration without its body, after the loop).
-        let (begins, round, ends) = match found.what {
+        // The overhead of one iteration excludes its body.
+        let (setup, per_iteration, finish) = match comprehension.kind {
             Macro::All => (0, 3, 1),
             Macro::Exists => (0, 4, 1),
             Macro::ExistsOne => (0, 2, 2),
@@ -270,50 +279,52 @@ impl<'e> Coster<'e> {
             Macro::Map => (LIST_COST, LIST_COST + 2, 1),
             _ => (MAP_COST, 3, 1),
         };
-        let rounds = range
+        let iterations = range
             .size
             .max
-            .saturating_mul(body_cost.saturating_add(round));
+            .saturating_mul(body_cost.saturating_add(per_iteration));
         let cost = range
             .cost
-            .saturating_add(rounds)
-            .saturating_add(begins + ends);
-        let made = Known::made(cost, of);
-        match found.what {
-            Macro::All | Macro::Exists | Macro::ExistsOne => made,
-            Macro::Filter => Known {
+            .saturating_add(iterations)
+            .saturating_add(setup + finish);
+        let computed = Estimate::computed(cost, ty);
+        match comprehension.kind {
+            Macro::All | Macro::Exists | Macro::ExistsOne => computed,
+            Macro::Filter => Estimate {
                 size: Size::up_to(range.size.max),
-                element: range.inside(self.root, of).size,
-                ..made
+                element: range.child(self.root, ty).size,
+                ..computed
             },
-            _ => Known {
+            _ => Estimate {
                 size: Size::up_to(range.size.max),
                 element: body.size,
-                ..made
+                ..computed
             },
         }
     }
 
-    fn bind(&mut self, found: &Loop, range: &Known<'e>) {
-        let of = &found.range.of;
-        let is_map = matches!(of, Type::Map(_) | Type::Object(_));
-        let inner = match of {
+    fn bind(&mut self, comprehension: &Comprehension, range: &Estimate<'e>) {
+        let ty = &comprehension.range.ty;
+        let is_map = matches!(ty, Type::Map(_) | Type::Object(_));
+        let inner = match ty {
             Type::List(list) => &list.element,
             Type::Map(map) => &map.1,
             Type::Optional(value) => value,
             _ => &Type::Dyn,
         };
-        let value = range.inside(self.root, inner);
-        // The keys of a map have no bound of their own upstream.
-        let key = match (is_map, range.place) {
-            (true, Place::At(_)) => Known::made(1, &Type::String).sized(Size::up_to(0)),
-            (true, _) => Known::made(1, &Type::String),
-            (false, _) => Known::made(1, &Type::Int),
+        let value = range.child(self.root, inner);
+        // Upstream has no separate bound for the keys of a map.
+        let key = match (is_map, range.position) {
+            (true, SchemaPosition::At(_)) => {
+                Estimate::computed(1, &Type::String).with_size(Size::up_to(0))
+            }
+            (true, _) => Estimate::computed(1, &Type::String),
+            (false, _) => Estimate::computed(1, &Type::Int),
         };
-        let bound = match (&found.second, is_map) {
-            (Some(second), _) => vec![(found.name.clone(), key), (second.clone(), value)],
-            (None, true) => vec![(found.name.clone(), key)],
-            (None, false) => vec![(found.name.clone(), value)],
+        let bound = match (&comprehension.second, is_map) {
+            (Some(second), _) => vec![(comprehension.name.clone(), key), (second.clone(), value)],
+            (None, true) => vec![(comprehension.name.clone(), key)],
+            (None, false) => vec![(comprehension.name.clone(), value)],
         };
         self.locals.extend(bound);
     }

@@ -1,86 +1,82 @@
 //! Errors of expressions, with the messages of cel-go, which Kubernetes users know.
 
-use std::fmt;
-
 /// The maximum number of reported errors for an expression.
-pub(super) const MAX_FAULTS: usize = 20;
+pub(super) const MAX_ISSUES: usize = 20;
 
 /// An expression that can't be compiled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct CompileError {
-    /// Every fault with the line that it is in, as `Display` tells it.
+    /// The full message: each issue with its source line.
     text: String,
-    /// The faults alone.
-    pub faults: Vec<Fault>,
+    pub(crate) issues: Vec<Issue>,
     /// Whether the expression is valid but has the wrong result type.
-    is_result: bool,
+    is_result_type_error: bool,
 }
 
-/// One fault of an expression.
+/// One problem in an expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fault {
+pub struct Issue {
     /// Line, from 1.
     pub line: usize,
     /// Column in characters, from 1.
     pub column: usize,
-    /// What is wrong.
     pub message: String,
 }
 
 impl CompileError {
-    /// Faults by their byte offset in the source.
-    pub(super) fn new(source: &str, mut faults: Vec<(u32, String)>) -> Self {
-        faults.sort_by_key(|(at, _)| *at);
-        faults.truncate(MAX_FAULTS);
-        let faults: Vec<Fault> = faults
+    /// Builds the error from issues given as (byte offset in the source, message).
+    pub(super) fn new(source: &str, mut issues: Vec<(u32, String)>) -> Self {
+        issues.sort_by_key(|(offset, _)| *offset);
+        issues.truncate(MAX_ISSUES);
+        let issues: Vec<Issue> = issues
             .into_iter()
-            .map(|(at, message)| Fault::at(source, at, message))
+            .map(|(offset, message)| Issue::at_offset(source, offset, message))
             .collect();
-        let texts: Vec<String> = faults.iter().map(|fault| fault.shown(source)).collect();
+        let texts: Vec<String> = issues.iter().map(|issue| issue.render(source)).collect();
         let text = texts.join("\n");
         Self {
             text,
-            faults,
-            is_result: false,
+            issues,
+            is_result_type_error: false,
         }
     }
 
-    /// A value of a type that is not asked for.
+    /// The expression has the wrong result type.
     pub(super) fn result(message: String) -> Self {
         Self {
-            is_result: true,
-            ..Self::whole(message)
+            is_result_type_error: true,
+            ..Self::without_position(message)
         }
     }
 
-    /// What the fields of objects that hold expressions say of it.
+    /// The detail of the validation error for a field that contains the expression.
     pub fn detail(&self) -> String {
-        if self.is_result {
+        if self.is_result_type_error {
             self.text.clone()
         } else {
             format!("compilation failed: {}", self.text)
         }
     }
 
-    /// A fault of the expression as a whole.
-    pub(super) fn whole(message: impl Into<String>) -> Self {
+    /// An issue of the expression as a whole.
+    pub(super) fn without_position(message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
             text: message.clone(),
-            faults: vec![Fault {
+            issues: vec![Issue {
                 line: 1,
                 column: 1,
                 message,
             }],
-            is_result: false,
+            is_result_type_error: false,
         }
     }
 }
 
-impl Fault {
-    fn at(source: &str, at: u32, message: String) -> Self {
-        let before = source.get(..at as usize).unwrap_or(source);
+impl Issue {
+    fn at_offset(source: &str, offset: u32, message: String) -> Self {
+        let before = source.get(..offset as usize).unwrap_or(source);
         let line_start = before.rfind('\n').map_or(0, |i| i + 1);
         Self {
             line: before.matches('\n').count() + 1,
@@ -89,7 +85,7 @@ impl Fault {
         }
     }
 
-    fn shown(&self, source: &str) -> String {
+    fn render(&self, source: &str) -> String {
         let line = source.lines().nth(self.line - 1).unwrap_or_default();
         let dots = ".".repeat(self.column - 1);
         format!(
@@ -99,17 +95,18 @@ impl Fault {
     }
 }
 
-/// An expression that has no value for these variables.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// An evaluation failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvalError {
-    /// An error of the language: a key that is missing, a division by zero.
+    /// A runtime error, such as a missing key or a division by zero.
+    #[error("{0}")]
     Failed(String),
-    /// The budget was used up. Nothing absorbs it, `||` neither.
+    /// The budget is exhausted. Unlike other errors, `||` and `&&` do not absorb this one.
+    #[error("operation cancelled: actual cost limit exceeded")]
     CostExceeded,
 }
 
 impl EvalError {
-    /// An error of the language.
     pub fn failed(message: impl Into<String>) -> Self {
         Self::Failed(message.into())
     }
@@ -122,14 +119,3 @@ impl EvalError {
         Self::failed("no such overload")
     }
 }
-
-impl fmt::Display for EvalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Failed(message) => f.write_str(message),
-            Self::CostExceeded => f.write_str("operation cancelled: actual cost limit exceeded"),
-        }
-    }
-}
-
-impl std::error::Error for EvalError {}

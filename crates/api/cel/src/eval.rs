@@ -9,11 +9,9 @@ use super::budget::Budget;
 use super::error::EvalError;
 use super::functions;
 use super::program::Variables;
-use super::value::Value;
+use super::value::{EvalResult, Value};
 
 mod loops;
-
-pub(super) type Evaluated<'a> = Result<Value<'a>, EvalError>;
 
 /// The cost of creating a list, without its elements.
 const LIST_UNITS: u64 = 10;
@@ -29,8 +27,8 @@ const DECODED_BYTES_PER_UNIT: usize = 256;
 pub(super) struct Evaluator<'p, 'a> {
     variables: &'p Variables<'a>,
     budget: &'p mut Budget,
-    /// Names bound by macros, the innermost last. A value that failed does so where it is named.
-    locals: Vec<(&'p str, Evaluated<'a>)>,
+    /// Variables bound by macros, innermost last. An error in a bound value only surfaces where the variable is used.
+    locals: Vec<(&'p str, EvalResult<'a>)>,
 }
 
 impl<'p, 'a> Evaluator<'p, 'a> {
@@ -42,12 +40,11 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         }
     }
 
-    /// The value of a node.
-    pub(super) fn evaluate(&mut self, node: &'p Node) -> Evaluated<'a> {
+    pub(super) fn evaluate(&mut self, node: &'p Node) -> EvalResult<'a> {
         with_stack(|| self.value_of(node))
     }
 
-    fn value_of(&mut self, node: &'p Node) -> Evaluated<'a> {
+    fn value_of(&mut self, node: &'p Node) -> EvalResult<'a> {
         let value = match &node.expr {
             Expr::Literal(literal) => Ok(literal_value(literal)),
             Expr::Name(name) => self.name(name),
@@ -67,28 +64,28 @@ impl<'p, 'a> Evaluator<'p, 'a> {
             Expr::List(elements) => {
                 self.budget
                     .charge(LIST_UNITS + (elements.len() / TERMS_PER_UNIT) as u64)?;
-                let mut made = Vec::with_capacity(elements.len());
+                let mut items = Vec::with_capacity(elements.len());
                 for element in elements {
                     let value = self.evaluate(&element.value)?;
-                    made.extend(present(value, element.is_optional)?);
+                    items.extend(unwrap_element(value, element.is_optional)?);
                 }
-                Ok(Value::list(made))
+                Ok(Value::list(items))
             }
             Expr::Map(entries) => {
                 self.budget.charge(MAP_UNITS)?;
-                let mut made: Vec<(Value<'a>, Value<'a>)> = Vec::with_capacity(entries.len());
+                let mut items: Vec<(Value<'a>, Value<'a>)> = Vec::with_capacity(entries.len());
                 for entry in entries {
                     let (key, value) = (self.evaluate(&entry.key)?, self.evaluate(&entry.value)?);
-                    if let Some(value) = present(value, entry.is_optional)? {
-                        self.insert(&mut made, key, value)?;
+                    if let Some(value) = unwrap_element(value, entry.is_optional)? {
+                        self.insert(&mut items, key, value)?;
                     }
                 }
-                Ok(Value::map(made))
+                Ok(Value::map(items))
             }
-            Expr::Loop(found) => self.looped(found),
-            Expr::Bind(bind) => self.bound(bind),
+            Expr::Comprehension(comprehension) => self.comprehension(comprehension),
+            Expr::Bind(bind) => self.bind_variable(bind),
         }?;
-        // Comparing, converting and dropping a value are recursions.
+        // Comparing, converting and dropping a value are recursive.
         if value.depth() > NESTING_DEPTH {
             return Err(EvalError::failed(format!(
                 "value nested deeper than {NESTING_DEPTH}"
@@ -112,11 +109,11 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 key.type_name()
             )));
         }
-        for (known, _) in entries.iter() {
-            if known.equals(&key, self.budget)? {
+        for (existing, _) in entries.iter() {
+            if existing.equals(&key, self.budget)? {
                 return Err(EvalError::failed(format!(
                     "insert failed: key {} already exists",
-                    shown(&key)
+                    format_key(&key)
                 )));
             }
         }
@@ -124,10 +121,9 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         Ok(())
     }
 
-    fn name(&mut self, name: &str) -> Evaluated<'a> {
+    fn name(&mut self, name: &str) -> EvalResult<'a> {
         self.budget.charge(1)?;
-        let mut locals = self.locals.iter().rev();
-        if let Some((_, value)) = locals.find(|(known, _)| *known == name) {
+        if let Some((_, value)) = self.locals.iter().rev().find(|(local, _)| *local == name) {
             return value.clone();
         }
         if let Some(value) = self.variables.get(name) {
@@ -150,10 +146,10 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         }
     }
 
-    fn select(&mut self, select: &'p Select) -> Evaluated<'a> {
+    fn select(&mut self, select: &'p Select) -> EvalResult<'a> {
         self.budget.charge(1)?;
-        if let Expr::Name(name) = &select.of.expr
-            && !self.locals.iter().any(|(known, _)| *known == &**name)
+        if let Expr::Name(name) = &select.operand.expr
+            && !self.locals.iter().any(|(local, _)| *local == &**name)
         {
             if select.is_test
                 && let Some(has) = self.variables.has_lazy(name, &select.field)
@@ -168,38 +164,49 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 };
             }
         }
-        let of = self.evaluate(&select.of)?;
+        let operand = self.evaluate(&select.operand)?;
         let key = Value::String(Arc::clone(&select.field).into());
         if select.is_test {
             return self
-                .lookup(&of, &key)
+                .lookup(&operand, &key)
                 .map(|found| Value::Bool(found.is_some()));
         }
-        self.chosen(&of, &key, select.is_optional)
+        self.access(&operand, &key, select.is_optional)
     }
 
-    /// `of[key]` in all its forms. A choice from an optional is optional.
-    fn chosen(&mut self, of: &Value<'a>, key: &Value<'a>, is_optional: bool) -> Evaluated<'a> {
-        let found = self.lookup(of, key)?;
-        if is_optional || matches!(of, Value::Optional(_)) {
+    /// Evaluates `operand[key]` and field selection. The result is optional if the operand or the operator is.
+    fn access(
+        &mut self,
+        operand: &Value<'a>,
+        key: &Value<'a>,
+        is_optional: bool,
+    ) -> EvalResult<'a> {
+        let found = self.lookup(operand, key)?;
+        if is_optional || matches!(operand, Value::Optional(_)) {
             return Ok(match found {
                 Some(inner @ Value::Optional(_)) => inner,
                 found => Value::optional(found),
             });
         }
-        found.ok_or_else(|| match of {
-            Value::List(_) => EvalError::failed(format!("index out of bounds: {}", shown(key))),
-            _ => EvalError::no_such_key(&shown(key)),
+        found.ok_or_else(|| match operand {
+            Value::List(_) => {
+                EvalError::failed(format!("index out of bounds: {}", format_key(key)))
+            }
+            _ => EvalError::no_such_key(&format_key(key)),
         })
     }
 
-    fn lookup(&mut self, of: &Value<'a>, key: &Value<'a>) -> Result<Option<Value<'a>>, EvalError> {
-        let found = match of {
+    fn lookup(
+        &mut self,
+        operand: &Value<'a>,
+        key: &Value<'a>,
+    ) -> Result<Option<Value<'a>>, EvalError> {
+        let found = match operand {
             Value::Optional(None) => None,
-            Value::Optional(Some(of)) => return self.lookup(of, key),
+            Value::Optional(Some(operand)) => return self.lookup(operand, key),
             Value::Map(map) => map.get(key, self.budget)?,
             Value::List(list) => {
-                let i = position(key).ok_or_else(EvalError::no_such_overload)?;
+                let i = list_index(key).ok_or_else(EvalError::no_such_overload)?;
                 usize::try_from(i).ok().and_then(|i| list.get(i))
             }
             _ => return Err(EvalError::no_such_overload()),
@@ -211,14 +218,14 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         Ok(found)
     }
 
-    fn index(&mut self, index: &'p Index) -> Evaluated<'a> {
+    fn index(&mut self, index: &'p Index) -> EvalResult<'a> {
         self.budget.charge(1)?;
-        let of = self.evaluate(&index.of)?;
+        let operand = self.evaluate(&index.operand)?;
         let key = self.evaluate(&index.key)?;
-        self.chosen(&of, &key, index.is_optional)
+        self.access(&operand, &key, index.is_optional)
     }
 
-    fn call(&mut self, call: &'p Call) -> Evaluated<'a> {
+    fn call(&mut self, call: &'p Call) -> EvalResult<'a> {
         self.budget.charge(1)?;
         let mut arguments = Vec::with_capacity(call.arguments.len() + 1);
         if let Some(target) = &call.target {
@@ -230,25 +237,27 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         functions::run(call, &arguments, self.budget)
     }
 
-    /// `&&` and `||`: a term that decides does so also after one that failed.
-    fn logical(&mut self, terms: &'p [Node], decides: bool) -> Evaluated<'a> {
+    /// Evaluates `&&` and `||`. A term that equals `decides` determines the result, even if an earlier term has failed.
+    fn logical(&mut self, terms: &'p [Node], short_circuit: bool) -> EvalResult<'a> {
         self.budget
             .charge(1 + (terms.len() / TERMS_PER_UNIT) as u64)?;
         let mut failed = None;
         for term in terms {
             match self.evaluate(term) {
-                Ok(Value::Bool(value)) if value == decides => return Ok(Value::Bool(decides)),
+                Ok(Value::Bool(value)) if value == short_circuit => {
+                    return Ok(Value::Bool(short_circuit));
+                }
                 Ok(Value::Bool(_)) => {}
                 Ok(_) => {
                     failed.get_or_insert_with(EvalError::no_such_overload);
                 }
                 Err(EvalError::CostExceeded) => return Err(EvalError::CostExceeded),
-                Err(why) => {
-                    failed.get_or_insert(why);
+                Err(error) => {
+                    failed.get_or_insert(error);
                 }
             }
         }
-        failed.map_or(Ok(Value::Bool(!decides)), Err)
+        failed.map_or(Ok(Value::Bool(!short_circuit)), Err)
     }
 }
 
@@ -264,8 +273,8 @@ fn literal_value<'a>(literal: &Literal) -> Value<'a> {
     }
 }
 
-/// The value itself, or what an optional holds where one is asked for.
-fn present(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>, EvalError> {
+/// The value of an element or entry in a literal. An optional one (`?x`) is unwrapped.
+fn unwrap_element(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>, EvalError> {
     match (is_optional, value) {
         (false, value) => Ok(Some(value)),
         (true, Value::Optional(value)) => Ok(value.map(|value| (*value).clone())),
@@ -273,8 +282,8 @@ fn present(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>, Eva
     }
 }
 
-/// A number as a place in a list.
-fn position(key: &Value<'_>) -> Option<i64> {
+/// Converts a number to a list index.
+fn list_index(key: &Value<'_>) -> Option<i64> {
     match key {
         Value::Int(value) => Some(*value),
         Value::Uint(value) => i64::try_from(*value).ok(),
@@ -283,8 +292,8 @@ fn position(key: &Value<'_>) -> Option<i64> {
     }
 }
 
-/// A key as messages show it.
-pub(super) fn shown(key: &Value<'_>) -> String {
+/// Formats a key for error messages.
+pub(super) fn format_key(key: &Value<'_>) -> String {
     match key {
         Value::String(text) => text.to_string(),
         Value::Int(value) => value.to_string(),

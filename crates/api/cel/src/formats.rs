@@ -4,9 +4,8 @@ use base64::Engine as _;
 use chrono::{DateTime, NaiveDate};
 use kontiki_apimachinery::meta::names;
 
-/// A format and its check, which answers what is wrong.
+/// A named format. `check` returns error messages, and none for a valid string.
 pub struct Format {
-    /// Its name.
     pub name: &'static str,
     pub(super) check: fn(&str) -> Vec<String>,
 }
@@ -17,7 +16,6 @@ impl std::fmt::Debug for Format {
     }
 }
 
-/// All of them.
 pub(super) static FORMATS: &[Format] = &[
     Format {
         name: "dns1123Label",
@@ -37,15 +35,15 @@ pub(super) static FORMATS: &[Format] = &[
     },
     Format {
         name: "dns1123LabelPrefix",
-        check: |text| names::dns1123_label(&unhyphened(text)),
+        check: |text| names::label(text, true),
     },
     Format {
         name: "dns1123SubdomainPrefix",
-        check: |text| names::dns1123_subdomain(&unhyphened(text)),
+        check: |text| names::subdomain(text, true),
     },
     Format {
         name: "dns1035LabelPrefix",
-        check: |text| names::dns1035_label(&unhyphened(text)),
+        check: |text| names::label_1035(text, true),
     },
     Format {
         name: "labelValue",
@@ -94,14 +92,6 @@ fn error_unless(holds: bool, message: &str) -> Vec<String> {
         Vec::new()
     } else {
         vec![message.to_owned()]
-    }
-}
-
-/// A name that something will be appended to may end with a hyphen.
-fn unhyphened(text: &str) -> String {
-    match text.strip_suffix('-') {
-        Some(head) if !head.is_empty() => format!("{head}a"),
-        _ => text.to_owned(),
     }
 }
 

@@ -4,42 +4,42 @@ use std::sync::Arc;
 
 use super::ast::Literal;
 
-/// One word and where it starts.
+/// A token and its byte offset.
 #[derive(Debug, Clone)]
 pub(super) struct Token {
-    pub(super) at: u32,
-    pub(super) what: Word,
+    pub(super) offset: u32,
+    pub(super) kind: TokenKind,
 }
 
-/// The type of a token.
+/// The type and value of a token.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Word {
-    Literal(LiteralWord),
+pub(super) enum TokenKind {
+    Literal(LiteralToken),
     Name(Arc<str>),
-    /// A name in backquotes, which only selects a field.
+    /// An identifier in backquotes, which can only select a field.
     Quoted(Arc<str>),
-    /// Punctuation and operators, `in` among them.
-    Sign(&'static str),
+    /// Punctuation or an operator, including `in`.
+    Punct(&'static str),
     End,
 }
 
-/// A literal; a wrapper only for its comparison, which nobody but `Word` needs.
+/// Wraps a literal so that `TokenKind` can derive `PartialEq`. Literal tokens never compare equal.
 #[derive(Debug, Clone)]
-pub(super) struct LiteralWord(pub(super) Literal);
+pub(super) struct LiteralToken(pub(super) Literal);
 
-impl PartialEq for LiteralWord {
+impl PartialEq for LiteralToken {
     fn eq(&self, _: &Self) -> bool {
         false
     }
 }
 
-/// Longer ones first.
-const SIGNS: &[&str] = &[
+/// Longer operators come first, so that they win over their prefixes.
+const PUNCTUATION: &[&str] = &[
     "&&", "||", "==", "!=", "<=", ">=", "[", "]", "{", "}", "(", ")", ".", ",", "-", "+", "*", "/",
     "%", "?", ":", "!", "<", ">",
 ];
 
-/// Words that are no names.
+/// Reserved words, which cannot be identifiers.
 const RESERVED: &[&str] = &[
     "as",
     "break",
@@ -64,18 +64,18 @@ pub(super) fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
 }
 
-type Fault = (u32, String);
+type Issue = (u32, String);
 
-/// All words of a source, the end among them.
-pub(super) fn words(source: &str) -> Result<Vec<Token>, Fault> {
-    let mut lexer = Lexer { source, at: 0 };
+/// Splits the source into tokens, of which the last is `End`.
+pub(super) fn tokenize(source: &str) -> Result<Vec<Token>, Issue> {
+    let mut lexer = Lexer { source, offset: 0 };
     let mut tokens = Vec::new();
     loop {
-        lexer.skip_blanks();
-        let at = lexer.at as u32;
-        let what = lexer.word()?;
-        let is_end = what == Word::End;
-        tokens.push(Token { at, what });
+        lexer.skip_whitespace();
+        let offset = lexer.offset as u32;
+        let kind = lexer.token_kind()?;
+        let is_end = kind == TokenKind::End;
+        tokens.push(Token { offset, kind });
         if is_end {
             return Ok(tokens);
         }
@@ -84,37 +84,37 @@ pub(super) fn words(source: &str) -> Result<Vec<Token>, Fault> {
 
 struct Lexer<'a> {
     source: &'a str,
-    at: usize,
+    offset: usize,
 }
 
 impl Lexer<'_> {
     fn rest(&self) -> &str {
-        &self.source[self.at..]
+        &self.source[self.offset..]
     }
 
-    fn fault<T>(&self, at: usize, message: impl Into<String>) -> Result<T, Fault> {
-        Err((at as u32, message.into()))
+    fn issue<T>(&self, offset: usize, message: impl Into<String>) -> Result<T, Issue> {
+        Err((offset as u32, message.into()))
     }
 
-    fn skip_blanks(&mut self) {
+    fn skip_whitespace(&mut self) {
         loop {
             let rest = self.rest();
             let blank = rest.len()
                 - rest
                     .trim_start_matches([' ', '\t', '\r', '\n', '\x0c'])
                     .len();
-            self.at += blank;
+            self.offset += blank;
             if !self.rest().starts_with("//") {
                 return;
             }
-            self.at += self.rest().find('\n').unwrap_or(self.rest().len());
+            self.offset += self.rest().find('\n').unwrap_or(self.rest().len());
         }
     }
 
-    fn word(&mut self) -> Result<Word, Fault> {
+    fn token_kind(&mut self) -> Result<TokenKind, Issue> {
         let rest = self.rest();
         let Some(first) = rest.chars().next() else {
-            return Ok(Word::End);
+            return Ok(TokenKind::End);
         };
         let second = rest[first.len_utf8()..].chars().next();
         if first.is_ascii_digit() || first == '.' && second.is_some_and(|c| c.is_ascii_digit()) {
@@ -129,50 +129,50 @@ impl Lexer<'_> {
         if first == '`' {
             return self.quoted();
         }
-        match SIGNS.iter().find(|sign| rest.starts_with(**sign)) {
+        match PUNCTUATION.iter().find(|sign| rest.starts_with(**sign)) {
             Some(sign) => {
-                self.at += sign.len();
-                Ok(Word::Sign(sign))
+                self.offset += sign.len();
+                Ok(TokenKind::Punct(sign))
             }
-            None => self.fault(
-                self.at,
+            None => self.issue(
+                self.offset,
                 format!("Syntax error: token recognition error at: '{first}'"),
             ),
         }
     }
 
-    fn name(&mut self) -> Word {
+    fn name(&mut self) -> TokenKind {
         let rest = self.rest();
         let end = rest
             .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             .unwrap_or(rest.len());
         let name = &rest[..end];
-        let word = match name {
-            "true" => Word::Literal(LiteralWord(Literal::Bool(true))),
-            "false" => Word::Literal(LiteralWord(Literal::Bool(false))),
-            "null" => Word::Literal(LiteralWord(Literal::Null)),
-            "in" => Word::Sign("in"),
-            name => Word::Name(name.into()),
+        let token_kind = match name {
+            "true" => TokenKind::Literal(LiteralToken(Literal::Bool(true))),
+            "false" => TokenKind::Literal(LiteralToken(Literal::Bool(false))),
+            "null" => TokenKind::Literal(LiteralToken(Literal::Null)),
+            "in" => TokenKind::Punct("in"),
+            name => TokenKind::Name(name.into()),
         };
-        self.at += end;
-        word
+        self.offset += end;
+        token_kind
     }
 
-    fn quoted(&mut self) -> Result<Word, Fault> {
+    fn quoted(&mut self) -> Result<TokenKind, Issue> {
         let rest = &self.rest()[1..];
         let allowed = |c: char| c.is_ascii_alphanumeric() || "_.-/ ".contains(c);
         match rest.find('`') {
             Some(end) if end > 0 && rest[..end].chars().all(allowed) => {
-                let word = Word::Quoted(rest[..end].into());
-                self.at += end + 2;
-                Ok(word)
+                let token_kind = TokenKind::Quoted(rest[..end].into());
+                self.offset += end + 2;
+                Ok(token_kind)
             }
-            _ => self.fault(self.at, "Syntax error: token recognition error at: '`'"),
+            _ => self.issue(self.offset, "Syntax error: token recognition error at: '`'"),
         }
     }
 
-    fn number(&mut self) -> Result<Word, Fault> {
-        let (start, rest) = (self.at, self.rest());
+    fn number(&mut self) -> Result<TokenKind, Issue> {
+        let (start, rest) = (self.offset, self.rest());
         let hex = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X"));
         let (literal, length) = match hex {
             Some(digits) => {
@@ -182,12 +182,12 @@ impl Lexer<'_> {
             }
             None => self.decimal(rest),
         };
-        self.at += length;
+        self.offset += length;
         match literal {
-            Some(literal) => Ok(Word::Literal(LiteralWord(literal))),
+            Some(literal) => Ok(TokenKind::Literal(LiteralToken(literal))),
             None => {
-                let text = &self.source[start..self.at];
-                self.fault(start, format!("invalid int literal '{text}'"))
+                let text = &self.source[start..self.offset];
+                self.issue(start, format!("invalid int literal '{text}'"))
             }
         }
     }
@@ -214,12 +214,12 @@ impl Lexer<'_> {
         (rest[..end].parse().ok().map(Literal::Double), end)
     }
 
-    /// Kept unsigned until the parser has seen the sign: -9223372036854775808 is an int.
+    /// An integer literal. Its magnitude may be 2^63 after a minus sign, because -9223372036854775808 is a valid int.
     fn integer(&self, value: Option<u64>, after: &str, end: usize) -> (Option<Literal>, usize) {
         if after.starts_with(['u', 'U']) {
             return (value.map(Literal::Uint), end + 1);
         }
-        let is_negated = self.source[..self.at].ends_with('-');
+        let is_negated = self.source[..self.offset].ends_with('-');
         let value = value.and_then(|value| match i64::try_from(value) {
             Ok(value) => Some(value),
             Err(_) if is_negated && value == 1 << 63 => Some(i64::MIN),
@@ -228,29 +228,29 @@ impl Lexer<'_> {
         (value.map(Literal::Int), end)
     }
 
-    fn string(&mut self, prefix: Prefix) -> Result<Word, Fault> {
-        let start = self.at;
-        let body = self.at + prefix.length + prefix.quote.len();
-        let (mut at, mut text) = (body, Vec::new());
+    fn string(&mut self, prefix: Prefix) -> Result<TokenKind, Issue> {
+        let start = self.offset;
+        let body = self.offset + prefix.length + prefix.quote.len();
+        let (mut offset, mut text) = (body, Vec::new());
         loop {
-            let rest = &self.source[at..];
+            let rest = &self.source[offset..];
             if rest.starts_with(prefix.quote) {
-                self.at = at + prefix.quote.len();
-                return self.finished(start, &prefix, text);
+                self.offset = offset + prefix.quote.len();
+                return self.string_literal(start, &prefix, text);
             }
             let Some(c) = rest.chars().next() else {
-                return self.fault(start, "Syntax error: unterminated string");
+                return self.issue(start, "Syntax error: unterminated string");
             };
             if matches!(c, '\n' | '\r') && prefix.quote.len() == 1 {
-                return self.fault(start, "Syntax error: unterminated string");
+                return self.issue(start, "Syntax error: unterminated string");
             }
-            at += c.len_utf8();
+            offset += c.len_utf8();
             if c == '\\' && !prefix.is_raw {
-                let escaped = escape(&self.source[at..], prefix.is_bytes, &mut text);
+                let escaped = escape(&self.source[offset..], prefix.is_bytes, &mut text);
                 let Some(length) = escaped else {
-                    return self.fault(start, "Syntax error: invalid escape sequence");
+                    return self.issue(start, "Syntax error: invalid escape sequence");
                 };
-                at += length;
+                offset += length;
             } else {
                 let mut buffer = [0; 4];
                 text.extend_from_slice(c.encode_utf8(&mut buffer).as_bytes());
@@ -258,16 +258,21 @@ impl Lexer<'_> {
         }
     }
 
-    fn finished(&self, start: usize, prefix: &Prefix, text: Vec<u8>) -> Result<Word, Fault> {
+    fn string_literal(
+        &self,
+        start: usize,
+        prefix: &Prefix,
+        text: Vec<u8>,
+    ) -> Result<TokenKind, Issue> {
         let literal = if prefix.is_bytes {
             Literal::Bytes(text.into())
         } else {
             match String::from_utf8(text) {
                 Ok(text) => Literal::String(text.into()),
-                Err(_) => return self.fault(start, "Syntax error: invalid unicode code point"),
+                Err(_) => return self.issue(start, "Syntax error: invalid unicode code point"),
             }
         };
-        Ok(Word::Literal(LiteralWord(literal)))
+        Ok(TokenKind::Literal(LiteralToken(literal)))
     }
 }
 
@@ -282,7 +287,7 @@ struct Prefix {
     is_bytes: bool,
 }
 
-/// How a string begins, if one begins here.
+/// The prefix and opening quote of the string literal at the start of `rest`, if there is one.
 fn string_prefix(rest: &str) -> Option<Prefix> {
     let length = end_of(rest, |c| "rRbB".contains(c));
     let (letters, body) = rest.split_at(length.min(2));

@@ -4,8 +4,8 @@
 //! source ─ lexer ─ parser ─▶ tree ─ checker ─▶ Program ─ evaluator(variables, budget) ─▶ Value
 //! ```
 //!
-//! Of our own, since what rules need of it no library has: every step charged against a budget, faults with their place
-//! in upstream's words, data read where it lies, Kubernetes' libraries (`docs/decisions/2026-11-25-cel-of-our-own.md`).
+//! This is Kontiki's own implementation, because no library offers all of: a cost budget at run time, upstream's error messages
+//! with positions, evaluation on borrowed JSON, and Kubernetes' function libraries. See `docs/design/dependencies.md`.
 //!
 //! Deliberately absent: protobuf messages, struct literals, a clock.
 
@@ -15,6 +15,7 @@ mod authorizer;
 mod budget;
 mod check;
 mod cost;
+mod environment;
 mod error;
 mod eval;
 mod formats;
@@ -25,15 +26,16 @@ mod program;
 mod schema_types;
 #[cfg(test)]
 mod tests;
+mod time;
 mod types;
 mod value;
 
 pub use authorizer::{Authorizer, Authz, Check, Decision};
 pub use budget::{Budget, MATCH_CONDITIONS_UNITS, PER_CALL_UNITS, TOTAL_UNITS};
-pub use cost::{Below, Extent};
-pub use error::{CompileError, EvalError, Fault};
-pub use formats::Format;
-pub use program::{Environment, Program, Variables};
+pub use cost::{ChildBounds, SizeBounds};
+pub use environment::Environment;
+pub use error::{CompileError, EvalError};
+pub use program::{Program, Variables};
 pub use schema_types::type_of;
-pub use types::{Field, ListSemantics, ListType, ObjectType, Type, escaped};
-pub use value::{Cidr, List, Map, Text, Value};
+pub use types::{ListSemantics, Type, escaped};
+pub use value::Value;

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use super::ast::{
-    Bind, Call, Element, Entry, Expr, Index, Literal, Loop, MAX_DEPTH, Macro, Node, Select,
-    with_stack,
+    Bind, Call, Comprehension, Element, Entry, Expr, Index, Literal, MAX_DEPTH, Macro, Node,
+    Select, with_stack,
 };
-use super::lexer::{LiteralWord, Token, Word, is_reserved, words};
+use super::lexer::{LiteralToken, Token, TokenKind, is_reserved, tokenize};
 
-/// Nested parentheses, calls, lists and conditions: each takes several frames of the stack.
+/// Maximum nesting of parentheses, calls, lists and conditionals. Each level takes several stack frames.
 const MAX_NESTING: u16 = 100;
 
-type Fault = (u32, String);
-type Parsed = Result<Node, Fault>;
+type Issue = (u32, String);
+type Parsed = Result<Node, Issue>;
 
-/// Binary operators, the weakest first; `&&` and `||` are chains.
+/// Binary operators, from the lowest precedence to the highest. `&&` and `||` are parsed separately, as chains.
 const BINARY: &[&[(&str, &str)]] = &[
     &[
         ("==", "_==_"),
@@ -29,17 +29,17 @@ const BINARY: &[&[(&str, &str)]] = &[
     &[("*", "_*_"), ("/", "_/_"), ("%", "_%_")],
 ];
 
-/// Parses a whole source, in which `cel.bind` may be a macro.
+/// Parses an expression. `has_bind` enables the macro `cel.bind`.
 pub(super) fn parse(source: &str, has_bind: bool) -> Parsed {
     let mut parser = Parser {
-        tokens: words(source)?,
+        tokens: tokenize(source)?,
         next: 0,
         nesting: 0,
         has_bind,
     };
     let node = parser.expression()?;
-    match &parser.peek().what {
-        Word::End => Ok(node),
+    match &parser.peek().kind {
+        TokenKind::End => Ok(node),
         _ => parser.unexpected("<EOF>"),
     }
 }
@@ -53,7 +53,7 @@ struct Parser {
 
 impl Parser {
     fn peek(&self) -> &Token {
-        // The last one is the end, which is never passed.
+        // The last token is `End`, which repeats forever.
         &self.tokens[self.next.min(self.tokens.len() - 1)]
     }
 
@@ -64,17 +64,17 @@ impl Parser {
     }
 
     fn is_next(&self, sign: &str) -> bool {
-        matches!(&self.peek().what, Word::Sign(found) if *found == sign)
+        matches!(&self.peek().kind, TokenKind::Punct(matched) if *matched == sign)
     }
 
-    fn takes(&mut self, sign: &str) -> bool {
-        let found = self.is_next(sign);
-        self.next += usize::from(found);
-        found
+    fn consume(&mut self, sign: &str) -> bool {
+        let matched = self.is_next(sign);
+        self.next += usize::from(matched);
+        matched
     }
 
-    fn expect(&mut self, sign: &str) -> Result<(), Fault> {
-        if self.takes(sign) {
+    fn expect(&mut self, sign: &str) -> Result<(), Issue> {
+        if self.consume(sign) {
             return Ok(());
         }
         self.unexpected(&format!("'{sign}'")).map(|_| ())
@@ -82,30 +82,30 @@ impl Parser {
 
     fn unexpected(&self, expected: &str) -> Parsed {
         let token = self.peek();
-        let found: &str = match &token.what {
-            Word::Sign(sign) => sign,
-            Word::Name(name) | Word::Quoted(name) => name,
-            Word::Literal(_) => "literal",
-            Word::End => "<EOF>",
+        let matched: &str = match &token.kind {
+            TokenKind::Punct(sign) => sign,
+            TokenKind::Name(name) | TokenKind::Quoted(name) => name,
+            TokenKind::Literal(_) => "literal",
+            TokenKind::End => "<EOF>",
         };
         Err((
-            token.at,
-            format!("Syntax error: mismatched input '{found}' expecting {expected}"),
+            token.offset,
+            format!("Syntax error: mismatched input '{matched}' expecting {expected}"),
         ))
     }
 
-    /// A node, if it is not too deep.
-    fn node(at: u32, below: u16, expr: Expr) -> Parsed {
-        if below >= MAX_DEPTH {
-            return Err((at, format!("max recursion depth exceeded: {MAX_DEPTH}")));
+    /// Creates a node, unless the tree would become too deep.
+    fn node(offset: u32, child_depth: u16, expr: Expr) -> Parsed {
+        if child_depth >= MAX_DEPTH {
+            return Err((offset, format!("max recursion depth exceeded: {MAX_DEPTH}")));
         }
-        Ok(Node::new(at, below, expr))
+        Ok(Node::new(offset, child_depth, expr))
     }
 
     fn expression(&mut self) -> Parsed {
         if self.nesting >= MAX_NESTING {
             let message = format!("max recursion depth exceeded: {MAX_NESTING}");
-            return Err((self.peek().at, message));
+            return Err((self.peek().offset, message));
         }
         self.nesting += 1;
         let parsed = with_stack(|| self.conditional());
@@ -115,40 +115,40 @@ impl Parser {
 
     fn conditional(&mut self) -> Parsed {
         let condition = self.chain("||")?;
-        let at = self.peek().at;
-        if !self.takes("?") {
+        let offset = self.peek().offset;
+        if !self.consume("?") {
             return Ok(condition);
         }
         let then = self.chain("||")?;
         self.expect(":")?;
         let otherwise = self.expression()?;
-        let below = condition.depth.max(then.depth).max(otherwise.depth);
+        let child_depth = condition.depth.max(then.depth).max(otherwise.depth);
         let parts = Box::new([condition, then, otherwise]);
-        Self::node(at, below, Expr::If(parts))
+        Self::node(offset, child_depth, Expr::If(parts))
     }
 
     fn chain(&mut self, sign: &'static str) -> Parsed {
         let is_or = sign == "||";
         let first = self.term(is_or)?;
-        let at = self.peek().at;
+        let offset = self.peek().offset;
         if !self.is_next(sign) {
             return Ok(first);
         }
         let mut terms = vec![first];
-        while self.takes(sign) {
+        while self.consume(sign) {
             terms.push(self.term(is_or)?);
         }
-        let below = deepest(&terms);
+        let child_depth = deepest(&terms);
         let expr = if is_or {
             Expr::Or(terms)
         } else {
             Expr::And(terms)
         };
-        Self::node(at, below, expr)
+        Self::node(offset, child_depth, expr)
     }
 
-    fn term(&mut self, of_or: bool) -> Parsed {
-        if of_or {
+    fn term(&mut self, is_or: bool) -> Parsed {
+        if is_or {
             self.chain("&&")
         } else {
             self.binary(0)
@@ -161,32 +161,32 @@ impl Parser {
         };
         let mut left = self.binary(level + 1)?;
         loop {
-            let found = operators.iter().find(|(sign, _)| self.is_next(sign));
-            let Some((_, function)) = found else {
+            let matched = operators.iter().find(|(sign, _)| self.is_next(sign));
+            let Some((_, function)) = matched else {
                 return Ok(left);
             };
-            let at = self.advance().at;
+            let offset = self.advance().offset;
             let right = self.binary(level + 1)?;
-            left = Self::call(at, function, None, vec![left, right])?;
+            left = Self::call(offset, function, None, vec![left, right])?;
         }
     }
 
     fn unary(&mut self) -> Parsed {
         let mut signs: Vec<(u32, &'static str)> = Vec::new();
-        while let Word::Sign(sign @ ("!" | "-")) = self.peek().what {
-            let at = self.advance().at;
-            // A sign twice is none.
+        while let TokenKind::Punct(sign @ ("!" | "-")) = self.peek().kind {
+            let offset = self.advance().offset;
+            // Two equal signs in a row cancel out.
             match signs.last() {
                 Some((_, last)) if *last == sign => {
                     signs.pop();
                 }
-                _ => signs.push((at, sign)),
+                _ => signs.push((offset, sign)),
             }
         }
         let mut node = self.member(&mut signs)?;
-        for (at, sign) in signs.into_iter().rev() {
+        for (offset, sign) in signs.into_iter().rev() {
             let function = if sign == "!" { "!_" } else { "-_" };
-            node = Self::call(at, function, None, vec![node])?;
+            node = Self::call(offset, function, None, vec![node])?;
         }
         Ok(node)
     }
@@ -194,24 +194,24 @@ impl Parser {
     fn member(&mut self, signs: &mut Vec<(u32, &'static str)>) -> Parsed {
         let mut node = self.primary(signs)?;
         loop {
-            let at = self.peek().at;
-            if self.takes(".") {
-                node = self.selected(at, node)?;
-            } else if self.takes("[") {
-                let is_optional = self.takes("?");
+            let offset = self.peek().offset;
+            if self.consume(".") {
+                node = self.selection(offset, node)?;
+            } else if self.consume("[") {
+                let is_optional = self.consume("?");
                 let key = self.expression()?;
                 self.expect("]")?;
-                let below = node.depth.max(key.depth);
+                let child_depth = node.depth.max(key.depth);
                 let index = Index {
-                    of: node,
+                    operand: node,
                     key,
                     is_optional,
                 };
-                node = Self::node(at, below, Expr::Index(Box::new(index)))?;
+                node = Self::node(offset, child_depth, Expr::Index(Box::new(index)))?;
             } else if self.is_next("{") && Select::qualified(&node).is_some() {
                 let name = Select::qualified(&node).unwrap_or_default();
                 return Err((
-                    at,
+                    offset,
                     format!("undeclared reference to '{name}' (in container '')"),
                 ));
             } else {
@@ -220,39 +220,39 @@ impl Parser {
         }
     }
 
-    fn selected(&mut self, at: u32, of: Node) -> Parsed {
-        let is_optional = self.takes("?");
-        let (field, is_quoted): (Arc<str>, bool) = match &self.peek().what {
-            Word::Name(name) => (name.clone(), false),
-            Word::Quoted(name) => (name.clone(), true),
+    fn selection(&mut self, offset: u32, operand: Node) -> Parsed {
+        let is_optional = self.consume("?");
+        let (field, is_quoted): (Arc<str>, bool) = match &self.peek().kind {
+            TokenKind::Name(name) => (name.clone(), false),
+            TokenKind::Quoted(name) => (name.clone(), true),
             _ => return self.unexpected("IDENTIFIER"),
         };
         self.next += 1;
-        let open = self.peek().at;
-        if !is_quoted && !is_optional && self.takes("(") {
+        let open = self.peek().offset;
+        if !is_quoted && !is_optional && self.consume("(") {
             let arguments = self.arguments()?;
-            let is_cel = matches!(&of.expr, Expr::Name(name) if &**name == "cel");
+            let is_cel = matches!(&operand.expr, Expr::Name(name) if &**name == "cel");
             if !self.has_bind || !is_cel || &*field != "bind" {
-                return Self::member_call(open, field, of, arguments);
+                return Self::member_call(open, field, operand, arguments);
             }
             return match <[Node; 3]>::try_from(arguments) {
                 Ok(arguments) => Self::bind(arguments, open),
-                Err(arguments) => Self::member_call(open, field, of, arguments),
+                Err(arguments) => Self::member_call(open, field, operand, arguments),
             };
         }
-        let below = of.depth;
+        let child_depth = operand.depth;
         let select = Select {
-            of,
+            operand,
             field,
             is_optional,
             is_test: false,
         };
-        Self::node(at, below, Expr::Select(Box::new(select)))
+        Self::node(offset, child_depth, Expr::Select(Box::new(select)))
     }
 
-    fn arguments(&mut self) -> Result<Vec<Node>, Fault> {
+    fn arguments(&mut self) -> Result<Vec<Node>, Issue> {
         let mut arguments = Vec::new();
-        while !self.takes(")") {
+        while !self.consume(")") {
             arguments.push(self.expression()?);
             if !self.is_next(")") {
                 self.expect(",")?;
@@ -263,48 +263,48 @@ impl Parser {
 
     fn primary(&mut self, signs: &mut Vec<(u32, &'static str)>) -> Parsed {
         let token = self.peek().clone();
-        match token.what {
-            Word::Literal(LiteralWord(literal)) => {
+        match token.kind {
+            TokenKind::Literal(LiteralToken(literal)) => {
                 self.next += 1;
-                Self::node(token.at, 0, Expr::Literal(signed(literal, signs)))
+                Self::node(token.offset, 0, Expr::Literal(signed(literal, signs)))
             }
-            Word::Name(name) => {
+            TokenKind::Name(name) => {
                 self.next += 1;
-                self.named(token.at, name)
+                self.identifier_or_call(token.offset, name)
             }
-            Word::Sign(".") => {
+            TokenKind::Punct(".") => {
                 self.next += 1;
-                let Word::Name(name) = self.peek().what.clone() else {
+                let TokenKind::Name(name) = self.peek().kind.clone() else {
                     return self.unexpected("IDENTIFIER");
                 };
                 self.next += 1;
-                self.named(token.at, name)
+                self.identifier_or_call(token.offset, name)
             }
-            Word::Sign("(") => {
+            TokenKind::Punct("(") => {
                 self.next += 1;
                 let node = self.expression()?;
                 self.expect(")")?;
                 Ok(node)
             }
-            Word::Sign("[") => {
+            TokenKind::Punct("[") => {
                 self.next += 1;
-                self.list(token.at)
+                self.list(token.offset)
             }
-            Word::Sign("{") => {
+            TokenKind::Punct("{") => {
                 self.next += 1;
-                self.map(token.at)
+                self.map(token.offset)
             }
             _ => self.unexpected("{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}"),
         }
     }
 
-    fn named(&mut self, at: u32, name: Arc<str>) -> Parsed {
+    fn identifier_or_call(&mut self, offset: u32, name: Arc<str>) -> Parsed {
         if is_reserved(&name) {
-            return Err((at, format!("reserved identifier: {name}")));
+            return Err((offset, format!("reserved identifier: {name}")));
         }
-        let open = self.peek().at;
-        if !self.takes("(") {
-            return Self::node(at, 0, Expr::Name(name));
+        let open = self.peek().offset;
+        if !self.consume("(") {
+            return Self::node(offset, 0, Expr::Name(name));
         }
         let mut arguments = self.arguments()?;
         if &*name != "has" || arguments.len() != 1 {
@@ -323,28 +323,28 @@ impl Parser {
         }
     }
 
-    fn list(&mut self, at: u32) -> Parsed {
-        let (mut elements, mut below) = (Vec::new(), 0);
-        while !self.takes("]") {
-            let is_optional = self.takes("?");
+    fn list(&mut self, offset: u32) -> Parsed {
+        let (mut elements, mut child_depth) = (Vec::new(), 0);
+        while !self.consume("]") {
+            let is_optional = self.consume("?");
             let value = self.expression()?;
-            below = value.depth.max(below);
+            child_depth = value.depth.max(child_depth);
             elements.push(Element { value, is_optional });
             if !self.is_next("]") {
                 self.expect(",")?;
             }
         }
-        Self::node(at, below, Expr::List(elements))
+        Self::node(offset, child_depth, Expr::List(elements))
     }
 
-    fn map(&mut self, at: u32) -> Parsed {
-        let (mut entries, mut below) = (Vec::new(), 0);
-        while !self.takes("}") {
-            let is_optional = self.takes("?");
+    fn map(&mut self, offset: u32) -> Parsed {
+        let (mut entries, mut child_depth) = (Vec::new(), 0);
+        while !self.consume("}") {
+            let is_optional = self.consume("?");
             let key = self.expression()?;
             self.expect(":")?;
             let value = self.expression()?;
-            below = key.depth.max(value.depth).max(below);
+            child_depth = key.depth.max(value.depth).max(child_depth);
             entries.push(Entry {
                 key,
                 value,
@@ -354,66 +354,66 @@ impl Parser {
                 self.expect(",")?;
             }
         }
-        Self::node(at, below, Expr::Map(entries))
+        Self::node(offset, child_depth, Expr::Map(entries))
     }
 
-    fn call(at: u32, function: &str, target: Option<Node>, arguments: Vec<Node>) -> Parsed {
-        let below = deepest(&arguments).max(target.as_ref().map_or(0, |target| target.depth));
+    fn call(offset: u32, function: &str, target: Option<Node>, arguments: Vec<Node>) -> Parsed {
+        let child_depth = deepest(&arguments).max(target.as_ref().map_or(0, |target| target.depth));
         let call = Call {
             function: function.into(),
             target: target.map(Box::new),
             arguments,
             pattern: None,
         };
-        Self::node(at, below, Expr::Call(call))
+        Self::node(offset, child_depth, Expr::Call(call))
     }
 
-    fn bind([name, value, body]: [Node; 3], at: u32) -> Parsed {
+    fn bind([name, value, body]: [Node; 3], offset: u32) -> Parsed {
         let Expr::Name(bound) = name.expr else {
             let message = "cel.bind() variable names must be simple identifiers";
-            return Err((name.at, message.to_owned()));
+            return Err((name.offset, message.to_owned()));
         };
-        let below = value.depth.max(body.depth);
+        let child_depth = value.depth.max(body.depth);
         let bind = Bind {
             name: bound,
             value,
             body,
         };
-        Self::node(at, below, Expr::Bind(Box::new(bind)))
+        Self::node(offset, child_depth, Expr::Bind(Box::new(bind)))
     }
 
-    fn member_call(at: u32, name: Arc<str>, target: Node, mut arguments: Vec<Node>) -> Parsed {
-        let Some((what, has_two)) = Macro::of(&name, arguments.len()) else {
-            return Self::call(at, &name, Some(target), arguments);
+    fn member_call(offset: u32, name: Arc<str>, target: Node, mut arguments: Vec<Node>) -> Parsed {
+        let Some((kind, has_two_variables)) = Macro::from_call(&name, arguments.len()) else {
+            return Self::call(offset, &name, Some(target), arguments);
         };
-        let below = deepest(&arguments).max(target.depth);
-        let n_names = if has_two { 2 } else { 1 };
+        let child_depth = deepest(&arguments).max(target.depth);
+        let n_names = if has_two_variables { 2 } else { 1 };
         let rest = arguments.split_off(n_names);
         let mut names = Vec::new();
         for argument in arguments {
             match argument.expr {
                 Expr::Name(name) => names.push(name),
-                _ => return Err((argument.at, "argument must be a simple name".to_owned())),
+                _ => return Err((argument.offset, "argument must be a simple name".to_owned())),
             }
         }
         let mut rest = rest.into_iter().rev();
         let (Some(body), filter) = (rest.next(), rest.next()) else {
-            return Err((at, "macro without a body".to_owned()));
+            return Err((offset, "macro has no body".to_owned()));
         };
         let mut names = names.into_iter();
-        let found = Loop {
-            what,
+        let matched = Comprehension {
+            kind,
             range: target,
             name: names.next().unwrap_or_else(|| "".into()),
             second: names.next(),
             filter,
             body,
         };
-        Self::node(at, below, Expr::Loop(Box::new(found)))
+        Self::node(offset, child_depth, Expr::Comprehension(Box::new(matched)))
     }
 }
 
-/// A minus before a number belongs to the number.
+/// Folds a preceding minus sign into a numeric literal.
 fn signed(literal: Literal, signs: &mut Vec<(u32, &'static str)>) -> Literal {
     if !matches!(signs.last(), Some((_, "-"))) {
         return literal;

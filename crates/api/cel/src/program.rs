@@ -1,81 +1,23 @@
-//! The interface for callers: an environment to compile expressions in, a program, and the variables to evaluate it with.
+//! Compiled expressions, and the variables to evaluate them with.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::ast::Node;
 use super::budget::Budget;
 use super::check::Checker;
+use super::environment::Environment;
 use super::error::{CompileError, EvalError};
 use super::eval::Evaluator;
 use super::parser::parse;
-use super::types::{Field, ObjectType, Type};
+use super::types::Type;
 use super::value::Value;
 
-/// cel-go's limit of a source.
+/// cel-go's limit on the length of an expression.
 const MAX_SOURCE_CHARS: usize = 100_000;
-/// Levels of lazy fields' expressions that are evaluated one within another, which is a recursion. cel-go has no such limit,
-/// for its stack grows.
+/// Maximum total depth of lazy fields that evaluate one another recursively. cel-go needs no such limit, because Go's stacks
+/// grow.
 const MAX_LAZY_DEPTH: usize = 500;
-
-/// The variables that expressions may name, and their types.
-#[derive(Debug, Clone, Default)]
-pub struct Environment {
-    pub(super) variables: BTreeMap<String, Type>,
-    pub(super) lazy: Option<(String, Arc<ObjectType>)>,
-    has_bind: bool,
-}
-
-impl Environment {
-    /// One that knows no variable.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// With one more variable.
-    #[must_use]
-    pub fn with(mut self, name: impl Into<String>, of: Type) -> Self {
-        self.variables.insert(name.into(), of);
-        self
-    }
-
-    /// Without a variable.
-    #[must_use]
-    pub fn without(mut self, name: &str) -> Self {
-        self.variables.remove(name);
-        self
-    }
-
-    /// With the macro `cel.bind(name, value, expression)`, which upstream has in selectors of devices alone.
-    #[must_use]
-    pub fn with_bind(mut self) -> Self {
-        self.has_bind = true;
-        self
-    }
-
-    /// Adds an object `name` whose fields are expressions that are evaluated at their first use. It can only be used to select
-    /// its fields.
-    #[must_use]
-    pub fn with_lazy(mut self, name: impl Into<String>) -> Self {
-        let name = name.into();
-        let object = ObjectType {
-            name: format!("kubernetes.{name}"),
-            fields: BTreeMap::new(),
-        };
-        self.lazy = Some((name, Arc::new(object)));
-        self
-    }
-
-    /// One more field of the lazy object.
-    pub fn add_lazy(&mut self, field: &str, of: Type) {
-        if let Some((_, object)) = &mut self.lazy {
-            let json = field.to_owned();
-            let known = Field { json, value: of };
-            Arc::make_mut(object).fields.insert(field.to_owned(), known);
-        }
-    }
-}
 
 /// A compiled expression.
 #[derive(Debug)]
@@ -85,26 +27,27 @@ pub struct Program {
 }
 
 impl Program {
-    /// Parses, resolves and checks a source.
+    /// Parses and type-checks an expression.
     pub fn compile(source: &str, environment: &Environment) -> Result<Self, CompileError> {
         let n_chars = source.chars().count();
         if n_chars > MAX_SOURCE_CHARS {
-            return Err(CompileError::whole(format!(
+            return Err(CompileError::without_position(format!(
                 "expression code point size exceeds limit: size: {n_chars}, limit {MAX_SOURCE_CHARS}"
             )));
         }
-        let parsed = parse(source, environment.has_bind);
-        let mut root = parsed.map_err(|fault| CompileError::new(source, vec![fault]))?;
+        let mut root = parse(source, environment.has_bind)
+            .map_err(|issue| CompileError::new(source, vec![issue]))?;
         let mut checker = Checker::new(environment);
         let result = checker.check(&mut root);
-        if checker.faults.is_empty() {
+        if checker.issues.is_empty() {
             Ok(Self { root, result })
         } else {
-            Err(CompileError::new(source, checker.faults))
+            Err(CompileError::new(source, checker.issues))
         }
     }
 
-    /// As [`Self::compile`], with a result of one of these types.
+    /// Like [`Self::compile`], but requires the result to have one of these types.
+    #[deprecated = "compile_to=>compile_expecting later 85260116"]
     pub fn compile_to(
         source: &str,
         environment: &Environment,
@@ -114,7 +57,7 @@ impl Program {
         if program.result.is_dyn() || results.contains(&program.result) {
             return Ok(program);
         }
-        let names: Vec<String> = results.iter().map(spelled).collect();
+        let names: Vec<String> = results.iter().map(type_name).collect();
         Err(CompileError::result(match names.as_slice() {
             [one] => format!("must evaluate to {one}"),
             several => format!("must evaluate to one of [{}]", several.join(" ")),
@@ -125,12 +68,12 @@ impl Program {
         &self.root
     }
 
-    /// The type of its value, as far as it is known.
+    /// The inferred result type, which may be `dyn`.
+    #[deprecated = "result=>result_type later 85260115"]
     pub fn result(&self) -> &Type {
         &self.result
     }
 
-    /// The value for these variables.
     pub fn evaluate<'a>(
         &'a self,
         variables: &Variables<'a>,
@@ -139,7 +82,7 @@ impl Program {
         Evaluator::new(variables, budget).evaluate(&self.root)
     }
 
-    /// The value, which has to be a boolean.
+    /// Evaluates an expression that must return a boolean.
     pub fn evaluate_bool<'a>(
         &'a self,
         variables: &Variables<'a>,
@@ -164,43 +107,43 @@ pub struct Variables<'a> {
 struct Lazy<'a> {
     name: &'a str,
     fields: &'a [(String, Program)],
-    known: RefCell<BTreeMap<usize, Result<Value<'a>, EvalError>>>,
+    cached: RefCell<BTreeMap<usize, Result<Value<'a>, EvalError>>>,
     /// The nesting depth of the current evaluation.
     depth: Cell<usize>,
 }
 
 impl<'a> Variables<'a> {
-    /// None.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One more.
     #[must_use]
     pub fn with(mut self, name: &'a str, value: Value<'a>) -> Self {
         self.values.push((name, value));
         self
     }
 
-    /// An object of expressions, compiled in order, each over those before it.
+    /// Adds an object whose fields are expressions. Each may only use the fields before it.
     #[must_use]
     pub fn with_lazy(mut self, name: &'a str, fields: &'a [(String, Program)]) -> Self {
         self.lazy = Some(Lazy {
             name,
             fields,
-            known: RefCell::default(),
+            cached: RefCell::default(),
             depth: Cell::default(),
         });
         self
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Value<'a>> {
-        let mut values = self.values.iter().rev();
-        let found = values.find(|(known, _)| *known == name);
-        found.map(|(_, value)| value.clone())
+        self.values
+            .iter()
+            .rev()
+            .find(|(variable, _)| *variable == name)
+            .map(|(_, value)| value.clone())
     }
 
-    /// The field of the lazy object of this name, if there is such an object.
+    /// Evaluates a field of the lazy object. Returns `None` if `name` is not that object.
     pub(super) fn lazy(
         &self,
         name: &str,
@@ -208,38 +151,38 @@ impl<'a> Variables<'a> {
         budget: &mut Budget,
     ) -> Option<Result<Value<'a>, EvalError>> {
         let lazy = self.lazy.as_ref().filter(|lazy| lazy.name == name)?;
-        let Some(i) = lazy.fields.iter().position(|(known, _)| known == field) else {
+        let Some(i) = lazy.fields.iter().position(|(name, _)| name == field) else {
             return Some(Err(EvalError::no_such_key(field)));
         };
-        if let Some(known) = lazy.known.borrow().get(&i) {
-            return Some(known.clone());
+        if let Some(cached) = lazy.cached.borrow().get(&i) {
+            return Some(cached.clone());
         }
-        // Fields name only those before them: this ends.
+        // The recursion ends, because a field can only use earlier ones.
         let program = &lazy.fields[i].1;
-        let around = lazy.depth.get();
-        let depth = around + usize::from(program.root.depth);
+        let outer_depth = lazy.depth.get();
+        let depth = outer_depth + usize::from(program.root.depth);
         let value = if depth > MAX_LAZY_DEPTH {
-            let why = format!("expressions of {name} nested deeper than {MAX_LAZY_DEPTH}");
-            Err(EvalError::failed(why))
+            let message = format!("expressions of {name} nested deeper than {MAX_LAZY_DEPTH}");
+            Err(EvalError::failed(message))
         } else {
             lazy.depth.set(depth);
             let value = program.evaluate(self, budget);
-            lazy.depth.set(around);
+            lazy.depth.set(outer_depth);
             value
         };
-        lazy.known.borrow_mut().insert(i, value.clone());
+        lazy.cached.borrow_mut().insert(i, value.clone());
         Some(value)
     }
 
     pub(super) fn has_lazy(&self, name: &str, field: &str) -> Option<bool> {
         let lazy = self.lazy.as_ref().filter(|lazy| lazy.name == name)?;
-        Some(lazy.fields.iter().any(|(known, _)| known == field))
+        Some(lazy.fields.iter().any(|(name, _)| name == field))
     }
 }
 
-/// As messages about results name a type.
-fn spelled(of: &Type) -> String {
-    match of {
+/// The name of a type in errors about the result type.
+fn type_name(ty: &Type) -> String {
+    match ty {
         Type::Null => "null_type".to_owned(),
         other => other.to_string(),
     }

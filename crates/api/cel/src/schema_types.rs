@@ -7,24 +7,25 @@ use kontiki_apimachinery::schema::{Object, Schema};
 
 use super::types::{Field, ObjectType, Type, escaped};
 
-/// Structs in structs that are followed; what lies deeper, as in a kind that holds itself, is of any type.
+/// Maximum nesting of structs. Anything deeper, as in a recursive kind, is `dyn`.
 const MAX_DEPTH: usize = 16;
 
-/// The type of values of this shape.
+/// The CEL type of values with this schema.
+#[deprecated = "type_of=>type_of_schema later 85260124"]
 pub fn type_of(schema: &Schema) -> Type {
-    Types::default().of(schema, 0)
+    TypeCache::default().convert(schema, 0)
 }
 
-/// Structs that were met, so that each is made once.
+/// The types of the structs seen so far, so that each is built once.
 #[derive(Default)]
-struct Types(BTreeMap<Box<str>, Type>);
+struct TypeCache(BTreeMap<Box<str>, Type>);
 
-impl Types {
-    fn of(&mut self, schema: &Schema, depth: usize) -> Type {
+impl TypeCache {
+    fn convert(&mut self, schema: &Schema, depth: usize) -> Type {
         match schema {
             Schema::Object(object) => self.object(object, depth),
-            Schema::Map(value) => Type::map(Type::String, self.of(value, depth)),
-            Schema::List(list) => Type::list(self.of(&list.item, depth)),
+            Schema::Map(value) => Type::map(Type::String, self.convert(value, depth)),
+            Schema::List(list) => Type::list(self.convert(&list.item, depth)),
             Schema::String | Schema::Quantity => Type::String,
             Schema::Bool => Type::Bool,
             Schema::Int32 | Schema::Int64 => Type::Int,
@@ -40,22 +41,22 @@ impl Types {
     }
 
     fn object(&mut self, object: &Object, depth: usize) -> Type {
-        if let Some(known) = self.0.get(&object.definition) {
-            return known.clone();
+        if let Some(cached) = self.0.get(&object.definition) {
+            return cached.clone();
         }
         if depth >= MAX_DEPTH {
             return Type::Dyn;
         }
         let fields = object.fields.iter().filter_map(|(json, field)| {
-            let value = self.of(&field.schema, depth + 1);
+            let value = self.convert(&field.schema, depth + 1);
             let json = json.to_string();
             Some((escaped(&json)?, Field { json, value }))
         });
-        let made = Type::Object(Arc::new(ObjectType {
+        let ty = Type::Object(Arc::new(ObjectType {
             name: object.name.to_string(),
             fields: fields.collect(),
         }));
-        self.0.insert(object.definition.clone(), made.clone());
-        made
+        self.0.insert(object.definition.clone(), ty.clone());
+        ty
     }
 }

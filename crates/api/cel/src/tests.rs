@@ -42,26 +42,26 @@ fn widget() -> Json {
 
 fn evaluate(source: &str) -> Result<Json, String> {
     let environment = environment();
-    let program = Program::compile(source, &environment).map_err(|why| why.to_string())?;
+    let program = Program::compile(source, &environment).map_err(|error| error.to_string())?;
     let (object, widget) = (object(), widget());
     let variables = Variables::new()
         .with("object", Value::json(&object))
         .with("self", Value::of(&widget, &environment.variables["self"]));
     let value = program.evaluate(&variables, &mut Budget::default());
-    let value = value.map_err(|why| why.to_string())?;
+    let value = value.map_err(|error| error.to_string())?;
     Ok(value.to_json().unwrap_or_else(|| json!(value.type_name())))
 }
 
 #[track_caller]
-fn all_true(sources: &[&str]) {
+fn assert_all_true(sources: &[&str]) {
     for source in sources {
         assert_eq!(evaluate(source), Ok(json!(true)), "{source}");
     }
 }
 
 #[test]
-fn the_language_itself() {
-    all_true(&[
+fn operators_literals_and_conversions() {
+    assert_all_true(&[
         "1 + 2 * 3 == 7 && (1 + 2) * 3 == 9 && -7 / 2 == -3 && -7 % 3 == -1",
         "-9223372036854775808 < 0 && 0xff == 255 && 3u == 3u && 1.5e3 == 1500.0",
         "1 < 2.5 && 2u < 3 && !(1 > 1.0)",
@@ -85,8 +85,8 @@ fn the_language_itself() {
 }
 
 #[test]
-fn data_is_read_where_it_lies() {
-    all_true(&[
+fn json_variables_with_and_without_a_schema() {
+    assert_all_true(&[
         "object.metadata.name == 'web' && object['metadata']['name'] == 'web'",
         "has(object.spec.replicas) && !has(object.spec.missing)",
         "object.spec.replicas == 3 && object.spec.ratio == 0.5 && object.spec.ports[1].port == 443",
@@ -103,7 +103,7 @@ fn data_is_read_where_it_lies() {
 
 #[test]
 fn macros() {
-    all_true(&[
+    assert_all_true(&[
         "[1, 2, 3].all(x, x > 0) && [1, 2].exists(x, x == 2) && [1, 2, 2].exists_one(x, x == 1)",
         "[1, 2, 3].map(x, x * 2) == [2, 4, 6] && [1, 2, 3].map(x, x > 1, x * 2) == [4, 6]",
         "[1, 2, 3].filter(x, x != 2) == [1, 3] && {'a': 1}.map(k, k) == ['a']",
@@ -119,7 +119,7 @@ fn macros() {
 
 #[test]
 fn optionals() {
-    all_true(&[
+    assert_all_true(&[
         "object.?spec.?missing.orValue(5) == 5 && object.?spec.?replicas.value() == 3",
         "object.metadata.labels[?'nope'].orValue('x') == 'x' && [1][?3].orValue(7) == 7",
         "object.?missing.deeper.deepest.hasValue() == false",
@@ -132,7 +132,7 @@ fn optionals() {
 
 #[test]
 fn libraries() {
-    all_true(&[
+    assert_all_true(&[
         "[1, 2, 2].isSorted() && ![2, 1].isSorted() && [1, 3].sum() == 4 && [].sum() == 0",
         "[3, 1].min() == 1 && ['a', 'c'].max() == 'c' && [1, 2, 1].indexOf(1) == 0 && [1, 2, 1].lastIndexOf(1) == 2",
         "'abc'.charAt(1) == 'b' && 'abcabc'.indexOf('c', 3) == 5 && 'abcabc'.lastIndexOf('b') == 4",
@@ -159,7 +159,7 @@ fn libraries() {
 }
 
 #[test]
-fn faults_are_told_with_their_place_in_upstreams_words() {
+fn compile_errors_match_upstream() {
     for (source, expected) in [
         (
             "missing.x == 1",
@@ -199,14 +199,14 @@ fn faults_are_told_with_their_place_in_upstreams_words() {
         assert_eq!(evaluate(source), Err(expected.to_owned()), "{source}");
     }
     let error = Program::compile("a ||\n b", &environment()).expect_err("two names");
-    let places: Vec<(usize, usize)> = error.faults.iter().map(|f| (f.line, f.column)).collect();
-    assert_eq!(places, [(1, 1), (2, 2)]);
+    let positions: Vec<(usize, usize)> = error.issues.iter().map(|f| (f.line, f.column)).collect();
+    assert_eq!(positions, [(1, 1), (2, 2)]);
     let error = Program::compile_to("1 + 1", &environment(), &[Type::Bool]).expect_err("an int");
     assert_eq!(error.to_string(), "must evaluate to bool");
 }
 
 #[test]
-fn failures_are_told() {
+fn runtime_errors_match_upstream() {
     for (source, expected) in [
         ("object.spec.nope == 1", "no such key: nope"),
         ("[1][5] == 1", "index out of bounds: 5"),
@@ -229,7 +229,7 @@ fn failures_are_told() {
 }
 
 #[test]
-fn a_runaway_expression_ends() {
+fn expensive_expressions_exceed_the_budget() {
     let list = json!((0..1000).collect::<Vec<i32>>());
     let long = json!("a".repeat(100_000));
     let environment = Environment::new().with("l", Type::Dyn).with("s", Type::Dyn);
@@ -253,9 +253,9 @@ fn a_runaway_expression_ends() {
 }
 
 #[test]
-fn values_made_too_deep_are_errors() {
+fn deeply_nested_values_are_errors() {
     let wrapped = |inner: &str| format!("{}{inner}{}", "[".repeat(20), "]".repeat(20));
-    let refused = Err(EvalError::failed("value nested deeper than 100"));
+    let expected_error = Err(EvalError::failed("value nested deeper than 100"));
 
     let chained = format!(
         "[1]{}.size() == 1",
@@ -273,7 +273,7 @@ fn values_made_too_deep_are_errors() {
     for source in [chained, bound] {
         let program = Program::compile(&source, &environment).expect(&source);
         let result = program.evaluate_bool(&Variables::new(), &mut Budget::default());
-        assert_eq!(result, refused, "{source}");
+        assert_eq!(result, expected_error, "{source}");
     }
 
     let mut environment = Environment::new().with_lazy("variables");
@@ -289,7 +289,7 @@ fn values_made_too_deep_are_errors() {
     let program = Program::compile("size(variables.v19) == 1", &environment).expect("compiles");
     let variables = Variables::new().with_lazy("variables", &fields);
     let result = program.evaluate_bool(&variables, &mut Budget::default());
-    assert_eq!(result, refused);
+    assert_eq!(result, expected_error);
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn the_deepest_expressions_need_no_large_stack() {
 }
 
 #[test]
-fn a_budget_is_shared_and_parts_are_settled() {
+fn sub_budgets_are_deducted_from_the_total() {
     let environment = Environment::new();
     let program =
         Program::compile("[1, 2, 3].map(x, x + 1) == [2, 3, 4]", &environment).expect("compiles");
@@ -342,11 +342,11 @@ fn a_budget_is_shared_and_parts_are_settled() {
             .expect("is cheap")
     );
     all.settle(500, &part);
-    let spent = 1000 - all.left_units();
+    let spent = 1000 - all.remaining_units();
     assert!((20..60).contains(&spent), "{spent}");
     let mut none = Budget::units(5);
-    let refused = program.evaluate_bool(&Variables::new(), &mut none);
-    assert_eq!(refused, Err(EvalError::CostExceeded));
+    let expected_error = program.evaluate_bool(&Variables::new(), &mut none);
+    assert_eq!(expected_error, Err(EvalError::CostExceeded));
 }
 
 #[test]
@@ -362,12 +362,12 @@ fn lazy_fields_are_evaluated_once_and_in_order() {
     }
     let n = json!(1);
     let evaluated = |source: &str| {
-        let program = Program::compile(source, &environment).map_err(|why| why.to_string())?;
+        let program = Program::compile(source, &environment).map_err(|error| error.to_string())?;
         let variables = Variables::new()
             .with("n", Value::of(&n, &Type::Int))
             .with_lazy("variables", &fields);
         let value = program.evaluate_bool(&variables, &mut Budget::default());
-        value.map_err(|why| why.to_string())
+        value.map_err(|error| error.to_string())
     };
     assert_eq!(
         evaluated("variables.b == 4 && variables.b + variables.a == 6"),
@@ -377,12 +377,14 @@ fn lazy_fields_are_evaluated_once_and_in_order() {
         evaluated("variables.bad == 1"),
         Err("division by zero".to_owned())
     );
-    assert!(evaluated("variables.c == 1").is_err_and(|why| why.contains("undefined field 'c'")));
-    assert!(evaluated("variables.b == 'x'").is_err_and(|why| why.contains("(int, string)")));
+    assert!(
+        evaluated("variables.c == 1").is_err_and(|error| error.contains("undefined field 'c'"))
+    );
+    assert!(evaluated("variables.b == 'x'").is_err_and(|error| error.contains("(int, string)")));
 }
 
 #[test]
-fn lazy_fields_that_need_one_another_without_end_are_errors() {
+fn depth_of_lazy_fields_is_limited() {
     let mut environment = Environment::new().with_lazy("variables");
     let mut fields: Vec<(String, Program)> = Vec::new();
     let mut before = "1".to_owned();
@@ -400,15 +402,15 @@ fn lazy_fields_that_need_one_another_without_end_are_errors() {
     };
     let too_deep = EvalError::failed("expressions of variables nested deeper than 500");
     assert_eq!(evaluated("variables.v299 == 301"), Err(too_deep));
-    // What is known already needs no other.
+    // Cached fields are not evaluated again, so they add no depth.
     let in_steps = "variables.v150 == 152 && variables.v299 == 301";
     assert_eq!(evaluated(in_steps), Ok(true));
 }
 
 #[derive(Debug)]
-struct OnlyAlice;
+struct PodReader;
 
-impl Authorizer for OnlyAlice {
+impl Authorizer for PodReader {
     fn decide(&self, check: &Check) -> Decision {
         let is_allowed =
             check.verb == "get" && check.resource == "pods" && check.namespace == "default";
@@ -422,7 +424,7 @@ impl Authorizer for OnlyAlice {
 }
 
 #[test]
-fn the_authorizer_is_asked() {
+fn authorizer_checks_are_decided_by_the_caller() {
     let environment = Environment::new().with(
         "authorizer",
         Type::Opaque("kubernetes.authorization.Authorizer"),
@@ -430,7 +432,7 @@ fn the_authorizer_is_asked() {
     let source = "authorizer.group('').resource('pods').namespace('default').check('get').allowed() \
                   && !authorizer.path('/x').check('get').allowed()";
     let program = Program::compile(source, &environment).expect("compiles");
-    let variables = Variables::new().with("authorizer", Value::Authz(Authz::new(&OnlyAlice)));
+    let variables = Variables::new().with("authorizer", Value::Authz(Authz::new(&PodReader)));
     assert_eq!(
         program.evaluate_bool(&variables, &mut Budget::default()),
         Ok(true)
@@ -438,8 +440,8 @@ fn the_authorizer_is_asked() {
 }
 
 #[test]
-fn versions_are_compared() {
-    all_true(&[
+fn semver_library() {
+    assert_all_true(&[
         "semver('1.2.3').major() == 1 && semver('1.2.3').minor() == 2 && semver('1.2.3').patch() == 3",
         "semver('1.2.3').isLessThan(semver('1.10.0'))",
         "semver('1.0.0').isGreaterThan(semver('1.0.0-rc.1'))",

@@ -1,4 +1,4 @@
-//! The types of expressions: inferred by the checker, or declared for variables by a schema, and written like cel-go does.
+//! The types of expressions, which the checker infers or a schema declares. They are formatted like cel-go's.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,51 +6,36 @@ use std::sync::Arc;
 
 use super::lexer::is_reserved;
 
-/// A type.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Type {
-    /// Known at evaluation only.
+    /// Only known at run time.
     Dyn,
-    /// `null`.
     Null,
-    /// `bool`.
     Bool,
-    /// 64 bits, signed.
     Int,
-    /// 64 bits, unsigned.
     Uint,
-    /// 64 bits, floating.
     Double,
-    /// Text.
     String,
-    /// Bytes.
     Bytes,
-    /// A moment.
     Timestamp,
-    /// A span of time.
     Duration,
-    /// A list.
     List(Arc<ListType>),
-    /// A map: key, value.
+    /// The key type and the value type.
     Map(Arc<(Type, Type)>),
-    /// Known fields.
+    /// An object with declared fields.
     Object(Arc<ObjectType>),
-    /// A value or none.
     Optional(Arc<Type>),
-    /// A type as a value.
+    /// The type of types.
     Type,
-    /// A type of a library, by its full name.
+    /// A type that a library defines, by its full name.
     Opaque(&'static str),
-    /// A parameter of a function's signature.
+    /// A type parameter in a function signature.
     Param(u8),
 }
 
-/// The type of a list.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ListType {
-    /// Of the elements.
     pub element: Type,
-    /// How lists of it are compared and joined.
     pub semantics: ListSemantics,
 }
 
@@ -69,7 +54,7 @@ pub enum ListSemantics {
 /// The type of an object of a schema.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ObjectType {
-    /// As messages name it.
+    /// The name in error messages.
     pub name: String,
     /// By the name that expressions use.
     pub fields: BTreeMap<String, Field>,
@@ -78,24 +63,24 @@ pub struct ObjectType {
 /// A field of an object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Field {
-    /// Its name in the data.
+    /// The property name in JSON.
     pub json: String,
-    /// Its type.
     pub value: Type,
 }
 
-/// Words that a field may be called but a name may not: they are written with two underscores before and behind.
+/// Whether a property name is a reserved word, which is escaped as `__name__`.
 fn is_escaped(name: &str) -> bool {
     is_reserved(name) || ["true", "false", "null", "in"].contains(&name)
 }
 
-/// The name by which expressions select a property, none if they can't.
+/// Escapes a property name as a CEL identifier. Returns `None` if expressions cannot select the property.
+#[deprecated = "escaped=>escape_property later 85260125"]
 pub fn escaped(property: &str) -> Option<String> {
     if is_escaped(property) {
         return Some(format!("__{property}__"));
     }
-    let starts_well = property.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    if !starts_well && !property.starts_with(['-', '.', '/']) {
+    let has_valid_start = property.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    if !has_valid_start && !property.starts_with(['-', '.', '/']) {
         return None;
     }
     let mut name = String::with_capacity(property.len());
@@ -116,11 +101,11 @@ pub fn escaped(property: &str) -> Option<String> {
 }
 
 impl Type {
-    /// Levels of lists, maps and optionals, along their values: keys are scalars.
+    /// The nesting depth of lists, maps and optionals. Map keys do not count, because they are scalars.
     pub(super) fn depth(&self) -> usize {
-        let (mut of, mut levels) = (self, 0);
+        let (mut ty, mut levels) = (self, 0);
         loop {
-            of = match of {
+            ty = match ty {
                 Self::List(list) => &list.element,
                 Self::Map(map) => &map.1,
                 Self::Optional(value) => value,
@@ -130,27 +115,25 @@ impl Type {
         }
     }
 
-    /// A list in order.
+    /// An atomic list.
     pub fn list(element: Self) -> Self {
         Self::list_of(element, ListSemantics::Atomic)
     }
 
-    /// A list with its semantics.
+    #[deprecated = "list_of=>list_with_semantics later 85260126"]
     pub fn list_of(element: Self, semantics: ListSemantics) -> Self {
         Self::List(Arc::new(ListType { element, semantics }))
     }
 
-    /// A map.
     pub fn map(key: Self, value: Self) -> Self {
         Self::Map(Arc::new((key, value)))
     }
 
-    /// An optional.
     pub fn optional(value: Self) -> Self {
         Self::Optional(Arc::new(value))
     }
 
-    /// An object with these fields: property, type. Properties that no expression can name are left out.
+    /// An object with these (property, type) fields. Properties that expressions cannot select are omitted.
     pub fn object(
         name: impl Into<String>,
         fields: impl IntoIterator<Item = (String, Self)>,
@@ -164,7 +147,7 @@ impl Type {
         }))
     }
 
-    /// An object that no schema describes: its fields are called what they are.
+    /// An object that is not derived from a schema, so its field names are not escaped.
     pub(super) fn native<const N: usize>(name: &str, fields: [(&str, Self); N]) -> Self {
         let fields = fields.map(|(json, value)| {
             let json = json.to_owned();
@@ -176,10 +159,10 @@ impl Type {
         }))
     }
 
-    /// What a reserved word is written as that is not escaped: since Kubernetes 1.32 nobody has to.
-    pub(super) fn escapes(&self, field: &str) -> Option<String> {
+    /// The escaped name of a field that is selected by an unescaped reserved word, which Kubernetes allows since 1.32.
+    pub(super) fn escaped_field(&self, field: &str) -> Option<String> {
         match self {
-            Self::Optional(value) => value.escapes(field),
+            Self::Optional(value) => value.escaped_field(field),
             Self::Object(object) if is_escaped(field) && !object.fields.contains_key(field) => {
                 escaped(field).filter(|name| object.fields.contains_key(name))
             }
@@ -187,55 +170,55 @@ impl Type {
         }
     }
 
-    /// Whether nothing is known before evaluation.
+    /// Whether the type is only known at run time.
     pub(super) fn is_dyn(&self) -> bool {
         matches!(self, Self::Dyn | Self::Param(_))
     }
 
-    /// Whether a value of type `other` can stand where this one is asked for. Parameters are bound as they are met.
-    pub(super) fn takes(&self, other: &Self, bound: &mut [Option<Self>; 2]) -> bool {
+    /// Whether a value of type `other` is assignable to this type. Binds type parameters at their first occurrence.
+    pub(super) fn accepts(&self, other: &Self, bound: &mut [Option<Self>; 2]) -> bool {
         match (self, other) {
             (Self::Param(i), other) => {
                 let i = usize::from(*i);
                 match bound[i].clone() {
                     None => bound[i] = Some(other.clone()),
                     Some(Self::Dyn) if !other.is_dyn() => bound[i] = Some(other.clone()),
-                    Some(known) => return known.joins(other),
+                    Some(previous) => return previous.is_compatible(other),
                 }
                 true
             }
             (Self::Dyn, _) | (_, Self::Dyn) => true,
-            (Self::List(a), Self::List(b)) => a.element.takes(&b.element, bound),
-            (Self::Map(a), Self::Map(b)) => a.0.takes(&b.0, bound) && a.1.takes(&b.1, bound),
-            (Self::Map(a), Self::Object(_)) => a.0.takes(&Self::String, bound),
-            (Self::Optional(a), Self::Optional(b)) => a.takes(b, bound),
-            (a, b) => a.joins(b),
+            (Self::List(a), Self::List(b)) => a.element.accepts(&b.element, bound),
+            (Self::Map(a), Self::Map(b)) => a.0.accepts(&b.0, bound) && a.1.accepts(&b.1, bound),
+            (Self::Map(a), Self::Object(_)) => a.0.accepts(&Self::String, bound),
+            (Self::Optional(a), Self::Optional(b)) => a.accepts(b, bound),
+            (a, b) => a.is_compatible(b),
         }
     }
 
-    /// Whether the two can meet in one list or on both sides of `==`.
-    pub(super) fn joins(&self, other: &Self) -> bool {
+    /// Whether the two types may be in the same list, or on the two sides of `==`.
+    pub(super) fn is_compatible(&self, other: &Self) -> bool {
         match (self, other) {
             (a, b) if a.is_dyn() || b.is_dyn() => true,
-            // A schema may call anything nullable.
+            // A schema can declare any value nullable.
             (Self::Null, _) | (_, Self::Null) => true,
-            (Self::List(a), Self::List(b)) => a.element.joins(&b.element),
-            (Self::Map(a), Self::Map(b)) => a.0.joins(&b.0) && a.1.joins(&b.1),
-            (Self::Optional(a), Self::Optional(b)) => a.joins(b),
+            (Self::List(a), Self::List(b)) => a.element.is_compatible(&b.element),
+            (Self::Map(a), Self::Map(b)) => a.0.is_compatible(&b.0) && a.1.is_compatible(&b.1),
+            (Self::Optional(a), Self::Optional(b)) => a.is_compatible(b),
             (Self::Object(_), Self::Map(b)) | (Self::Map(b), Self::Object(_)) => {
-                b.0.joins(&Self::String)
+                b.0.is_compatible(&Self::String)
             }
             (a, b) => a == b,
         }
     }
 
-    /// The type with its parameters replaced.
-    pub(super) fn bound(&self, bound: &[Option<Self>; 2]) -> Self {
+    /// Substitutes the bound types for the type parameters.
+    pub(super) fn substitute(&self, bound: &[Option<Self>; 2]) -> Self {
         match self {
             Self::Param(i) => bound[usize::from(*i)].clone().unwrap_or(Self::Dyn),
-            Self::List(list) => Self::list(list.element.bound(bound)),
-            Self::Map(map) => Self::map(map.0.bound(bound), map.1.bound(bound)),
-            Self::Optional(value) => Self::optional(value.bound(bound)),
+            Self::List(list) => Self::list(list.element.substitute(bound)),
+            Self::Map(map) => Self::map(map.0.substitute(bound), map.1.substitute(bound)),
+            Self::Optional(value) => Self::optional(value.substitute(bound)),
             other => other.clone(),
         }
     }
@@ -270,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn properties_are_escaped_as_upstream_does() {
+    fn properties_are_escaped_like_upstream() {
         for (property, name) in [
             ("plain", Some("plain")),
             ("namespace", Some("__namespace__")),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use chrono::{DateTime, TimeDelta, Utc};
+use kontiki_apimachinery::ip::Cidr;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::semver::Version;
 use serde_json::Value as Json;
@@ -16,103 +17,74 @@ use super::types::{ListType, ObjectType, Type};
 
 mod compare;
 mod json;
-mod made;
+mod nested;
 mod text;
 
-pub use made::Made;
+pub use nested::Nested;
 pub use text::Text;
 
-/// A value.
+pub(crate) type EvalResult<'a> = Result<Value<'a>, EvalError>;
+
 #[derive(Debug, Clone)]
 pub enum Value<'a> {
-    /// `null`.
     Null,
-    /// `true`, `false`.
     Bool(bool),
-    /// `1`.
     Int(i64),
-    /// `1u`.
     Uint(u64),
-    /// `1.0`.
     Double(f64),
-    /// `'text'`.
     String(Text<'a>),
-    /// `b'bytes'`.
     Bytes(Arc<[u8]>),
-    /// A moment.
     Timestamp(DateTime<Utc>),
-    /// A span of time.
     Duration(TimeDelta),
-    /// A list.
     List(List<'a>),
     /// A map, or an object.
     Map(Map<'a>),
-    /// A value or none.
     Optional(Option<Arc<Value<'a>>>),
-    /// A type by its name.
+    /// A type, identified by its name.
     Type(Arc<str>),
-    /// A URL.
     Url(Arc<url::Url>),
-    /// An address.
     Ip(IpAddr),
-    /// A network.
     Cidr(Cidr),
-    /// A quantity.
     Quantity(Quantity),
-    /// A version.
     Semver(Arc<Version>),
-    /// A named format.
     Format(&'static Format),
-    /// The authorizer, a check of it, a decision.
+    /// The authorizer, a partial check, or a decision.
     Authz(Authz<'a>),
 }
 
-/// A network: an address with bits beyond the prefix kept, as it was written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cidr {
-    /// The address.
-    pub ip: IpAddr,
-    /// Bits of the prefix.
-    pub prefix: u8,
-}
-
-/// A list.
 #[derive(Debug, Clone)]
 pub enum List<'a> {
-    /// Made by the expression.
-    Made(Arc<Made<Value<'a>>>),
-    /// Of the data, with what its schema says.
+    /// Created by the expression.
+    Owned(Arc<Nested<Value<'a>>>),
+    /// Borrowed from the input, with its type if a schema declares one.
     Json(&'a [Json], Option<&'a ListType>),
 }
 
-/// A map.
 #[derive(Debug, Clone)]
 pub enum Map<'a> {
-    /// Made by the expression: keys in the order of their making.
-    Made(Arc<Made<(Value<'a>, Value<'a>)>>),
-    /// Of the data, without a schema or with the type of all its values.
+    /// Created by the expression, in insertion order.
+    Owned(Arc<Nested<(Value<'a>, Value<'a>)>>),
+    /// Borrowed from the input, with the type of its values.
     Json(&'a serde_json::Map<String, Json>, &'a Type),
-    /// Of the data, an object of a schema.
+    /// Borrowed from the input, with declared fields.
     Object(&'a serde_json::Map<String, Json>, &'a ObjectType),
 }
 
 impl<'a> Value<'a> {
-    /// A text.
+    #[deprecated = "text=>string later 85260119"]
     pub fn text(text: impl Into<Text<'a>>) -> Self {
         Self::String(text.into())
     }
 
-    /// A list.
     pub fn list(elements: Vec<Self>) -> Self {
-        let below = elements.iter().map(Self::depth).max();
-        Self::List(List::Made(Arc::new(Made::new(elements, below))))
+        let child_depth = elements.iter().map(Self::depth).max();
+        Self::List(List::Owned(Arc::new(Nested::new(elements, child_depth))))
     }
 
-    /// A map.
     pub fn map(entries: Vec<(Self, Self)>) -> Self {
         // Keys are scalars.
-        let below = entries.iter().map(|(_, value)| value.depth()).max();
-        Self::Map(Map::Made(Arc::new(Made::new(entries, below))))
+        let child_depth = entries.iter().map(|(_, value)| value.depth()).max();
+        Self::Map(Map::Owned(Arc::new(Nested::new(entries, child_depth))))
     }
 
     /// An optional that holds a value.
@@ -120,12 +92,11 @@ impl<'a> Value<'a> {
         Self::Optional(Some(Arc::new(value)))
     }
 
-    /// An optional from an option.
     pub fn optional(value: Option<Self>) -> Self {
         Self::Optional(value.map(Arc::new))
     }
 
-    /// The name of its type, as `type(x)` tells.
+    /// The name of the value's type, as `type(x)` returns it.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
@@ -151,9 +122,9 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether it may stand where a signature asks for `wanted`.
-    pub(super) fn is(&self, wanted: &Type) -> bool {
-        match (wanted, self) {
+    /// Whether the value can be passed for a parameter of type `wanted`.
+    pub(super) fn matches_type(&self, expected: &Type) -> bool {
+        match (expected, self) {
             (Type::Dyn | Type::Param(_), _)
             | (Type::Null, Self::Null)
             | (Type::Bool, Self::Bool(_))
@@ -173,7 +144,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Its size as the cost of working on it counts it.
+    /// The size by which operations on the value are charged.
     pub(super) fn weight(&self) -> u64 {
         match self {
             Self::String(text) => text.len() as u64,
@@ -186,73 +157,65 @@ impl<'a> Value<'a> {
 }
 
 impl<'a> List<'a> {
-    /// How many.
     pub fn len(&self) -> usize {
         match self {
-            Self::Made(elements) => elements.len(),
+            Self::Owned(elements) => elements.len(),
             Self::Json(elements, _) => elements.len(),
         }
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// One element.
     pub fn get(&self, i: usize) -> Option<Value<'a>> {
         match self {
-            Self::Made(elements) => elements.get(i).cloned(),
-            Self::Json(elements, of) => {
-                let of = of.map_or(&Type::Dyn, |of| &of.element);
-                elements.get(i).map(|element| Value::of(element, of))
+            Self::Owned(elements) => elements.get(i).cloned(),
+            Self::Json(elements, ty) => {
+                let ty = ty.map_or(&Type::Dyn, |ty| &ty.element);
+                elements.get(i).map(|element| Value::of(element, ty))
             }
         }
     }
 
-    /// All, in order.
     pub fn iter(&self) -> impl Iterator<Item = Value<'a>> + '_ {
         (0..self.len()).filter_map(|i| self.get(i))
     }
 
     pub(super) fn schema(&self) -> Option<&'a ListType> {
         match self {
-            Self::Made(_) => None,
-            Self::Json(_, of) => *of,
+            Self::Owned(_) => None,
+            Self::Json(_, ty) => *ty,
         }
     }
 }
 
 impl<'a> Map<'a> {
-    /// How many.
     pub fn len(&self) -> usize {
         match self {
-            Self::Made(entries) => entries.len(),
+            Self::Owned(entries) => entries.len(),
             Self::Json(object, _) => object.len(),
-            Self::Object(object, of) => {
-                let fields = of.fields.values();
-                fields
-                    .filter(|field| object.contains_key(&field.json))
-                    .count()
-            }
+            Self::Object(object, ty) => ty
+                .fields
+                .values()
+                .filter(|field| object.contains_key(&field.json))
+                .count(),
         }
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The value of a key.
     pub(super) fn get(
         &self,
         key: &Value<'_>,
         budget: &mut super::Budget,
     ) -> Result<Option<Value<'a>>, EvalError> {
         let name = match (self, key) {
-            (Self::Made(entries), key) => {
-                for (known, value) in entries.iter() {
-                    if known.equals(key, budget)? {
+            (Self::Owned(entries), key) => {
+                for (candidate, value) in entries.iter() {
+                    if candidate.equals(key, budget)? {
                         return Ok(Some(value.clone()));
                     }
                 }
@@ -262,34 +225,30 @@ impl<'a> Map<'a> {
             _ => return Ok(None),
         };
         Ok(match self {
-            Self::Made(_) => None,
-            Self::Json(object, of) => object.get(name.as_str()).map(|value| Value::of(value, of)),
-            Self::Object(object, of) => {
-                let field = of.fields.get(name.as_str());
-                field.and_then(|field| Value::field(object, field))
-            }
+            Self::Owned(_) => None,
+            Self::Json(object, ty) => object.get(name.as_str()).map(|value| Value::of(value, ty)),
+            Self::Object(object, ty) => ty
+                .fields
+                .get(name.as_str())
+                .and_then(|field| Value::field(object, field)),
         })
     }
 
-    /// All entries.
     pub fn entries(&self) -> Vec<(Value<'a>, Value<'a>)> {
         match self {
-            Self::Made(entries) => entries.to_vec(),
-            Self::Json(object, of) => {
-                let entries = object.iter();
-                entries
-                    .map(|(key, value)| (Value::text(key.as_str()), Value::of(value, of)))
-                    .collect()
-            }
-            Self::Object(object, of) => {
-                let fields = of.fields.iter();
-                fields
-                    .filter_map(|(name, field)| {
-                        let value = Value::field(object, field)?;
-                        Some((Value::text(name.as_str()), value))
-                    })
-                    .collect()
-            }
+            Self::Owned(entries) => entries.to_vec(),
+            Self::Json(object, ty) => object
+                .iter()
+                .map(|(key, value)| (Value::text(key.as_str()), Value::of(value, ty)))
+                .collect(),
+            Self::Object(object, ty) => ty
+                .fields
+                .iter()
+                .filter_map(|(name, field)| {
+                    let value = Value::field(object, field)?;
+                    Some((Value::text(name.as_str()), value))
+                })
+                .collect(),
         }
     }
 }

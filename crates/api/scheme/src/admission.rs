@@ -1,8 +1,8 @@
-//! The input of a kind's own admission beyond the object: the user, the time, and access to other objects.
+//! The input of a kind's admission hook besides the object: the user, the time, and access to other objects.
 //!
-//! This is the part of upstream's admission plugins that a kind carries itself (`Hooks::admit`): the priority of a pod,
-//! the default class of an Ingress, the requester of a certificate. The API server runs it for requests, and what
-//! commits controllers' plans for theirs. Not here: quotas, webhooks, policies.
+//! Kinds implement some of upstream's admission plugins themselves (`Hooks::admit`): the priority of a pod, the default class of
+//! an Ingress, the requester of a certificate. The hooks run for the writes of clients and of controllers. Not here: quotas,
+//! webhooks and admission policies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,20 +11,19 @@ use serde_json::Value;
 
 use crate::kind::Subresource;
 
-/// Who asks.
+/// The user who makes a request.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Requester<'a> {
-    /// Name.
     pub name: &'a str,
     /// Unique id, empty when unknown.
     pub uid: &'a str,
-    /// Groups.
     pub groups: &'a [String],
-    /// What else the authenticator knows.
+    /// Additional attributes from the authenticator.
     pub extra: Option<&'a BTreeMap<String, Vec<String>>>,
 }
 
-/// Objects as they are, at one revision.
+/// Read access to the stored objects at one revision.
+#[deprecated = "Objects=>ObjectReader later 85260160"]
 pub trait Objects {
     /// One object of a resource such as `ingressclasses.networking.k8s.io`.
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
@@ -32,20 +31,19 @@ pub trait Objects {
     fn list(&self, resource: &str) -> Vec<Arc<Value>>;
 }
 
-/// What admission may look at.
+/// The context of an admission hook.
 #[derive(Clone, Copy)]
+#[deprecated = "Admission=>AdmissionContext later 85260161"]
 pub struct Admission<'a> {
     /// The user; the name is empty for the system itself.
     pub requester: Requester<'a>,
-    /// Now, RFC 3339.
+    /// The current time, in RFC 3339.
     pub now: &'a str,
-    /// The part of the object that is written.
     pub subresource: Option<Subresource>,
-    /// The other objects.
     pub objects: &'a dyn Objects,
 }
 
-/// The request is refused (403) for this reason.
+/// Admission has rejected the request (403), for this reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Denied(pub String);

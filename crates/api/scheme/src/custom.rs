@@ -1,11 +1,10 @@
-//! Custom kinds (`CustomResourceDefinition`): an immutable `CustomKind` for each served version, compiled from the stored
-//! definition. A changed definition results in new ones, and the old ones are freed with their last user. The definition
-//! contains all versions, even those that are not served, because fields can be owned in any of them.
+//! Custom resources: an immutable `CustomKind` for each served version, compiled from the stored CustomResourceDefinition (CRD).
+//! A changed CRD results in new kinds, and the old ones are freed with their last user. A `Definition` contains all versions,
+//! even those that are not served, because fields can be owned in any of them.
 //!
-//! Objects are worked on in the version that a request names, are checked by that version's schema, and are made the
-//! stored version's at last.
+//! An object is processed and validated in the version of the request, and converted to the storage version last.
 //!
-//! Not here: the kind `CustomResourceDefinition` itself (`kinds/`), the list of all kinds (`registry`).
+//! Not here: the kind `CustomResourceDefinition` itself and the list of all kinds (`kontiki-kinds`).
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -22,50 +21,51 @@ use crate::managed_fields::fieldset::FieldSet;
 
 mod columns;
 mod default;
+mod definition;
 mod embedded;
-mod family;
 mod formats;
 pub mod json_path;
 mod lists;
+mod merge_schema;
 pub mod naming;
 mod openapi;
 mod prune;
 pub mod rules;
 mod scale;
-mod shape;
 pub mod structural;
 pub mod structure;
 mod validate;
 pub mod versions;
 
 use columns::PrinterColumn;
-pub use default::default as default_by;
-pub use family::{Definition, Family, kinds_of};
+pub use default::default_by;
+pub use definition::{Definition, Family, kinds_of};
 pub use naming::{Conditions, conditions_of, set_terminating};
 pub use openapi::schema_name;
 pub use prune::prune;
 use rules::Rules;
 use scale::ScalePaths;
 use structural::Structural;
-pub use validate::{MAX_STEPS, validate as validate_by};
+pub use validate::{MAX_STEPS, validate_by};
 
-/// The resource of definitions.
-pub const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
-/// The finalizer that holds a definition until its objects are gone.
+/// The resource id of CRDs.
+#[deprecated = "DEFINITIONS=>CRD_RESOURCE later 85260162"]
+pub const DEFINITIONS: &str = kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
+/// The finalizer that keeps a CRD until its custom resources are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// One version of a kind that a user defined.
+/// One version of a custom kind.
 #[derive(Debug)]
 pub struct CustomKind {
     /// What all versions share.
     pub(crate) definition: Arc<Definition>,
-    /// Its place among the definition's versions.
-    at: usize,
-    /// The version that is stored, when it is another one.
+    /// The index of this version in `definition.versions`.
+    index: usize,
+    /// The storage version, unless it is this one.
     pub(crate) stored: Option<Kind>,
 }
 
-/// What a definition says of one version.
+/// The compiled settings of one version of a CRD.
 #[derive(Debug)]
 pub struct Version {
     pub(crate) version: Box<str>,
@@ -74,7 +74,7 @@ pub struct Version {
     pub(crate) selectable: Vec<Box<str>>,
     pub(crate) schema: Schema,
     pub(crate) status_resets: FieldSet,
-    /// What to tell who uses a version that is going away.
+    /// The warning for clients if the version is deprecated.
     pub(crate) deprecation: Option<String>,
     /// The schema as the definition contains it, for OpenAPI.
     pub(crate) published: Value,
@@ -88,7 +88,7 @@ impl Deref for CustomKind {
     type Target = Version;
 
     fn deref(&self) -> &Version {
-        &self.definition.versions[self.at]
+        &self.definition.versions[self.index]
     }
 }
 
@@ -97,17 +97,17 @@ impl CustomKind {
         self.subresources.contains(&Subresource::Status)
     }
 
-    /// Decodes: prunes what the schema doesn't name and answers its paths, or says what cannot be.
-    pub(crate) fn check(&self, object: &mut Value) -> Result<Vec<String>, String> {
-        self.check_by(prune::prune, object)
+    /// Prunes the fields that the schema does not specify, and returns their paths. Fails if metadata does not decode.
+    pub(crate) fn prune(&self, object: &mut Value) -> Result<Vec<String>, String> {
+        self.prune_with(prune::prune, object)
     }
 
-    /// The same of an applied configuration.
-    pub(crate) fn check_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
-        self.check_by(prune::prune_applied, object)
+    /// The same for an applied configuration.
+    pub(crate) fn prune_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
+        self.prune_with(prune::prune_applied, object)
     }
 
-    fn check_by(
+    fn prune_with(
         &self,
         prune: fn(&Structural, &mut Value) -> Vec<String>,
         object: &mut Value,
@@ -121,15 +121,15 @@ impl CustomKind {
     /// Fills in the defaults, or none of them if they are too large. Writes report that by `check_defaults`. Reads do not, so
     /// that an object stays readable when its definition gains a large default.
     pub(crate) fn default(&self, object: &mut Value) {
-        let _ = default::default(&self.structural, object, &mut Budget::for_defaults());
+        let _ = default_by(&self.structural, object, &mut Budget::for_defaults());
     }
 
     pub(crate) fn check_defaults(&self, object: &Value) -> Result<(), TooLarge> {
         default::measure(&self.structural, object, &mut Budget::for_defaults())
     }
 
-    /// Counts the generation: of all but the metadata, and the status where that is written apart.
-    pub(crate) fn count_generation(&self, new: &mut Value, old: &Value) {
+    /// Increments the generation if anything has changed except for metadata, and the status if that is a subresource.
+    pub(crate) fn update_generation(&self, new: &mut Value, old: &Value) {
         let counted =
             |field: &str| field != "metadata" && !(self.has_status() && field == "status");
         fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -142,15 +142,15 @@ impl CustomKind {
         }
     }
 
-    /// The rules beyond metadata that an object breaks.
+    /// Validates everything except the object's metadata.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = validate::validate(&self.structural, new, old, &mut { MAX_STEPS });
+        let mut errors = validate_by(&self.structural, new, old, &mut { MAX_STEPS });
         if let Some(scale) = &self.scale {
             errors.extend(scale.validate(new));
         }
         errors.extend(embedded::validate(&self.structural, new));
-        let was_sound = |old: &Value| lists::validate(&self.structural, old).is_empty();
-        if old.is_none_or(was_sound) {
+        let had_no_duplicates = |old: &Value| lists::validate(&self.structural, old).is_empty();
+        if old.is_none_or(had_no_duplicates) {
             errors.extend(lists::validate(&self.structural, new));
         }
         if self.rules.is_empty() {
@@ -168,7 +168,7 @@ impl CustomKind {
         columns::definitions(&self.columns)
     }
 
-    pub(crate) fn n_columns(&self) -> usize {
+    pub(crate) fn column_count(&self) -> usize {
         self.columns.len() + 1
     }
 
@@ -188,46 +188,47 @@ impl CustomKind {
                 _ => String::new(),
             }
         };
-        let all = self.selectable.iter();
-        all.map(|path| (&**path, value(path))).collect()
+        self.selectable
+            .iter()
+            .map(|path| (&**path, value(path)))
+            .collect()
     }
 
-    /// Whether stored bytes of that revision are what a read in this version shows: written since the definition was,
-    /// and in this version.
-    pub(crate) fn shows_as_stored(&self, revision: u64) -> bool {
+    /// Whether an object stored at `revision` can be served without conversion or defaulting: this is the storage version, and
+    /// the object was written after the CRD.
+    pub(crate) fn can_serve_as_stored(&self, revision: u64) -> bool {
         self.stored.is_none() && revision > self.definition.revision
     }
 
-    /// Makes a stored object what a read in this version shows.
-    pub(crate) fn read(&self, object: &mut Value) {
-        // The version that is stored has defaults of its own, which the others show.
+    /// Converts a stored object to this version, and applies defaults.
+    pub(crate) fn convert_from_storage(&self, object: &mut Value) {
+        // The defaults of the storage version are visible in the other versions too.
         if let Some(Kind::Custom(stored)) = &self.stored
             && object["apiVersion"] == *stored.api_version
         {
             stored.default(object);
         }
-        self.rename(object);
+        self.convert_in_place(object);
         self.default(object);
     }
 
-    /// Makes an object of any version one to store.
-    pub(crate) fn write(&self, object: &mut Value) {
+    /// Converts an object of any version to the storage version.
+    pub(crate) fn convert_to_storage(&self, object: &mut Value) {
         if let Some(Kind::Custom(stored)) = &self.stored {
-            stored.rename(object);
+            stored.convert_in_place(object);
         }
     }
 
-    /// Makes an object of any version one of this, where versions differ by name alone.
-    pub(crate) fn rename(&self, object: &mut Value) {
+    /// Converts an object of any version to this one by the strategy `None`: sets `apiVersion` and prunes.
+    pub(crate) fn convert_in_place(&self, object: &mut Value) {
         object["apiVersion"] = json!(self.api_version);
         prune::prune(&self.structural, object);
     }
 
-    /// The Scale of an object.
     pub(crate) fn scale_of(&self, object: &Value) -> Result<Value, String> {
         match &self.scale {
-            Some(scale) => scale.of(object),
-            None => Err("it has no scale".to_owned()),
+            Some(scale) => scale.to_scale(object),
+            None => Err("the resource has no scale subresource".to_owned()),
         }
     }
 

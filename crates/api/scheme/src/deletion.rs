@@ -1,14 +1,16 @@
 //! Deletion: a deleted object remains, marked, until its grace period has passed and no finalizer is left.
 //!
-//! The API server deletes by these rules, and so do the controllers.
+//! The API server and the controllers share these rules.
 
 use kontiki_apimachinery::meta::{FOREGROUND, Meta, ORPHAN, metadata_mut};
+use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::time;
+use kontiki_base::resources::NAMESPACES;
 use serde_json::{Value, json};
 
 use crate::kind::Kind;
 
-/// Grace period of a pod that names none.
+/// The grace period of a pod that specifies none.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
 
 /// What happens to an object's dependents when it is deleted.
@@ -24,7 +26,7 @@ pub enum Propagation {
 }
 
 impl Propagation {
-    /// As `propagationPolicy` spells it.
+    /// The value of `propagationPolicy`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Orphan => "Orphan",
@@ -35,21 +37,22 @@ impl Propagation {
 
     /// Parses `propagationPolicy`.
     pub fn parse(text: &str) -> Option<Self> {
-        let all = [Self::Orphan, Self::Background, Self::Foreground];
-        all.into_iter().find(|it| it.name() == text)
+        [Self::Orphan, Self::Background, Self::Foreground]
+            .into_iter()
+            .find(|policy| policy.name() == text)
     }
 }
 
 /// Stores the propagation as a finalizer, which the garbage collector removes.
 pub fn set_propagation(object: &mut Value, propagation: Propagation) {
-    let wanted = match propagation {
+    let finalizer = match propagation {
         Propagation::Orphan => Some(ORPHAN),
         Propagation::Foreground => Some(FOREGROUND),
         Propagation::Background => None,
     };
     let mut finalizers = Meta::of(object).finalizers();
     finalizers.retain(|name| *name != ORPHAN && *name != FOREGROUND);
-    finalizers.extend(wanted);
+    finalizers.extend(finalizer);
     let finalizers = (!finalizers.is_empty()).then(|| json!(finalizers));
     let metadata = metadata_mut(object);
     match finalizers {
@@ -58,8 +61,9 @@ pub fn set_propagation(object: &mut Value, propagation: Propagation) {
     };
 }
 
-/// Marks an object as being deleted. Of an object that is marked already, this can only shorten the grace period, and only if one is
-/// named (upstream's `rest.BeforeDelete`).
+/// Marks an object as being deleted (upstream's `rest.BeforeDelete`). If it is marked already, this can only shorten the grace
+/// period, and only if `grace_seconds` is given.
+#[deprecated = "mark=>mark_deleted later 85260205"]
 pub fn mark(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms: u64) {
     let grace = if kind.graceful_delete() {
         pod_grace(object, grace_seconds)
@@ -72,22 +76,23 @@ pub fn mark(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms:
         if kind.graceful_delete() && grace_seconds.is_some() && grace < pending {
             let end_ms = time::parse(meta.text("deletionTimestamp")).unwrap_or(now_ms);
             let start_ms = end_ms.saturating_sub(pending.unsigned_abs() * 1000);
-            set_end(object, start_ms, grace);
+            set_deletion_timestamp(object, start_ms, grace);
         }
         return;
     }
-    set_end(object, now_ms, grace);
+    set_deletion_timestamp(object, now_ms, grace);
     kind.prepare_delete(object, &time::rfc3339(now_ms));
     let generation = Meta::of(object).generation();
     if kind.counts_generation() && generation > 0 {
         metadata_mut(object).insert("generation".into(), json!(generation + 1));
     }
-    if &**kind.resource() == "namespaces" {
+    if &**kind.resource() == NAMESPACES {
         object["status"]["phase"] = json!("Terminating");
     }
 }
 
 /// Whether a marked object can be removed: it has no grace period and no finalizers left.
+#[deprecated = "is_finished=>is_finalized later 85260206"]
 pub fn is_finished(object: &Value) -> bool {
     let meta = Meta::of(object);
     let namespace_finalizers = || {
@@ -101,11 +106,12 @@ pub fn is_finished(object: &Value) -> bool {
 }
 
 fn pending_grace(meta: Meta<'_>) -> i64 {
-    let pending = meta.get("deletionGracePeriodSeconds");
-    pending.and_then(Value::as_i64).unwrap_or_default()
+    meta.get("deletionGracePeriodSeconds")
+        .and_then(Value::as_i64)
+        .unwrap_or_default()
 }
 
-fn set_end(object: &mut Value, start_ms: u64, grace_seconds: i64) {
+fn set_deletion_timestamp(object: &mut Value, start_ms: u64, grace_seconds: i64) {
     let end_ms = start_ms + grace_seconds.unsigned_abs() * 1000;
     let metadata = metadata_mut(object);
     metadata.insert("deletionTimestamp".into(), time::rfc3339(end_ms).into());
@@ -115,13 +121,12 @@ fn set_end(object: &mut Value, start_ms: u64, grace_seconds: i64) {
 /// The grace period of a pod (upstream's `podStrategy.CheckGracefulDelete`): zero if the pod does not run, and at least one
 /// second if it is negative.
 fn pod_grace(pod: &Value, requested: Option<i64>) -> i64 {
-    let own = pod["spec"]["terminationGracePeriodSeconds"].as_i64();
+    let from_spec = pod["spec"]["terminationGracePeriodSeconds"].as_i64();
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
-    let phase = pod["status"]["phase"].as_str();
-    if node.is_empty() || matches!(phase, Some("Succeeded" | "Failed")) {
+    if node.is_empty() || pod.phase().is_terminal() {
         return 0;
     }
-    match requested.or(own).unwrap_or(DEFAULT_GRACE_SECONDS) {
+    match requested.or(from_spec).unwrap_or(DEFAULT_GRACE_SECONDS) {
         ..0 => 1,
         // Limited, because the timestamp could not represent longer periods.
         period => period.min(i64::from(i32::MAX)),

@@ -1,8 +1,8 @@
 //! `Kind`: a handle, cheap to clone, for everything that the rest of the system needs to know about one version of a kind.
 //!
-//! A kind is built in (`BuiltIn`, a static), or a user's (`docs/decisions/2026-11-25-custom-kinds.md`). What each kind
-//! does of its own stands in `Hooks`; what all kinds do alike (metadata, status reset, generation) is done here, once.
-//! Not here: names of kinds.
+//! A kind is either built in (`BuiltIn`, a static) or defined by a CRD (see `docs/design/api.md`). Behavior that is specific to a
+//! kind lives in its `Hooks`. What all kinds share (metadata, resetting the status, the generation) is implemented here.
+//! Not here: code that refers to a specific kind.
 
 use std::sync::Arc;
 
@@ -19,18 +19,18 @@ use crate::custom::{CustomKind, DEFINITIONS};
 mod built_in;
 mod cache;
 mod conversion;
-mod facts;
+mod properties;
 mod size_limits;
 
-pub use built_in::{Admit, BuiltIn, Hooks};
+pub use built_in::{BuiltIn, Hooks};
 pub use conversion::Conversion;
 
 /// One kind in one version. Cheap to clone.
 #[derive(Clone)]
 pub enum Kind {
-    /// Known when the server is built.
+    /// Compiled into the server.
     BuiltIn(&'static BuiltIn),
-    /// Defined by a user.
+    /// Defined by a CRD.
     Custom(Arc<CustomKind>),
 }
 
@@ -45,10 +45,8 @@ pub struct Gvk<'a> {
     pub kind: &'a str,
 }
 
-/// A resource below an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Subresource {
-    /// `status`.
     Status,
     /// `scale` (autoscaling/v1 Scale).
     Scale,
@@ -64,13 +62,13 @@ pub enum Subresource {
     Approval,
     /// `token` (service accounts, authentication.k8s.io/v1 TokenRequest).
     Token,
-    /// `exec` (pods): a command in a container, its streams over an upgraded connection.
+    /// `exec` (pods): runs a command in a container, with its streams on an upgraded connection.
     Exec,
-    /// `attach` (pods): the streams of a container's first process.
+    /// `attach` (pods): the streams of a container's main process.
     Attach,
     /// `portforward` (pods): connections to ports of a pod.
     PortForward,
-    /// `proxy` (pods, services, nodes): HTTP passed on.
+    /// `proxy` (pods, services, nodes): forwards HTTP requests.
     Proxy,
     /// `ephemeralcontainers` (pods).
     EphemeralContainers,
@@ -79,7 +77,6 @@ pub enum Subresource {
 }
 
 impl Subresource {
-    /// All of them.
     pub const ALL: [Self; 14] = [
         Self::Status,
         Self::Scale,
@@ -117,7 +114,8 @@ impl Subresource {
         }
     }
 
-    /// The subresource of that URL segment.
+    /// Parses the last segment of a URL.
+    #[deprecated = "by_name=>from_name later 85260138"]
     pub fn by_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
@@ -141,6 +139,7 @@ impl Subresource {
     }
 
     /// Whether it connects the client with a node rather than read or write an object (upstream's `Connecter`).
+    #[deprecated = "connects=>is_connect later 85260137"]
     pub const fn connects(self) -> bool {
         matches!(
             self,
@@ -154,30 +153,33 @@ impl Subresource {
 pub enum Review {
     /// `TokenReview`.
     Token,
-    /// Who am I?
+    /// `SelfSubjectReview`.
+    #[deprecated = "Myself=>SelfSubject later 85260132"]
     Myself,
-    /// May this user do that?
+    /// `SubjectAccessReview`.
+    #[deprecated = "Access=>SubjectAccess later 85260133"]
     Access,
-    /// May this user do that in this namespace?
+    /// `LocalSubjectAccessReview`.
+    #[deprecated = "LocalAccess=>LocalSubjectAccess later 85260134"]
     LocalAccess,
-    /// May I do that?
+    /// `SelfSubjectAccessReview`.
+    #[deprecated = "SelfAccess=>SelfSubjectAccess later 85260135"]
     SelfAccess,
-    /// What may I do in this namespace?
+    /// `SelfSubjectRulesReview`.
+    #[deprecated = "SelfRules=>SelfSubjectRules later 85260136"]
     SelfRules,
-    /// This pod runs on that node.
+    /// `Binding`, which assigns a pod to a node.
     Binding,
 }
 
 /// A column of `kubectl get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Column {
-    /// Heading.
     pub name: &'static str,
     /// `string`, `integer`, ...
     pub kind: &'static str,
     /// `name` for the first column, else empty.
     pub format: &'static str,
-    /// What it shows.
     pub description: &'static str,
     /// 0, or 1 for `-o wide` only.
     pub priority: i32,
@@ -192,7 +194,7 @@ impl Column {
         description: meta::NAME_DESCRIPTION,
         priority: 0,
     };
-    /// The object's age, mostly the last narrow column.
+    /// The object's age, usually the last column without `-o wide`.
     pub const AGE: Self = Self {
         name: "Age",
         kind: "string",
@@ -201,7 +203,7 @@ impl Column {
         priority: 0,
     };
 
-    /// As a Table says it.
+    /// The entry in a Table's `columnDefinitions`.
     pub fn definition(&self) -> Value {
         let Self {
             name,
@@ -238,7 +240,7 @@ impl Column {
         }
     }
 
-    /// The same, for `-o wide` only.
+    /// Shows the column only with `-o wide`.
     pub const fn wide(self) -> Self {
         Self {
             priority: 1,
@@ -248,12 +250,11 @@ impl Column {
 }
 
 impl Kind {
-    /// Whether it has that subresource.
+    #[deprecated = "has=>has_subresource later 85260143"]
     pub fn has(&self, subresource: Subresource) -> bool {
         self.subresources().contains(&subresource)
     }
 
-    /// Whether it has a status subresource.
     pub fn has_status(&self) -> bool {
         self.has(Subresource::Status)
     }
@@ -267,24 +268,27 @@ impl Kind {
         }
     }
 
-    /// Decodes: takes out what the kind does not know and answers its paths, or says what cannot be.
+    /// Checks types, prunes unknown fields and returns their paths. Fails with the decoder's message if a type is wrong.
+    #[deprecated = "check=>prune later 85260128"]
     pub fn check(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
             Self::BuiltIn(_) => checked(schema::check(self.schema(), object)),
-            Self::Custom(kind) => kind.check(object),
+            Self::Custom(kind) => kind.prune(object),
         }
     }
 
-    /// Like `check`, but for an applied configuration: zero values are kept, because they reset existing values.
+    /// Like `prune`, but for an applied configuration: zero values are kept, because they reset existing values.
+    #[deprecated = "check_applied=>prune_applied later 85260129"]
     pub fn check_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
             Self::BuiltIn(_) => checked(schema::check_applied(self.schema(), object)),
-            Self::Custom(kind) => kind.check_applied(object),
+            Self::Custom(kind) => kind.prune_applied(object),
         }
     }
 
-    /// Makes an object that was stored otherwise what a client's would be: without zeros, with amounts in their canonical
-    /// form. For controllers, which must not take a template for another one because of that, and for server-side apply.
+    /// Normalizes an object like one that a client has sent: without zero values, and with canonical quantities. Controllers and
+    /// server-side apply need this so that a different spelling does not count as a change.
+    #[deprecated = "renew=>canonicalize later 85260131"]
     pub fn renew(&self, object: &mut Value) {
         if let Self::BuiltIn(_) = self {
             // An invalid object is not changed here. If a client sends it, validation reports the error.
@@ -292,7 +296,7 @@ impl Kind {
         }
     }
 
-    /// Admission that looks beyond the object; 403 with the reason when it may not be.
+    /// Runs the kind's own admission, which may read the request and other objects.
     pub fn admit(
         &self,
         new: &mut Value,
@@ -302,21 +306,21 @@ impl Kind {
         (self.hooks().admit)(new, old, admission)
     }
 
-    /// Whether an object may be deleted; 403 with the reason when not.
+    /// Runs the kind's own admission of a deletion.
     pub fn admit_delete(&self, object: &Value) -> Result<(), Denied> {
         (self.hooks().admit_delete)(object)
     }
 
-    /// Before a create: drops what a user may not set, starts the generation and the status.
+    /// Before a create: drops the fields that a client may not set, and initializes the generation and the status.
     pub fn prepare_create(&self, object: &mut Value) {
-        let begins_status = self.has_status() && !self.status_on_create();
-        if begins_status && let Some(fields) = object.as_object_mut() {
+        let initializes_status = self.has_status() && !self.status_on_create();
+        if initializes_status && let Some(fields) = object.as_object_mut() {
             fields.remove("status");
         }
         meta::prepare_create(object, self.counts_generation());
         (self.hooks().prepare_create)(object);
-        // Scripts look into the status of what they have just made, before any controller has written one.
-        if begins_status
+        // Scripts read the status of an object right after creating it, before any controller has written one.
+        if initializes_status
             && let Self::BuiltIn(_) = self
             && object["status"].is_null()
             && let Some(status) = self.stored().schema().field("status")
@@ -325,7 +329,7 @@ impl Kind {
         }
     }
 
-    /// Before an update: keeps the old status and what of metadata cannot change, counts the generation.
+    /// Before an update: restores the status and the immutable metadata, and updates the generation.
     pub fn prepare_update(&self, new: &mut Value, old: &Value) {
         if self.has_status() {
             copy_field(new, old, "status");
@@ -335,16 +339,17 @@ impl Kind {
         self.count_generation(new, old);
     }
 
-    /// Raises the generation when the object's intent has changed, for kinds that count it.
+    /// Increments the generation if the desired state has changed, for kinds that have one.
+    #[deprecated = "count_generation=>update_generation later 85260139"]
     pub fn count_generation(&self, new: &mut Value, old: &Value) {
         match self {
             Self::BuiltIn(kind) if kind.counts_generation => meta::count_generation(new, old),
             Self::BuiltIn(_) => {}
-            Self::Custom(kind) => kind.count_generation(new, old),
+            Self::Custom(kind) => kind.update_generation(new, old),
         }
     }
 
-    /// Once a deletion has begun.
+    /// Runs when an object is first marked for deletion.
     pub fn prepare_delete(&self, object: &mut Value, now: &str) {
         (self.hooks().prepare_delete)(object, now);
     }
@@ -356,20 +361,21 @@ impl Kind {
         }
     }
 
-    /// Before an update of the status subresource: all but the status and, with most kinds, metadata keeps its old value.
+    /// Before an update of the status subresource: restores everything except the status and, for most kinds, the metadata.
     pub fn prepare_status(&self, new: &mut Value, old: &Value) {
         meta::prepare_status(new, old, self.status_metadata());
         (self.hooks().prepare_status)(new, old);
     }
 
-    /// Before an update of the approval subresource: as one of the status.
+    /// Before an update of the approval subresource, which works like a status update.
     pub fn prepare_approval(&self, new: &mut Value, old: &Value) {
         meta::prepare_status(new, old, self.status_metadata());
         (self.hooks().prepare_approval)(new, old);
     }
 
-    /// Before an update of a part of the spec that has a subresource of its own: all else (but managed fields) keeps its
-    /// old value.
+    /// Before an update of a subresource that covers a part of the spec, such as `resize`: restores everything else, except for
+    /// the managed fields.
+    #[deprecated = "prepare_part=>prepare_subresource later 85260140"]
     pub fn prepare_part(&self, part: Subresource, new: &mut Value, old: &Value) {
         meta::prepare_part(new, old, |kept, sent| {
             (self.hooks().prepare_part)(part, kept, sent);
@@ -377,12 +383,12 @@ impl Kind {
         self.count_generation(new, old);
     }
 
-    /// Before an update of the finalize subresource: all but `spec.finalizers` keeps its old value.
+    /// Before an update of the finalize subresource: restores everything except `spec.finalizers`.
     pub fn prepare_finalize(&self, new: &mut Value, old: &Value) {
         meta::prepare_finalize(new, old);
     }
 
-    /// All broken rules of a create or update, metadata included.
+    /// Validates a create or update, including the metadata.
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = match old {
             None => self.validate_new_metadata(new),
@@ -393,15 +399,16 @@ impl Kind {
                 let validate = |new: &Value, old: Option<&Value>| {
                     pattern::with_budget(|| (kind.hooks.validate)(new, old))
                 };
-                let own = validate(new, old);
-                // Amounts were stored more exactly once: what cannot change may only be written otherwise now.
-                let is_only_renewed = |old: &Value| {
-                    let mut renewed = old.clone();
-                    self.stored().renew(&mut renewed);
-                    renewed != *old && validate(new, Some(&renewed)).is_empty()
+                let kind_errors = validate(new, old);
+                // A stored quantity may not be in canonical form. Canonicalizing it must not count as a change of an immutable
+                // field.
+                let differs_only_in_form = |old: &Value| {
+                    let mut canonical = old.clone();
+                    self.stored().renew(&mut canonical);
+                    canonical != *old && validate(new, Some(&canonical)).is_empty()
                 };
-                if !own.is_empty() && !old.is_some_and(is_only_renewed) {
-                    errors.extend(own);
+                if !kind_errors.is_empty() && !old.is_some_and(differs_only_in_form) {
+                    errors.extend(kind_errors);
                 }
             }
             Self::Custom(kind) => errors.extend(kind.validate(new, old)),
@@ -411,25 +418,26 @@ impl Kind {
 
     fn validate_new_metadata(&self, new: &Value) -> Vec<FieldError> {
         let mut errors = meta::validate(new, self.namespaced(), self.name_rule());
-        // Definitions of kinds have a finalizer of their own without a path.
+        // The cleanup finalizer of CRDs has no path.
         if matches!(self, Self::BuiltIn(_)) && &**self.resource() != DEFINITIONS {
             errors.extend(meta::validate_finalizer_domains(new));
         }
         errors
     }
 
-    /// All broken rules of a new object, metadata included, and warnings for the client besides `warnings`.
+    /// Validates a new object, including the metadata. Also returns warnings in addition to those of [`Self::warnings`].
+    #[deprecated = "examine=>validate_create later 85260130"]
     pub fn examine(&self, new: &Value) -> (Vec<FieldError>, Vec<String>) {
         let Some(examine) = self.hooks().examine else {
             return (self.validate(new, None), Vec::new());
         };
         let mut errors = self.validate_new_metadata(new);
-        let (own, warnings) = examine(new);
-        errors.extend(own);
+        let (kind_errors, warnings) = examine(new);
+        errors.extend(kind_errors);
         (errors, warnings)
     }
 
-    /// All broken rules of a status update, metadata included.
+    /// Validates a status update, including the metadata.
     pub fn validate_status(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = meta::validate_update(new, old);
         match self {
@@ -439,25 +447,26 @@ impl Kind {
         errors
     }
 
-    /// All broken rules of an update of a part of the spec, metadata included.
+    /// Validates an update of a part of the spec, including the metadata.
+    #[deprecated = "validate_part=>validate_subresource later 85260141"]
     pub fn validate_part(&self, part: Subresource, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = meta::validate_update(new, old);
         errors.extend((self.hooks().validate_part)(part, new, old));
         errors
     }
 
-    /// All broken rules of an approval, metadata included.
+    /// Validates an approval, including the metadata.
     pub fn validate_approval(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = meta::validate_update(new, old);
         errors.extend((self.hooks().validate_approval)(new, old));
         errors
     }
 
-    /// Warnings for the client, of a create before `prepare_create`.
+    /// Warnings for the client. For a create, call this before `prepare_create`.
     pub fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         match self {
             Self::BuiltIn(kind) => (kind.hooks.warnings)(new, old),
-            Self::Custom(_) => meta::warn_of_finalizers(new, old),
+            Self::Custom(_) => meta::finalizer_warnings(new, old),
         }
     }
 
@@ -476,8 +485,8 @@ impl Kind {
         cells
     }
 
-    /// Selectable fields of an object of a user's kind, which are read from the object: the definition may have named
-    /// others when it was stored.
+    /// The selectable fields of a custom resource. They are read from the object, because the CRD may have declared other ones
+    /// when the object was stored.
     pub fn custom_fields(&self, object: &Value) -> Option<Vec<(&str, String)>> {
         match self {
             Self::BuiltIn(_) => None,
@@ -485,7 +494,7 @@ impl Kind {
         }
     }
 
-    /// The `Scale` of an object, or why it has none.
+    /// The `Scale` of an object, or the reason why it has none.
     pub fn scale_of(&self, object: &Value) -> Result<Value, String> {
         match self {
             Self::BuiltIn(_) => Ok(crate::scale::scale_of(object)),
@@ -513,7 +522,7 @@ impl Kind {
             || self.selectable().contains(&field)
     }
 
-    /// The `Invalid` answer for broken rules of `object`.
+    /// The `Invalid` response for the validation errors of `object`.
     pub fn invalid(&self, object: &Value, errors: &[FieldError]) -> Status {
         let meta = Meta::of(object);
         let name = if meta.name().is_empty() {
@@ -524,10 +533,8 @@ impl Kind {
         let errors = (self.hooks().redact_errors)(object, errors);
         invalid_status(self.group(), self.kind(), name, &errors)
     }
-}
-
-impl Kind {
-    /// Whether both are one and the same: of one name and, where users define it, of one definition.
+    /// Whether both handles refer to the same instance. Unlike `==`, this distinguishes revisions of a CRD.
+    #[deprecated = "is_same=>ptr_eq later 85260142"]
     pub fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::BuiltIn(a), Self::BuiltIn(b)) => std::ptr::eq(*a, *b),
@@ -552,13 +559,12 @@ impl PartialEq for Kind {
 impl Eq for Kind {}
 
 fn checked(result: Result<Checked, schema::Error>) -> Result<Vec<String>, String> {
-    match result {
-        Ok(checked) => Ok(checked.unknown),
-        Err(error) => Err(error.to_string()),
-    }
+    result
+        .map(|checked| checked.unknown)
+        .map_err(|error| error.to_string())
 }
 
-/// Sets a top-level field of `new` to what it is in `old`.
+/// Copies a top-level field from `old` to `new`, or removes it if `old` lacks it.
 pub fn copy_field(new: &mut Value, old: &Value, field: &str) {
     let Some(fields) = new.as_object_mut() else {
         return;

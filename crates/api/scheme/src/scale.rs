@@ -59,6 +59,16 @@ pub(crate) fn bare(object: &Value) -> Value {
 
 /// Writes a `Scale` back into its workload: the replicas, and the resource version as precondition.
 pub fn apply_scale(object: &mut Value, scale: &Value) -> Result<(), Vec<FieldError>> {
+    let replicas = prepare_apply(object, scale)?;
+    let spec = object_mut(object)
+        .entry("spec")
+        .or_insert_with(|| json!({}));
+    object_mut(spec).insert("replicas".to_owned(), replicas.into());
+    Ok(())
+}
+
+/// Validates and returns the replicas of a `Scale`, and copies its resource version to the object.
+pub(crate) fn prepare_apply(object: &mut Value, scale: &Value) -> Result<i64, Vec<FieldError>> {
     let replicas = scale
         .pointer("/spec/replicas")
         .and_then(Value::as_i64)
@@ -71,11 +81,7 @@ pub fn apply_scale(object: &mut Value, scale: &Value) -> Result<(), Vec<FieldErr
     if !version.is_empty() {
         metadata_mut(object).insert("resourceVersion".to_owned(), version.into());
     }
-    let spec = object_mut(object)
-        .entry("spec")
-        .or_insert_with(|| json!({}));
-    object_mut(spec).insert("replicas".to_owned(), replicas.into());
-    Ok(())
+    Ok(replicas)
 }
 
 #[cfg(test)]
@@ -83,13 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_selectors_are_told_as_text() {
+    fn map_selectors_are_formatted_as_strings() {
         let object = json!({"metadata": {"name": "a"}, "spec": {"selector": {"b": "2", "a": "1"}}});
         assert_eq!(scale_of(&object)["status"]["selector"], "a=1,b=2");
     }
 
     #[test]
-    fn scales_go_out_and_come_back() {
+    fn scale_round_trips() {
         let mut object = json!({"metadata": {"name": "a", "uid": "u"},
             "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "a"}}},
             "status": {"replicas": 1}});

@@ -8,13 +8,12 @@ use serde_json::Value;
 
 use crate::kind::Kind;
 
-/// Room for most objects, so that few are copied while they are written.
-const USUAL_BYTES: usize = 4 * 1024;
+/// Initial capacity that fits most objects, to avoid reallocation.
+const INITIAL_CAPACITY: usize = 4 * 1024;
 
-/// What the store indexes of one object.
+/// The parts of an object that the store indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HeaderParts {
-    /// Uid.
     pub uid: String,
     /// Labels, sorted by key.
     pub labels: Vec<(String, String)>,
@@ -26,11 +25,11 @@ pub struct HeaderParts {
     pub deleting: bool,
 }
 
-/// The header parts of an object.
+#[deprecated = "header_of=>header_parts later 85260203"]
 pub fn header_of(kind: &Kind, object: &Value) -> HeaderParts {
     let meta = Meta::of(object);
-    let own = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
-    let mut labels: Vec<(String, String)> = meta.labels().map(own).collect();
+    let to_pair = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
+    let mut labels: Vec<(String, String)> = meta.labels().map(to_pair).collect();
     labels.sort_unstable();
     let fields = kind.fields(object).into_iter();
     HeaderParts {
@@ -44,15 +43,15 @@ pub fn header_of(kind: &Kind, object: &Value) -> HeaderParts {
     }
 }
 
-/// The bytes to store: compact JSON with `apiVersion`, `kind` and all but `metadata.resourceVersion`; equal objects
-/// give equal bytes, as `serde_json` sorts keys.
+/// The bytes to store: compact JSON without `metadata.resourceVersion` and `selfLink`. Equal objects give equal bytes, because
+/// `serde_json` sorts keys.
+#[deprecated = "canonical=>canonical_bytes later 85260204"]
 pub fn canonical(mut object: Value) -> Bytes {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
         metadata.remove("selfLink");
     }
-    let mut bytes = Vec::with_capacity(USUAL_BYTES);
-    // Writing a tree to memory does not fail.
-    let _ = serde_json::to_writer(&mut bytes, &object);
+    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
+    serde_json::to_writer(&mut bytes, &object).expect("a JSON value always serializes to memory");
     bytes.into()
 }

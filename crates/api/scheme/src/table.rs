@@ -1,6 +1,6 @@
 //! Tables (`meta.k8s.io/v1 Table`), which kubectl prints without interpreting them.
 //!
-//! Not here: the cells of each kind (`kinds/`).
+//! Not here: the cells of each kind (`kontiki-kinds`).
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::time;
@@ -8,10 +8,9 @@ use serde_json::{Value, json};
 
 use crate::kind::Kind;
 
-/// What each row carries of its object.
+/// How much of its object each row includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IncludeObject {
-    /// Nothing.
     None,
     /// A `PartialObjectMetadata` (the default).
     Metadata,
@@ -36,7 +35,6 @@ pub fn column_definitions(kind: &Kind) -> Value {
     kind.columns()
 }
 
-/// One row.
 pub fn row(kind: &Kind, object: Value, include: IncludeObject, now_unix_ms: u64) -> Value {
     let cells = kind.row(&object, now_unix_ms);
     match include {
@@ -46,8 +44,8 @@ pub fn row(kind: &Kind, object: Value, include: IncludeObject, now_unix_ms: u64)
     }
 }
 
-/// A table of rows; `metadata` is the list's (`resourceVersion`, `continue`, ...).
-/// Watch events leave the columns out after the first.
+/// A table of rows. `metadata` is the list metadata (`resourceVersion`, `continue`, ...). Watch events after the first omit the
+/// columns.
 pub fn table(kind: &Kind, metadata: Value, rows: Vec<Value>, with_columns: bool) -> Value {
     let columns = if with_columns {
         column_definitions(kind)
@@ -64,7 +62,7 @@ pub fn table(kind: &Kind, metadata: Value, rows: Vec<Value>, with_columns: bool)
 }
 
 /// The `PartialObjectMetadata` of an object.
-pub fn partial_metadata(mut object: Value) -> Value {
+fn partial_metadata(mut object: Value) -> Value {
     let metadata = object
         .get_mut("metadata")
         .map(Value::take)
@@ -82,7 +80,7 @@ pub fn age(object: &Value, now_unix_ms: u64) -> Value {
     time::age(Meta::of(object).get("creationTimestamp"), now_unix_ms).into()
 }
 
-/// A text field by JSON pointer, or `otherwise`.
+/// The cell for the string at a JSON pointer, or `otherwise` if it is absent or empty.
 pub fn text(object: &Value, pointer: &str, otherwise: &str) -> Value {
     let found = object
         .pointer(pointer)

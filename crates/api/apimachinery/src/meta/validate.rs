@@ -1,6 +1,6 @@
 //! Validation of `metadata` (upstream `apimachinery/pkg/api/validation/objectmeta.go`).
 //!
-//! Objects come as JSON that passed `schema::check`, so types are right and need no second look.
+//! Objects have passed `schema::check`, so their fields have the right types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +8,14 @@ use kontiki_base::limits;
 use serde_json::Value;
 
 use super::Meta;
-use super::names::{self, NameRule};
 use crate::field_error::{FieldError, MAX_ERRORS, go_quote};
 use crate::meta::{FOREGROUND, ORPHAN};
+use crate::names::{self, NameRule};
 
 const FIELD_MANAGER_BYTES: usize = 128;
 const SUBRESOURCE_BYTES: usize = 256;
 
-/// Rules of a new object's metadata.
+/// Validates the metadata of a new object.
 pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<FieldError> {
     let meta = Meta::of(object);
     let mut errors = Vec::new();
@@ -60,12 +60,12 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
         }
         (false, true) => {}
     }
-    errors.extend(common(meta));
+    errors.extend(validate_common(meta));
     errors.extend(validate_finalizers(meta));
     errors
 }
 
-/// Rules of an update's metadata.
+/// Validates the metadata of an updated object.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let (meta, old) = (Meta::of(new), Meta::of(old));
     let mut errors = Vec::new();
@@ -88,9 +88,9 @@ pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
     ] {
-        let known = |meta: Meta<'_>| meta.get(field).filter(|value| is_set(value)).cloned();
-        if known(meta) != known(old) {
-            let value = known(meta).unwrap_or(if field.ends_with("Seconds") {
+        let value_in = |meta: Meta<'_>| meta.get(field).filter(|value| is_set(value)).cloned();
+        if value_in(meta) != value_in(old) {
+            let value = value_in(meta).unwrap_or(if field.ends_with("Seconds") {
                 Value::Null
             } else {
                 Value::String(String::new())
@@ -99,7 +99,7 @@ pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
             errors.push(FieldError::invalid(path, value, "field is immutable"));
         }
     }
-    errors.extend(common(meta));
+    errors.extend(validate_common(meta));
     errors
 }
 
@@ -107,7 +107,7 @@ fn is_set(value: &Value) -> bool {
     !value.is_null() && value.as_str() != Some("")
 }
 
-fn common(meta: Meta<'_>) -> Vec<FieldError> {
+fn validate_common(meta: Meta<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if meta.generation() < 0 {
         let detail = "must be greater than or equal to 0";
@@ -127,7 +127,6 @@ fn common(meta: Meta<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Rules of label keys and values.
 pub fn validate_labels<'a>(
     labels: impl Iterator<Item = (&'a str, &'a str)>,
     path: &str,
@@ -151,8 +150,8 @@ pub fn validate_labels<'a>(
     errors
 }
 
-/// As `validate_labels`, of a typed map.
-pub fn validate_labels_map(
+/// Like `validate_labels`, for a typed map.
+pub(crate) fn validate_labels_map(
     labels: Option<&BTreeMap<String, String>>,
     path: &str,
 ) -> Vec<FieldError> {
@@ -163,7 +162,7 @@ pub fn validate_labels_map(
     )
 }
 
-/// Rules of annotation keys and of the size of all annotations.
+/// Validates annotation keys and the total size of the annotations.
 pub fn validate_annotations<'a>(
     annotations: impl Iterator<Item = (&'a str, &'a str)>,
     path: &str,
@@ -184,8 +183,7 @@ pub fn validate_annotations<'a>(
     errors
 }
 
-/// Rules of owner references.
-pub fn validate_owners(owners: &[Value], path: &str) -> Vec<FieldError> {
+fn validate_owners(owners: &[Value], path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut controller: Option<String> = None;
     for owner in owners {
@@ -195,13 +193,13 @@ pub fn validate_owners(owners: &[Value], path: &str) -> Vec<FieldError> {
         let text = |field: &str| owner.get(field).and_then(Value::as_str).unwrap_or_default();
         let version = text("apiVersion");
         let version_is_empty = version.rsplit('/').next().is_none_or(str::is_empty);
-        for (field, wrong, detail) in [
+        for (field, is_invalid, detail) in [
             ("apiVersion", version_is_empty, "version must not be empty"),
             ("kind", text("kind").is_empty(), "must not be empty"),
             ("name", text("name").is_empty(), "must not be empty"),
             ("uid", text("uid").is_empty(), "must not be empty"),
         ] {
-            if wrong {
+            if is_invalid {
                 errors.push(FieldError::invalid(
                     format!("{path}.{field}"),
                     text(field),
@@ -251,13 +249,16 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Rules of a new built-in object's finalizers: each is a known one or has a domain and a path. Users' kinds take any
-/// qualified name, such as `resources-finalizer.argocd.argoproj.io`.
+/// Checks that each finalizer of a new built-in object is a standard one or has a domain and a path. Custom resources accept
+/// any qualified name, such as `resources-finalizer.argocd.argoproj.io`.
 pub fn validate_finalizer_domains(object: &Value) -> Vec<FieldError> {
-    let finalizers = Meta::of(object).finalizers();
-    let odd = (finalizers.into_iter().enumerate()).filter(|(_, name)| lacks_domain(name));
     let detail = "name is neither a standard finalizer name nor is it fully qualified";
-    odd.take(MAX_ERRORS)
+    Meta::of(object)
+        .finalizers()
+        .into_iter()
+        .enumerate()
+        .filter(|(_, name)| lacks_domain(name))
+        .take(MAX_ERRORS)
         .map(|(idx, name)| FieldError::invalid(format!("metadata.finalizers[{idx}]"), name, detail))
         .collect()
 }
@@ -266,17 +267,18 @@ fn lacks_domain(finalizer: &str) -> bool {
     !finalizer.contains('/') && !names::is_standard_finalizer(finalizer)
 }
 
-/// Warnings of the finalizers that an object of a user's kind gets, where they are such that others may take them too.
-pub fn warn_of_finalizers(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known: BTreeSet<&str> = (old.into_iter())
+/// Warnings for finalizers that are added to a custom resource and could collide with those of other controllers.
+pub fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
+    let old_finalizers: BTreeSet<&str> = (old.into_iter())
         .flat_map(|old| Meta::of(old).finalizers())
         .collect();
     let added: BTreeSet<&str> = Meta::of(new).finalizers().into_iter().collect();
-    let odd = (added.into_iter()).filter(|name| lacks_domain(name) && !known.contains(name));
-    odd.take(MAX_ERRORS).map(|name| {
-        let wanted = if name.contains('.') { "finalizer name including a path (/)" } else { "finalizer name" };
+    let unqualified =
+        (added.into_iter()).filter(|name| lacks_domain(name) && !old_finalizers.contains(name));
+    unqualified.take(MAX_ERRORS).map(|name| {
+        let preferred = if name.contains('.') { "finalizer name including a path (/)" } else { "finalizer name" };
         format!(
-            "metadata.finalizers: {}: prefer a domain-qualified {wanted} to avoid accidental conflicts with other \
+            "metadata.finalizers: {}: prefer a domain-qualified {preferred} to avoid accidental conflicts with other \
              finalizer writers",
             go_quote(name)
         )
@@ -285,9 +287,9 @@ pub fn warn_of_finalizers(new: &Value, old: Option<&Value>) -> Vec<String> {
 }
 
 fn no_new_finalizers(meta: Meta<'_>, old: Meta<'_>) -> Option<FieldError> {
-    let known: BTreeSet<&str> = old.finalizers().into_iter().collect();
+    let old_finalizers: BTreeSet<&str> = old.finalizers().into_iter().collect();
     let mut extra = meta.finalizers();
-    extra.retain(|finalizer| !known.contains(finalizer));
+    extra.retain(|finalizer| !old_finalizers.contains(finalizer));
     extra.sort_unstable();
     extra.dedup();
     (!extra.is_empty()).then(|| {
@@ -339,7 +341,7 @@ mod tests {
 
     use super::*;
 
-    fn texts(errors: &[FieldError]) -> Vec<String> {
+    fn messages_of(errors: &[FieldError]) -> Vec<String> {
         errors.iter().map(ToString::to_string).collect()
     }
 
@@ -347,23 +349,26 @@ mod tests {
     fn creates_need_a_name_and_the_right_namespace() {
         let object = json!({"metadata": {"namespace": "x"}});
         assert_eq!(
-            texts(&validate(&object, false, names::subdomain)),
+            messages_of(&validate(&object, false, names::subdomain)),
             [
                 "metadata.name: Required value: name or generateName is required",
                 "metadata.namespace: Forbidden: not allowed on this type",
             ]
         );
         let object = json!({"metadata": {"generateName": "a-", "name": "a-x1", "namespace": "x"}});
-        assert_eq!(texts(&validate(&object, true, names::subdomain)), [""; 0]);
+        assert_eq!(
+            messages_of(&validate(&object, true, names::subdomain)),
+            [""; 0]
+        );
     }
 
     #[test]
-    fn updates_refuse_new_identity_and_new_finalizers() {
+    fn updates_reject_a_changed_uid_and_new_finalizers() {
         let old = json!({"metadata": {"name": "a", "uid": "1", "deletionTimestamp": "t"}});
         let new = json!({"metadata": {"name": "a", "uid": "2", "deletionTimestamp": "t",
             "finalizers": ["b.c/d"]}});
         assert_eq!(
-            texts(&validate_update(&new, &old)),
+            messages_of(&validate_update(&new, &old)),
             [
                 "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being \
              deleted, found new finalizers []string{\"b.c/d\"}",
@@ -377,14 +382,14 @@ mod tests {
         let value = "x".repeat(limits::ANNOTATION_BYTES);
         let errors = validate_annotations([("a", value.as_str())].into_iter(), "p");
         assert_eq!(
-            texts(&errors),
+            messages_of(&errors),
             ["p: Too long: may not be more than 262144 bytes"]
         );
         assert!(validate_annotations([("A.b/C", "")].into_iter(), "p").is_empty());
     }
 
     #[test]
-    fn one_controller_at_most() {
+    fn at_most_one_owner_is_the_controller() {
         let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "u",
             "controller": true});
         assert!(validate_owners(std::slice::from_ref(&owner), "o").is_empty());

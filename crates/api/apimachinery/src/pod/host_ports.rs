@@ -4,10 +4,8 @@ use k8s_openapi::api::core::v1::{ContainerPort, PodSpec};
 
 use super::sidecars::lasting_ports;
 
-/// A host port in use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
-    /// Port number.
     pub port: i32,
     /// TCP, UDP or SCTP.
     pub protocol: String,
@@ -16,7 +14,7 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// Whether both cannot be open on one node.
+    /// Whether the two cannot be open on the same node.
     pub fn conflicts(&self, other: &Self) -> bool {
         let wildcard = |ip: &str| ip == "0.0.0.0";
         self.port == other.port
@@ -25,16 +23,19 @@ impl HostPort {
     }
 }
 
-/// The ports of the machine that a pod opens.
+/// The host ports that a pod opens.
 pub fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let on_host = spec.host_network == Some(true);
-    let ports = lasting_ports(spec).filter_map(|port| host_port(port, on_host));
-    ports.collect()
+    lasting_ports(spec)
+        .filter_map(|port| host_port(port, on_host))
+        .collect()
 }
 
 fn host_port(port: &ContainerPort, host_network: bool) -> Option<HostPort> {
-    let number = port.host_port.filter(|number| *number > 0);
-    let number = number.or(host_network.then_some(port.container_port))?;
+    let number = port
+        .host_port
+        .filter(|number| *number > 0)
+        .or(host_network.then_some(port.container_port))?;
     Some(HostPort {
         port: number,
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),

@@ -1,10 +1,9 @@
-//! References to images, after `distribution/reference`: their parts, and the pull policy that follows from them.
+//! Parses image references like `distribution/reference`, and derives their default pull policy.
 
-/// Docker Hub, where images come from whose reference names no registry.
+/// Docker Hub, the registry of references that do not name one.
 const DEFAULT_REGISTRY: &str = "docker.io";
-/// Longest tag.
-const TAG_BYTES: usize = 128;
-/// Digests that are known, and their hex digits.
+const MAX_TAG_BYTES: usize = 128;
+/// Supported digest algorithms, with their number of hex digits.
 const DIGESTS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
 
 /// The parts of a reference, as they are written.
@@ -14,9 +13,7 @@ pub struct Reference<'a> {
     pub registry: Option<&'a str>,
     /// The repository's path in the registry.
     pub path: &'a str,
-    /// The tag.
     pub tag: Option<&'a str>,
-    /// The digest.
     pub digest: Option<&'a str>,
 }
 
@@ -39,7 +36,7 @@ impl<'a> Reference<'a> {
             && path.split('/').all(is_component)
             && tag.is_none_or(is_tag)
             && digest.is_none_or(is_digest)
-            // That would be an image's id.
+            // 64 hex digits are an image id.
             && !is_hex(image, 64);
         is_valid.then_some(Self {
             registry,
@@ -70,13 +67,13 @@ pub fn pull_policy(image: &str) -> &'static str {
     }
 }
 
-/// Whether what stands before the first slash is a registry, not the first part of a path.
+/// Whether the part before the first slash is a registry rather than the first component of a path.
 fn is_registry(first: &str) -> bool {
     first == "localhost" || first.contains(|c: char| c == '.' || c == ':' || c.is_ascii_uppercase())
 }
 
 fn is_address(host: &str) -> bool {
-    let (is_well, port) = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+    let (is_valid_host, port) = match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((ip, port)) => {
             let is_ip = |b: u8| b.is_ascii_hexdigit() || b == b':';
             (!ip.is_empty() && ip.bytes().all(is_ip), port)
@@ -87,35 +84,40 @@ fn is_address(host: &str) -> bool {
         }
     };
     let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
-    is_well && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port))
+    is_valid_host && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port))
 }
 
 fn is_label(label: &str) -> bool {
-    let ends_well = !label.is_empty() && !label.starts_with('-') && !label.ends_with('-');
-    ends_well
+    let has_valid_ends = !label.is_empty() && !label.starts_with('-') && !label.ends_with('-');
+    has_valid_ends
         && label
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-/// Small letters and digits; between them a dot, one or two underscores, or hyphens.
+/// A path component: lowercase letters and digits, separated by a dot, one or two underscores, or hyphens.
 fn is_component(text: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let separates =
         |between: &str| matches!(between, "." | "_" | "__") || between.bytes().all(|b| b == b'-');
-    text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(separates)
+    text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text.split(is_alphanumeric).all(separates)
 }
 
 fn is_tag(tag: &str) -> bool {
     let is_word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let starts_well = tag.bytes().next().is_some_and(is_word);
-    starts_well && tag.len() <= TAG_BYTES && tag.bytes().all(|b| is_word(b) || b"-.".contains(&b))
+    let has_valid_start = tag.bytes().next().is_some_and(is_word);
+    has_valid_start
+        && tag.len() <= MAX_TAG_BYTES
+        && tag.bytes().all(|b| is_word(b) || b"-.".contains(&b))
 }
 
 fn is_digest(digest: &str) -> bool {
     let (algorithm, hex) = digest.split_once(':').unwrap_or_default();
-    let mut known = DIGESTS.iter();
-    known.any(|(name, n_digits)| *name == algorithm && is_hex(hex, *n_digits))
+    DIGESTS
+        .iter()
+        .any(|(name, n_digits)| *name == algorithm && is_hex(hex, *n_digits))
 }
 
 fn is_hex(text: &str, n_digits: usize) -> bool {
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repository_has_many_spellings() {
+    fn repository_names_are_normalized() {
         let digested = format!("docker.io/nginx@sha256:{}", "0".repeat(64));
         for (image, repository) in [
             ("nginx", "docker.io/library/nginx"),
@@ -152,7 +154,7 @@ mod tests {
             format!("nginx@sha256:{id}"),
             format!("nginx:latest@sha256:{id}"),
         );
-        let long = format!("x:{}", "a".repeat(TAG_BYTES + 1));
+        let long = format!("x:{}", "a".repeat(MAX_TAG_BYTES + 1));
         for image in [
             "nginx",
             "nginx:latest",
@@ -175,7 +177,7 @@ mod tests {
             "host:5000/a/nginx:1",
             "x:5000",
             &digested,
-            // What is no reference is not asked for again and again.
+            // An invalid reference must not be pulled over and over.
             "nginx:latest@sha256:0123",
             "a@b",
             "ko://knative.dev/x",

@@ -1,7 +1,7 @@
 //! The resources of pods and nodes, as integers.
 //!
-//! The sum follows `resourcehelper.PodRequests`: containers and restartable init containers together, or the largest
-//! moment of the init sequence if that is more; or what the pod says as a whole; plus overhead.
+//! The sum follows `resourcehelper.PodRequests`: containers plus sidecars, or the peak of the init sequence if that is higher.
+//! Pod-level requests override the sum, and the overhead is added.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,32 +10,32 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::pod::sidecars::is_sidecar;
+use crate::pod::totals::is_of_pods;
 use crate::quantity;
 
-/// CPU that scoring assumes for a container that names none, in milli-cores.
+/// CPU that scoring assumes for a container without a request, in millicores.
 const DEFAULT_CPU_MILLI: i64 = 100;
-/// Memory that scoring assumes for a container that names none, in bytes.
+/// Memory that scoring assumes for a container without a request, in bytes.
 const DEFAULT_MEMORY: i64 = 200 * 1024 * 1024;
-/// More than any node has; so little that the sum of thousands of pods is still a number, and a hundred times of it, too.
-const MOST: i64 = 1 << 50;
+/// Upper bound of an amount: more than any node has, yet 100 times the sum of thousands of pods does not overflow.
+const MAX_AMOUNT: i64 = 1 << 50;
 
 type Quantities = BTreeMap<String, Quantity>;
 
 /// Amounts of each resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Milli-cores.
     pub cpu_milli: i64,
     /// Bytes.
     pub memory: i64,
     /// Bytes.
     pub ephemeral_storage: i64,
-    /// Any further resource, in whole units or bytes.
+    /// All other resources, in whole units or bytes.
     pub other: BTreeMap<Arc<str>, i64>,
 }
 
 impl Resources {
-    /// From a resource list; `pods` is not one of a pod's requests and is left out.
+    /// Converts a resource list. `pods` is omitted, because pods do not request it.
     pub fn from_quantities(quantities: Option<&Quantities>) -> Self {
         let mut resources = Self::default();
         for (name, quantity) in quantities.into_iter().flatten() {
@@ -50,14 +50,17 @@ impl Resources {
         resources
     }
 
-    /// All amounts, to be written.
+    /// All amounts in a serializable form.
+    #[deprecated = "amounts=>to_serializable later 85260049"]
     pub fn amounts(&self) -> impl serde::Serialize + '_ {
-        let other = self.other.iter().map(|(name, amount)| (&**name, amount));
-        let other: Vec<_> = other.collect();
+        let other: Vec<_> = self
+            .other
+            .iter()
+            .map(|(name, amount)| (&**name, amount))
+            .collect();
         (self.cpu_milli, self.memory, self.ephemeral_storage, other)
     }
 
-    /// Whether nothing is asked for.
     pub fn is_zero(&self) -> bool {
         (self.cpu_milli, self.memory, self.ephemeral_storage) == (0, 0, 0)
             && self.other.values().all(|amount| *amount == 0)
@@ -73,22 +76,22 @@ impl Resources {
         }
     }
 
-    /// Adds the requests of another part of a pod. The sum saturates, because a pod that requests more than `MOST` cannot be
+    /// Adds the requests of another part of a pod. The sum saturates, because a pod that requests more than `MAX_AMOUNT` cannot be
     /// scheduled anyway.
-    fn gather(&mut self, more: &Self) {
+    fn saturating_add(&mut self, more: &Self) {
         self.add(more, 1);
-        let known = [
+        let amounts = [
             &mut self.cpu_milli,
             &mut self.memory,
             &mut self.ephemeral_storage,
         ];
-        for amount in known.into_iter().chain(self.other.values_mut()) {
-            *amount = (*amount).min(MOST);
+        for amount in amounts.into_iter().chain(self.other.values_mut()) {
+            *amount = (*amount).min(MAX_AMOUNT);
         }
     }
 
     /// Raises each amount to at least that of `other`.
-    pub fn raise(&mut self, other: &Self) {
+    fn raise_to(&mut self, other: &Self) {
         self.cpu_milli = self.cpu_milli.max(other.cpu_milli);
         self.memory = self.memory.max(other.memory);
         self.ephemeral_storage = self.ephemeral_storage.max(other.ephemeral_storage);
@@ -99,36 +102,40 @@ impl Resources {
     }
 }
 
-fn at_most(amount: i128) -> i64 {
-    amount.clamp(0, i128::from(MOST)) as i64
+fn clamp_amount(amount: i128) -> i64 {
+    amount.clamp(0, i128::from(MAX_AMOUNT)) as i64
 }
 
-/// Milli-cores of a quantity; 0 when it does not parse, as admission has refused those.
+/// Millicores of a quantity, or 0 if it does not parse, which the API server has ruled out.
 pub fn cpu_milli(quantity: &Quantity) -> i64 {
-    quantity::cpu_milli(&quantity.0).map_or(0, at_most)
+    quantity::cpu_milli(&quantity.0).map_or(0, clamp_amount)
 }
 
 /// Whole units of a quantity.
 pub fn units(quantity: &Quantity) -> i64 {
-    quantity::memory_bytes(&quantity.0).map_or(0, at_most)
+    quantity::memory_bytes(&quantity.0).map_or(0, clamp_amount)
 }
 
-/// What a pod asks for: as declared, and with defaults for scoring.
+/// A pod's requests: as declared, and with the defaults that scoring assumes.
 pub fn pod_requests(pod: &Pod) -> (Resources, Resources) {
     let Some(spec) = &pod.spec else {
         return Default::default();
     };
     let declared = total(pod, spec, None);
-    // Where the pod as a whole says how much, its containers need not.
-    let whole = spec.resources.as_ref().and_then(|it| it.requests.as_ref());
-    let is_whole = whole.is_some_and(|whole| whole.keys().any(|name| is_of_pods(name)));
+    // Containers get no default for a resource that has a pod-level request.
+    let pod_level = spec
+        .resources
+        .as_ref()
+        .and_then(|resources| resources.requests.as_ref());
+    let has_pod_level =
+        pod_level.is_some_and(|pod_level| pod_level.keys().any(|name| is_of_pods(name)));
     let defaults = Resources {
-        cpu_milli: if is_whole && declared.cpu_milli > 0 {
+        cpu_milli: if has_pod_level && declared.cpu_milli > 0 {
             0
         } else {
             DEFAULT_CPU_MILLI
         },
-        memory: if is_whole && declared.memory > 0 {
+        memory: if has_pod_level && declared.memory > 0 {
             0
         } else {
             DEFAULT_MEMORY
@@ -139,15 +146,13 @@ pub fn pod_requests(pod: &Pod) -> (Resources, Resources) {
     (declared, assumed)
 }
 
-/// Whether a resource can be asked for by the pod as a whole.
-fn is_of_pods(name: &str) -> bool {
-    matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
-}
-
 fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
     let mut total = sum(spec, |container| requests(pod, container, defaults));
-    let whole = spec.resources.as_ref().and_then(|it| it.requests.as_ref());
-    for (name, quantity) in whole.into_iter().flatten() {
+    let pod_level = spec
+        .resources
+        .as_ref()
+        .and_then(|resources| resources.requests.as_ref());
+    for (name, quantity) in pod_level.into_iter().flatten() {
         match name.as_str() {
             "cpu" => total.cpu_milli = cpu_milli(quantity),
             "memory" => total.memory = units(quantity),
@@ -156,17 +161,17 @@ fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
         }
     }
     if let Some(overhead) = &spec.overhead {
-        total.gather(&Resources::from_quantities(Some(overhead)));
+        total.saturating_add(&Resources::from_quantities(Some(overhead)));
     }
     total
 }
 
-/// What a container asks for. While it is resized, the most of what it shall have, was promised and has.
+/// A container's requests. During a resize, this is the maximum of the desired, allocated and actual values.
 fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> Resources {
     let quantities = container
         .resources
         .as_ref()
-        .and_then(|needs| needs.requests.as_ref());
+        .and_then(|resources| resources.requests.as_ref());
     let mut resources = Resources::from_quantities(quantities);
     if let Some(defaults) = defaults {
         let names = |name: &str| quantities.is_some_and(|quantities| quantities.contains_key(name));
@@ -186,51 +191,53 @@ fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> R
         let actual = status
             .resources
             .as_ref()
-            .and_then(|it| it.requests.as_ref());
-        let known = [actual, status.allocated_resources.as_ref()];
-        if known.iter().all(Option::is_none) {
+            .and_then(|resources| resources.requests.as_ref());
+        let amounts = [actual, status.allocated_resources.as_ref()];
+        if amounts.iter().all(Option::is_none) {
             continue;
         }
         if is_infeasible(pod) {
-            resources = Resources::default(); // what it will never get does not count
+            resources = Resources::default(); // the desired values will never be granted
         }
-        for known in known {
-            resources.raise(&Resources::from_quantities(known));
+        for amounts in amounts {
+            resources.raise_to(&Resources::from_quantities(amounts));
         }
     }
     resources
 }
 
-/// Whether a pod's node has refused to resize it.
+/// Whether the node has rejected a resize of the pod as infeasible.
+#[deprecated = "is_infeasible=>is_resize_infeasible later 85260050"]
 pub fn is_infeasible(pod: &Pod) -> bool {
-    let status = pod.status.as_ref();
-    let mut conditions = status
-        .into_iter()
-        .flat_map(|it| it.conditions.iter().flatten());
-    conditions
-        .any(|it| it.type_ == "PodResizePending" && it.reason.as_deref() == Some("Infeasible"))
+    pod.status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten())
+        .any(|condition| {
+            condition.type_ == "PodResizePending"
+                && condition.reason.as_deref() == Some("Infeasible")
+        })
 }
 
 fn sum(spec: &PodSpec, requests: impl Fn(&Container) -> Resources) -> Resources {
     let mut total = Resources::default();
     for container in &spec.containers {
-        total.gather(&requests(container));
+        total.saturating_add(&requests(container));
     }
     let mut sidecars = Resources::default();
     let mut peak = Resources::default();
     for container in spec.init_containers.iter().flatten() {
-        let needs = requests(container);
+        let init_requests = requests(container);
         if is_sidecar(container) {
-            total.gather(&needs);
-            sidecars.gather(&needs);
-            peak.raise(&sidecars);
+            total.saturating_add(&init_requests);
+            sidecars.saturating_add(&init_requests);
+            peak.raise_to(&sidecars);
         } else {
-            let mut moment = sidecars.clone();
-            moment.gather(&needs);
-            peak.raise(&moment);
+            let mut concurrent = sidecars.clone();
+            concurrent.saturating_add(&init_requests);
+            peak.raise_to(&concurrent);
         }
     }
-    total.raise(&peak);
+    total.raise_to(&peak);
     total
 }
 
@@ -249,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn init_containers_count_at_their_largest_moment() {
+    fn init_containers_count_with_their_peak() {
         let mut sidecar = container("s", "100m");
         sidecar["restartPolicy"] = json!("Always");
         let (declared, assumed) = pod_requests(&pod(json!({
@@ -267,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_may_say_how_much_as_a_whole() {
+    fn pod_level_requests_override_containers() {
         let (declared, assumed) = pod_requests(&pod(json!({
             "containers": [container("a", "200m"), {"name": "b"}],
             "resources": {"requests": {"cpu": "1"}}, "overhead": {"cpu": "50m"},
@@ -276,12 +283,12 @@ mod tests {
         assert_eq!(
             assumed.memory,
             2 * DEFAULT_MEMORY,
-            "of which it says nothing"
+            "memory has no pod-level request"
         );
     }
 
     #[test]
-    fn a_resize_counts_what_is_held_until_it_is_done() {
+    fn pending_resize_counts_the_highest_value() {
         let mut pod = pod(json!({"containers": [container("a", "200m")]}));
         pod.status = serde_json::from_value(json!({"containerStatuses": [{
             "name": "a", "image": "", "imageID": "", "ready": true, "restartCount": 0,

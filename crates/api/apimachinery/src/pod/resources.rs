@@ -1,64 +1,65 @@
-//! Validation of resource requirements, and the arithmetic for defaults and QoS classes.
+//! Validation of resource names, amounts and requirements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ResourceClaim, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 
 use crate::field_error::FieldError;
 use crate::field_path::{Errors, Given, Path};
 use crate::names;
 use crate::quantity::Quantity;
 
-type Amounts = BTreeMap<String, Text>;
+type Amounts = BTreeMap<String, RawQuantity>;
 
-/// The size of the pages follows.
+/// Prefix of huge page resources; the page size follows it.
 const HUGEPAGES: &str = "hugepages-";
 /// The number of the pod's claims that are listed in the error for an unknown one.
-const NAMED: usize = 16;
-/// Longest name of a claim: that of a DNS label.
-const NAME_BYTES: usize = 63;
+const MAX_LISTED_CLAIMS: usize = 16;
+/// Maximum length of a claim name, which is a DNS label.
+const MAX_CLAIM_NAME_BYTES: usize = 63;
 
 /// Checks the requirements of a container. `claims` are the names of its pod's resource claims.
 pub fn validate(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     requirements: &ResourceRequirements,
     claims: &BTreeSet<&str>,
 ) {
-    lists(errors, at, requirements, container_name);
-    claim_names(
+    lists(errors, path, requirements, container_name);
+    validate_claims(
         errors,
-        &at.child("claims"),
+        &path.child("claims"),
         requirements.claims.given(),
         claims,
     );
 }
 
 /// Validates requests and limits; `name_rule` validates their names.
+#[deprecated = "lists=>validate_lists later 85260051"]
 pub fn lists(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     requirements: &ResourceRequirements,
     name_rule: fn(&mut Errors, Path<'_>, &str),
 ) {
     let none = Amounts::new();
     let limits = requirements.limits.as_ref().unwrap_or(&none);
     let requests = requirements.requests.as_ref().unwrap_or(&none);
-    let (limits_at, requests_at) = (at.child("limits"), at.child("requests"));
+    let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
     for (name, amount) in limits {
-        name_rule(errors, limits_at.key(name), name);
-        self::amount(errors, limits_at.key(name), name, amount);
-        whole_pages(errors, limits_at.key(name), name, amount);
+        name_rule(errors, limits_path.key(name), name);
+        self::amount(errors, limits_path.key(name), name, amount);
+        validate_hugepages(errors, limits_path.key(name), name, amount);
     }
     for (name, amount) in requests {
-        name_rule(errors, requests_at.key(name), name);
-        self::amount(errors, requests_at.key(name), name, amount);
-        whole_pages(errors, requests_at.key(name), name, amount);
-        request_fits(
+        name_rule(errors, requests_path.key(name), name);
+        self::amount(errors, requests_path.key(name), name, amount);
+        validate_hugepages(errors, requests_path.key(name), name, amount);
+        validate_request_within_limit(
             errors,
-            requests_at,
-            limits_at,
+            requests_path,
+            limits_path,
             (name, amount),
             limits.get(name),
         );
@@ -67,62 +68,72 @@ pub fn lists(
     if names.clone().any(|name| is_hugepages(name))
         && !names.any(|name| matches!(name.as_str(), "cpu" | "memory"))
     {
-        errors.forbidden(*at, "HugePages require cpu or memory");
+        errors.forbidden(*path, "HugePages require cpu or memory");
     }
 }
 
-/// Huge pages are had as wholes of the size that their name tells.
-fn whole_pages(errors: &mut Errors, at: Path<'_>, name: &str, amount: &Text) {
+/// Checks that an amount of huge pages is a multiple of the page size in the resource name.
+fn validate_hugepages(errors: &mut Errors, path: Path<'_>, name: &str, amount: &RawQuantity) {
     let Some(size) = name.strip_prefix(HUGEPAGES) else {
         return;
     };
     let Some(amount) = parse(amount) else { return };
-    let size: Option<Quantity> = size.parse().ok();
-    let size = size.filter(|size| size.sign() > 0 && size.is_integer());
+    let size = size
+        .parse::<Quantity>()
+        .ok()
+        .filter(|size| size.sign() > 0 && size.is_integer());
     if size.is_none_or(|size| amount.value() % size.value() != 0) {
         let detail = format!("{amount} is not positive integer multiple of {name}");
-        errors.invalid(at, amount.to_string(), detail);
+        errors.invalid(path, amount.to_string(), detail);
     }
 }
 
-/// The name of any resource; tells whether it is one.
-pub fn name(errors: &mut Errors, at: Path<'_>, name: &str) -> bool {
+/// Validates a resource name, and returns whether it is a well-formed qualified name.
+#[deprecated = "name=>validate_name later 85260052"]
+pub fn name(errors: &mut Errors, path: Path<'_>, name: &str) -> bool {
     let malformed = names::qualified_name(name);
     if !malformed.is_empty() {
-        errors.invalid_each(at, name, malformed);
+        errors.invalid_each(path, name, malformed);
         return false;
     }
     if !name.contains('/') && !is_standard(name) {
         let detail = "must be a standard resource type or fully qualified";
-        errors.invalid(at, name, detail);
+        errors.invalid(path, name, detail);
     }
     true
 }
 
-/// The name of a resource that containers ask for.
-pub fn container_name(errors: &mut Errors, at: Path<'_>, name: &str) {
-    self::name(errors, at, name);
+/// Validates the name of a resource that a container requests.
+#[deprecated = "container_name=>validate_container_name later 85260053"]
+pub fn container_name(errors: &mut Errors, path: Path<'_>, name: &str) {
+    self::name(errors, path, name);
     if !name.contains('/') {
         if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_hugepages(name) {
-            errors.invalid(at, name, "must be a standard resource for containers");
+            errors.invalid(path, name, "must be a standard resource for containers");
         }
     } else if !is_native(name) && !is_extended(name) {
-        errors.invalid(at, name, "doesn't follow extended resource name standard");
+        errors.invalid(path, name, "doesn't follow extended resource name standard");
     }
 }
 
-/// The amount of a resource: not negative, and whole where the resource is counted.
-pub fn amount(errors: &mut Errors, at: Path<'_>, name: &str, amount: &Text) {
+/// Checks that an amount is not negative, and is an integer if the resource is counted or extended.
+#[deprecated = "amount=>validate_amount later 85260054"]
+pub fn amount(errors: &mut Errors, path: Path<'_>, name: &str, amount: &RawQuantity) {
     let Some(value) = parse(amount) else { return };
     if value.sign() < 0 {
-        errors.invalid(at, value.to_string(), "must be greater than or equal to 0");
+        errors.invalid(
+            path,
+            value.to_string(),
+            "must be greater than or equal to 0",
+        );
     }
     if (is_counted(name) || is_extended(name)) && !value.is_integer() {
-        errors.invalid(at, value.to_string(), "must be an integer");
+        errors.invalid(path, value.to_string(), "must be an integer");
     }
 }
 
 /// Whether a resource is a number of objects.
+#[deprecated = "is_counted=>is_object_count later 85260055"]
 pub fn is_counted(name: &str) -> bool {
     matches!(
         name,
@@ -138,18 +149,18 @@ pub fn is_counted(name: &str) -> bool {
     )
 }
 
-fn request_fits(
+fn validate_request_within_limit(
     errors: &mut Errors,
-    requests_at: Path<'_>,
-    limits_at: Path<'_>,
-    (name, request): (&str, &Text),
-    limit: Option<&Text>,
+    requests_path: Path<'_>,
+    limits_path: Path<'_>,
+    (name, request): (&str, &RawQuantity),
+    limit: Option<&RawQuantity>,
 ) {
     let overcommit = may_overcommit(name);
     let Some(limit) = limit else {
         if !overcommit {
             errors.required(
-                limits_at,
+                limits_path,
                 "Limit must be set for non overcommitable resources",
             );
         }
@@ -166,52 +177,60 @@ fn request_fits(
         return;
     };
     let detail = format!("must be {rule} {name} limit of {limit}");
-    errors.invalid(requests_at, request.to_string(), detail);
+    errors.invalid(requests_path, request.to_string(), detail);
 }
 
-fn claim_names(
+fn validate_claims(
     errors: &mut Errors,
-    at: &Path<'_>,
+    path: &Path<'_>,
     claims: &[ResourceClaim],
-    known: &BTreeSet<&str>,
+    pod_claims: &BTreeSet<&str>,
 ) {
     let mut seen = BTreeSet::new();
     for (i, claim) in claims.iter().enumerate() {
-        let at = at.index(i);
+        let path = path.index(i);
         if claim.name.is_empty() {
-            errors.required(at, "");
+            errors.required(path, "");
             continue;
         }
         let request = claim.request.given();
         if !request.is_empty() {
-            errors.invalid_each(at.child("request"), request, names::dns1123_label(request));
+            errors.invalid_each(
+                path.child("request"),
+                request,
+                names::dns1123_label(request),
+            );
         }
-        // The whole claim has each of its requests.
+        // An entry without a request covers all requests of the claim.
         let has_whole = seen.contains(&(claim.name.as_str(), ""));
         let mut parts = seen.range((claim.name.as_str(), "")..);
         let has_part = parts.next().is_some_and(|(name, _)| *name == claim.name);
         if has_whole || (request.is_empty() && has_part) {
-            errors.duplicate(at, claim.name.as_str());
+            errors.duplicate(path, claim.name.as_str());
         } else if !seen.insert((claim.name.as_str(), request)) {
-            errors.duplicate(at, format!("{}/{request}", claim.name));
+            errors.duplicate(path, format!("{}/{request}", claim.name));
         }
-        if !known.contains(claim.name.as_str()) {
-            let all = if known.is_empty() {
+        if !pod_claims.contains(claim.name.as_str()) {
+            let all = if pod_claims.is_empty() {
                 " which is empty".to_owned()
             } else {
-                let names = known.iter().take(NAMED).copied();
-                let names: Vec<&str> = names.filter(|name| name.len() <= NAME_BYTES).collect();
+                let names: Vec<&str> = pod_claims
+                    .iter()
+                    .take(MAX_LISTED_CLAIMS)
+                    .copied()
+                    .filter(|name| name.len() <= MAX_CLAIM_NAME_BYTES)
+                    .collect();
                 format!(": {}", names.join(", "))
             };
-            let mut error = FieldError::not_found(at.to_string(), claim.name.as_str());
+            let mut error = FieldError::not_found(path.to_string(), claim.name.as_str());
             error.detail = format!("must be one of the names in pod.spec.resourceClaims{all}");
             errors.push(error);
         }
     }
 }
 
-/// An amount as a number; amounts that are none were refused with the schema.
-pub fn parse(amount: &Text) -> Option<Quantity> {
+/// Parses an amount. The schema check has already rejected malformed ones.
+pub fn parse(amount: &RawQuantity) -> Option<Quantity> {
     amount.0.parse().ok()
 }
 
@@ -220,7 +239,6 @@ pub fn may_overcommit(name: &str) -> bool {
     is_native(name) && !is_hugepages(name)
 }
 
-/// Whether a resource is memory in large pages.
 pub fn is_hugepages(name: &str) -> bool {
     name.starts_with(HUGEPAGES)
 }

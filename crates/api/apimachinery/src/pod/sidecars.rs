@@ -8,6 +8,7 @@ pub fn is_sidecar(container: &Container) -> bool {
 }
 
 /// The containers that run as long as their pod.
+#[deprecated = "lasting_containers=>long_running_containers later 85260047"]
 pub fn lasting_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|container| is_sidecar(container));
@@ -15,6 +16,7 @@ pub fn lasting_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 }
 
 /// The ports of containers that run as long as the pod. Others cannot be reached by services.
+#[deprecated = "lasting_ports=>long_running_ports later 85260048"]
 pub fn lasting_ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
     lasting_containers(spec).flat_map(|container| container.ports.iter().flatten())
 }
@@ -26,14 +28,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_init_container_that_ends_has_no_ports_for_others() {
+    fn only_sidecars_among_init_containers_expose_ports() {
         let container = |name: &str, port: i32, policy: Value| json!({"name": name, "restartPolicy": policy, "ports": [{"containerPort": port}]});
         let spec = json!({
             "containers": [container("web", 80, Value::Null)],
             "initContainers": [container("setup", 81, Value::Null), container("proxy", 82, "Always".into())],
         });
         let spec: PodSpec = serde_json::from_value(spec).unwrap();
-        let ports: Vec<i32> = lasting_ports(&spec).map(|it| it.container_port).collect();
+        let ports: Vec<i32> = lasting_ports(&spec)
+            .map(|port| port.container_port)
+            .collect();
         assert_eq!(ports, [80, 82]);
     }
 }

@@ -1,12 +1,12 @@
 //! The total resources of a pod (upstream `resourcehelper.PodRequests` and `PodLimits`).
 //!
-//! The most that is asked for at any moment of its life: containers and sidecars run together, init containers before
-//! them one by one, with the sidecars that were started until then.
+//! A total is the peak over the pod's life: containers and sidecars run together, and before them init containers run one at a
+//! time, next to the sidecars that have already started.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 
 use super::resources::{is_hugepages, parse};
 use super::sidecars::is_sidecar;
@@ -15,84 +15,92 @@ use crate::quantity::Quantity;
 /// Amounts by the name of their resource.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-/// Amounts of a resource list.
-pub fn amounts(texts: Option<&BTreeMap<String, Text>>) -> Amounts {
-    let texts = texts.into_iter().flatten();
+/// Parses a resource list.
+#[deprecated = "amounts=>parse_list later 85260059"]
+pub fn amounts(texts: Option<&BTreeMap<String, RawQuantity>>) -> Amounts {
     texts
+        .into_iter()
+        .flatten()
         .filter_map(|(name, text)| Some((name.clone(), parse(text)?)))
         .collect()
 }
 
-/// Adds amounts up.
 pub fn add(total: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
-        let sum = total.get(name).map_or(*amount, |known| known.plus(*amount));
+        let sum = total
+            .get(name)
+            .map_or(*amount, |current| current.plus(*amount));
         total.insert(name.clone(), sum);
     }
 }
 
-/// What a pod requests, its overhead included.
+/// The requests of a pod, including its overhead.
 pub fn requests(spec: &PodSpec) -> Amounts {
-    let mut total = of(spec, |it| it.requests.as_ref());
+    let mut total = of(spec, |resources| resources.requests.as_ref());
     add(&mut total, &amounts(spec.overhead.as_ref()));
     total
 }
 
-/// The limits of a pod; its overhead counts where there is a limit.
+/// The limits of a pod. Overhead is only added to resources that have a limit.
 pub fn limits(spec: &PodSpec) -> Amounts {
-    let mut total = of(spec, |it| it.limits.as_ref());
+    let mut total = of(spec, |resources| resources.limits.as_ref());
     let mut overhead = amounts(spec.overhead.as_ref());
     overhead.retain(|name, _| total.contains_key(name));
     add(&mut total, &overhead);
     total
 }
 
-/// The requests or the limits of a resource list's owner.
-type Side = fn(&ResourceRequirements) -> Option<&BTreeMap<String, Text>>;
+/// Selects either the requests or the limits.
+type Selector = fn(&ResourceRequirements) -> Option<&BTreeMap<String, RawQuantity>>;
 
-/// The same without overhead, of requests or of limits.
-pub fn of(spec: &PodSpec, side: Side) -> Amounts {
-    let mut total = of_containers(spec, side);
-    let of_pod = amounts(spec.resources.as_ref().and_then(side));
-    total.extend(of_pod.into_iter().filter(|(name, _)| is_of_pods(name)));
+/// The requests or limits of a pod without overhead. Pod-level values override the sum of the containers.
+#[deprecated = "of=>without_overhead later 85260056"]
+pub fn of(spec: &PodSpec, select: Selector) -> Amounts {
+    let mut total = of_containers(spec, select);
+    let pod_level = amounts(spec.resources.as_ref().and_then(select));
+    total.extend(pod_level.into_iter().filter(|(name, _)| is_of_pods(name)));
     total
 }
 
-/// What the containers say, whatever the pod says as a whole.
-pub fn of_containers(spec: &PodSpec, side: Side) -> Amounts {
-    let asked = |container: &Container| amounts(container.resources.as_ref().and_then(side));
+/// The requests or limits of the containers, ignoring pod-level values.
+#[deprecated = "of_containers=>container_totals later 85260057"]
+pub fn of_containers(spec: &PodSpec, select: Selector) -> Amounts {
+    let amounts_of = |container: &Container| amounts(container.resources.as_ref().and_then(select));
     let mut total = Amounts::new();
     for container in &spec.containers {
-        add(&mut total, &asked(container));
+        add(&mut total, &amounts_of(container));
     }
     let (mut sidecars, mut highest) = (Amounts::new(), Amounts::new());
     for container in spec.init_containers.iter().flatten() {
-        let mut own = asked(container);
+        let mut init_requests = amounts_of(container);
         if is_sidecar(container) {
-            add(&mut total, &own);
-            add(&mut sidecars, &own);
+            add(&mut total, &init_requests);
+            add(&mut sidecars, &init_requests);
         } else {
-            // Other resources of the sidecars need no look: `total` has all of them.
-            for (name, amount) in &mut own {
+            // The sidecars' other resources are already covered by `total`.
+            for (name, amount) in &mut init_requests {
                 *amount = sidecars
                     .get(name)
                     .map_or(*amount, |more| amount.plus(*more));
             }
-            raise(&mut highest, own);
+            raise_to(&mut highest, init_requests);
         }
     }
-    raise(&mut total, highest);
+    raise_to(&mut total, highest);
     total
 }
 
-/// Whether a pod can ask for it as a whole.
+/// Whether a resource can be set at pod level (upstream's `IsSupportedPodLevelResource`).
+#[deprecated = "is_of_pods=>is_pod_level later 85260058"]
 pub fn is_of_pods(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || is_hugepages(name)
 }
 
-fn raise(total: &mut Amounts, other: Amounts) {
+fn raise_to(total: &mut Amounts, other: Amounts) {
     for (name, amount) in other {
-        let higher = total.get(&name).map_or(amount, |known| amount.max(*known));
+        let higher = total
+            .get(&name)
+            .map_or(amount, |current| amount.max(*current));
         total.insert(name, higher);
     }
 }
@@ -103,11 +111,11 @@ mod tests {
 
     use super::*;
 
-    fn told(amounts: &Amounts) -> Vec<String> {
-        let told = amounts
+    fn formatted(amounts: &Amounts) -> Vec<String> {
+        amounts
             .iter()
-            .map(|(name, amount)| format!("{name}={amount}"));
-        told.collect()
+            .map(|(name, amount)| format!("{name}={amount}"))
+            .collect()
     }
 
     fn container(cpu: &str, limit: &str) -> Value {
@@ -115,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_asks_for_the_most_of_any_moment() {
+    fn totals_are_the_peak_over_the_pod_lifetime() {
         let mut sidecar = container("200m", "1");
         sidecar["restartPolicy"] = json!("Always");
         for (spec, requested, limited) in [
@@ -146,8 +154,8 @@ mod tests {
             ),
         ] {
             let spec: PodSpec = serde_json::from_value(spec).unwrap();
-            assert_eq!(told(&requests(&spec)).join(" "), requested);
-            assert_eq!(told(&limits(&spec)).join(" "), limited);
+            assert_eq!(formatted(&requests(&spec)).join(" "), requested);
+            assert_eq!(formatted(&limits(&spec)).join(" "), limited);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Decodes a message into the JSON tree that Go would encode for it.
 //!
-//! Fields that the table does not know are skipped. A zero that Go's JSON leaves out is left out here too, so that all
-//! that follows (strict checks, defaults, managed fields) sees what it sees of a JSON body.
+//! Fields that are not in the table are skipped. Zero values that Go's JSON omits are omitted here too, so that later steps
+//! (strict checks, defaulting, managed fields) see the same tree as for a JSON body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,11 +13,11 @@ use super::wire::{Raw, Reader};
 use super::{Error, special};
 use crate::size::MAX_OBJECTS;
 
-/// Values of one tree. Fewer bytes make a value here than in JSON (a packed number takes one): no more than the
-/// largest JSON body could hold.
+/// Maximum number of values in a tree: as many as the largest JSON body could hold. Protobuf needs fewer bytes per value (one
+/// for a packed number), so the request size alone is not enough of a limit.
 const MAX_VALUES: usize = REQUEST_BYTES / 2;
 
-/// Reads one object.
+/// Decodes one object, and counts its size against the limits.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     n_values: usize,
@@ -43,7 +43,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// A message that is a value of its own.
+    /// Decodes a message into a new JSON object.
     pub fn value(
         &mut self,
         message: &'static Message,
@@ -51,7 +51,7 @@ impl Decoder {
         depth: usize,
     ) -> Result<Value, Error> {
         let mut fields = Map::new();
-        self.message(message, bytes, deeper(depth)?, &mut fields)?;
+        self.message(message, bytes, descend(depth)?, &mut fields)?;
         Ok(fields.into())
     }
 
@@ -64,21 +64,20 @@ impl Decoder {
     ) -> Result<(), Error> {
         let mut reader = Reader::new(bytes);
         while let Some((number, raw)) = reader.next()? {
-            let known = fields.binary_search_by_key(&number, |field| field.number);
-            let Ok(at) = known else {
+            let Ok(index) = fields.binary_search_by_key(&number, |field| field.number) else {
                 continue;
             };
-            let field = &fields[at];
+            let field = &fields[index];
             match field.label {
-                Label::One => self.one(field, raw, depth, into)?,
-                Label::List => self.list(field, raw, depth, into)?,
-                Label::Map => self.entry(field, raw, depth, into)?,
+                Label::One => self.decode_single(field, raw, depth, into)?,
+                Label::List => self.decode_list(field, raw, depth, into)?,
+                Label::Map => self.decode_map_entry(field, raw, depth, into)?,
             }
         }
         Ok(())
     }
 
-    fn one(
+    fn decode_single(
         &mut self,
         field: &'static Field,
         raw: Raw<'_>,
@@ -92,8 +91,8 @@ impl Decoder {
             Content::Message(message) => {
                 let bytes = raw.bytes(field.name)?;
                 self.count()?;
-                if let Value::Object(fields) = slot(into, field.name, || Map::new().into()) {
-                    self.message(message, bytes, deeper(depth)?, fields)?;
+                if let Value::Object(fields) = field_mut(into, field.name, || Map::new().into()) {
+                    self.message(message, bytes, descend(depth)?, fields)?;
                 }
                 return Ok(());
             }
@@ -108,15 +107,15 @@ impl Decoder {
         Ok(())
     }
 
-    fn list(
+    fn decode_list(
         &mut self,
         field: &'static Field,
         raw: Raw<'_>,
         depth: usize,
         into: &mut Map<String, Value>,
     ) -> Result<(), Error> {
-        let depth = deeper(depth)?;
-        let Value::Array(items) = slot(into, field.name, || Value::Array(Vec::new())) else {
+        let depth = descend(depth)?;
+        let Value::Array(items) = field_mut(into, field.name, || Value::Array(Vec::new())) else {
             return Ok(());
         };
         let packed = match raw {
@@ -137,18 +136,18 @@ impl Decoder {
         Ok(())
     }
 
-    /// A map's entry: a message of its own, with the key in field 1 and the value in field 2. Either may be left out.
-    fn entry(
+    /// Decodes a map entry: a message with the key in field 1 and the value in field 2, both optional.
+    fn decode_map_entry(
         &mut self,
         field: &'static Field,
         raw: Raw<'_>,
         depth: usize,
         into: &mut Map<String, Value>,
     ) -> Result<(), Error> {
-        let depth = deeper(depth)?;
+        let depth = descend(depth)?;
         let (mut key, mut value) = (String::new(), None);
-        let mut entry = Reader::new(raw.bytes(field.name)?);
-        while let Some((number, raw)) = entry.next()? {
+        let mut decode_map_entry = Reader::new(raw.bytes(field.name)?);
+        while let Some((number, raw)) = decode_map_entry.next()? {
             match number {
                 1 => key = raw.text(field.name)?,
                 2 => value = Some(raw),
@@ -159,13 +158,13 @@ impl Decoder {
             Some(raw) => self.content(field, raw, depth)?,
             None => self.content(field, empty(&field.content), depth)?,
         };
-        if let Value::Object(entries) = slot(into, field.name, || Map::new().into()) {
+        if let Value::Object(entries) = field_mut(into, field.name, || Map::new().into()) {
             entries.insert(key, value);
         }
         Ok(())
     }
 
-    /// One value of a field. Null is what Go's JSON shows as null.
+    /// Decodes one value of a field. Returns null where Go's JSON has null.
     fn content(
         &mut self,
         field: &'static Field,
@@ -177,7 +176,7 @@ impl Decoder {
         Ok(match field.content {
             Content::String => raw.text(name)?.into(),
             Content::Bool => (raw.varint(name)? != 0).into(),
-            // Go cuts what does not fit.
+            // Go truncates values that do not fit.
             Content::Int32 => (raw.varint(name)? as i32).into(),
             Content::Int64 => (raw.varint(name)? as i64).into(),
             Content::Double => number(raw.double(name)?, name)?,
@@ -188,7 +187,7 @@ impl Decoder {
         })
     }
 
-    /// Counts a value.
+    /// Counts one value against `MAX_VALUES`.
     pub fn count(&mut self) -> Result<(), Error> {
         self.n_values += 1;
         if self.n_values > MAX_VALUES {
@@ -198,8 +197,8 @@ impl Decoder {
     }
 }
 
-/// A field's value, made when it is first met.
-fn slot<'a>(
+/// The value of a field, which is created at its first occurrence.
+fn field_mut<'a>(
     into: &'a mut Map<String, Value>,
     name: &str,
     make: impl FnOnce() -> Value,
@@ -210,8 +209,8 @@ fn slot<'a>(
     &mut into[name]
 }
 
-/// One level less to go.
-pub(super) fn deeper(depth: usize) -> Result<usize, Error> {
+/// The remaining depth one level further down.
+pub(super) fn descend(depth: usize) -> Result<usize, Error> {
     depth.checked_sub(1).ok_or_else(|| {
         let limit = kontiki_base::limits::NESTING_DEPTH;
         Error::new(format!("nested deeper than {limit}"))
@@ -235,7 +234,7 @@ fn is_zero(content: &Content, value: &Value) -> bool {
     }
 }
 
-/// What a missing value of a map's entry reads from.
+/// The encoded zero value, for a map entry without a value.
 fn empty(content: &Content) -> Raw<'static> {
     match content {
         Content::Bool | Content::Int32 | Content::Int64 => Raw::Varint(0),
@@ -244,15 +243,14 @@ fn empty(content: &Content) -> Raw<'static> {
     }
 }
 
-/// A floating-point number as Go's JSON spells it: without a fraction where there is none.
+/// A floating-point number as Go's JSON writes it: whole numbers have no fraction.
 fn number(value: f64, name: &str) -> Result<Value, Error> {
-    /// Beyond this not every integer has a floating-point number.
+    /// Above this, not every integer is representable as a double.
     const EXACT: f64 = (1_u64 << 53) as f64;
     if value.fract() == 0.0 && value.abs() <= EXACT {
         return Ok((value as i64).into());
     }
-    let number = Number::from_f64(value);
-    number
+    Number::from_f64(value)
         .map(Value::Number)
-        .ok_or_else(|| Error::new(format!("{name}: {value} has no form in JSON")))
+        .ok_or_else(|| Error::new(format!("{name}: {value} cannot be represented in JSON")))
 }

@@ -1,4 +1,4 @@
-//! `Duration`: nanoseconds, and in JSON Go's spelling (`1h15m30.5s`).
+//! `Duration`: nanoseconds in protobuf, and Go's notation (`1h15m30.5s`) in JSON.
 
 use serde_json::Value;
 
@@ -16,7 +16,6 @@ const UNITS: [(&str, i64); 7] = [
     ("ns", 1),
 ];
 
-/// Reads a duration.
 pub(super) fn decode(bytes: &[u8]) -> Result<Value, Error> {
     let mut nanos = 0;
     let mut reader = Reader::new(bytes);
@@ -28,7 +27,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Value, Error> {
     Ok(print(nanos).into())
 }
 
-/// As Go's `Duration.String`: one unit below a second, hours, minutes and seconds above.
+/// Like Go's `Duration.String`: a single unit below one second; hours, minutes and seconds above.
 fn print(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
     let nanos = nanos.unsigned_abs();
@@ -62,7 +61,7 @@ fn print(nanos: i64) -> String {
     format!("{sign}{text}")
 }
 
-/// As Go's `ParseDuration`; `None` for what is no duration, or too long a one.
+/// Like Go's `ParseDuration`. Returns `None` for a malformed or overflowing duration.
 pub(super) fn parse(text: &str) -> Option<i64> {
     let (sign, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (-1, rest),
@@ -78,14 +77,14 @@ pub(super) fn parse(text: &str) -> Option<i64> {
         let end = tail.find(|c: char| c.is_ascii_digit() || c == '.');
         let (unit, tail) = tail.split_at(end.unwrap_or(tail.len()));
         let unit = UNITS.iter().find(|(name, _)| *name == unit)?.1;
-        nanos = nanos.checked_add(scaled(number, unit)?)?;
+        nanos = nanos.checked_add(to_nanos(number, unit)?)?;
         rest = tail;
     }
     (!text.is_empty()).then_some(sign * nanos)
 }
 
-/// A decimal number of units, in nanoseconds; what is smaller than one is cut.
-fn scaled(number: &str, unit: i64) -> Option<i64> {
+/// Converts a decimal number of units to nanoseconds, rounding down.
+fn to_nanos(number: &str, unit: i64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() {
         return None;
@@ -111,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_spelled_as_go_does() {
+    fn durations_round_trip_in_go_notation() {
         for (nanos, text) in [
             (0, "0s"),
             (1, "1ns"),

@@ -37,27 +37,27 @@ fn fields(
         }
         match (field.label, object.get(field.name)) {
             (_, None | Some(Value::Null)) => {}
-            (Label::One, Some(value)) => one(field, field.number, value, out)?,
+            (Label::One, Some(value)) => encode_value(field, field.number, value, out)?,
             (Label::List, Some(Value::Array(items))) => {
                 for item in items {
-                    one(field, field.number, item, out)?;
+                    encode_value(field, field.number, item, out)?;
                 }
             }
             (Label::Map, Some(Value::Object(entries))) => {
                 for (key, value) in entries {
                     out.try_delimited(field.number, |out| {
                         out.bytes(1, key.as_bytes());
-                        one(field, 2, value, out)
+                        encode_value(field, 2, value, out)
                     })?;
                 }
             }
-            (_, Some(value)) => return Err(wrong(field, value)),
+            (_, Some(value)) => return Err(invalid_value(field, value)),
         }
     }
     Ok(())
 }
 
-/// A message that JSON has no name for; nothing when it would be empty.
+/// Encodes a message whose fields JSON inlines into the parent. An empty one is omitted.
 fn inline(
     number: u32,
     inner: &'static [Field],
@@ -78,33 +78,38 @@ fn inline(
     Ok(())
 }
 
-fn one(field: &'static Field, number: u32, value: &Value, out: &mut Vec<u8>) -> Result<(), Error> {
-    let wrong = || wrong(field, value);
-    let int = || value.as_i64().ok_or_else(wrong);
+fn encode_value(
+    field: &'static Field,
+    number: u32,
+    value: &Value,
+    out: &mut Vec<u8>,
+) -> Result<(), Error> {
+    let invalid_value = || invalid_value(field, value);
+    let int = || value.as_i64().ok_or_else(invalid_value);
     match &field.content {
-        // Within a list or a map, where JSON shows nulls: Go's zero.
+        // A null in a list or map is encoded as Go's zero value.
         Content::Bool | Content::Int32 | Content::Int64 if value.is_null() => out.varint(number, 0),
         Content::Double if value.is_null() => out.double(number, 0.0),
         _ if value.is_null() => out.bytes(number, b""),
-        Content::String => out.bytes(number, value.as_str().ok_or_else(wrong)?.as_bytes()),
-        Content::Bool => out.varint(number, value.as_bool().ok_or_else(wrong)?.into()),
-        // Negative numbers take ten bytes on the wire, also those of 32 bits.
+        Content::String => out.bytes(number, value.as_str().ok_or_else(invalid_value)?.as_bytes()),
+        Content::Bool => out.varint(number, value.as_bool().ok_or_else(invalid_value)?.into()),
+        // Negative numbers take ten bytes on the wire, even 32-bit ones.
         Content::Int32 | Content::Int64 => out.varint(number, int()? as u64),
-        Content::Double => out.double(number, value.as_f64().ok_or_else(wrong)?),
+        Content::Double => out.double(number, value.as_f64().ok_or_else(invalid_value)?),
         Content::Bytes => {
-            let text = value.as_str().ok_or_else(wrong)?;
-            let bytes = STANDARD.decode(text).map_err(|_| wrong())?;
+            let text = value.as_str().ok_or_else(invalid_value)?;
+            let bytes = STANDARD.decode(text).map_err(|_| invalid_value())?;
             out.bytes(number, &bytes);
         }
         Content::Message(inner) => {
             out.try_delimited(number, |out| message(inner, value, out))?;
         }
-        Content::Inline(_) => return Err(wrong()),
+        Content::Inline(_) => return Err(invalid_value()),
         content => special::write(content, number, field.name, value, out)?,
     }
     Ok(())
 }
 
-fn wrong(field: &Field, value: &Value) -> Error {
+fn invalid_value(field: &Field, value: &Value) -> Error {
     Error::new(format!("{} cannot be {value}", field.name))
 }

@@ -4,7 +4,7 @@
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::Value;
 
-use super::decode::{Decoder, deeper};
+use super::decode::{Decoder, descend};
 use super::table::{self, Content};
 use super::wire::{Reader, Writer as _};
 use super::{Error, duration, encode, timestamp};
@@ -13,7 +13,7 @@ use super::{Error, duration, encode, timestamp};
 const INT: u64 = 0;
 const STRING: u64 = 1;
 
-/// Reads one, of a field named `name`.
+/// Decodes a special message. `name` is its field, for errors.
 pub(super) fn read(
     decoder: &mut Decoder,
     content: &Content,
@@ -32,7 +32,7 @@ pub(super) fn read(
         Content::SchemaOrBool | Content::SchemaOrArray | Content::SchemaOrStrings => {
             read_schema_or(decoder, content, bytes, depth)
         }
-        _ => Err(Error::new(format!("{name} is no message"))),
+        _ => Err(Error::new(format!("{name} is not a message"))),
     }
 }
 
@@ -77,15 +77,15 @@ fn json(bytes: &[u8], name: &str, depth: usize) -> Result<Value, Error> {
         return Ok(Value::Null);
     }
     let value = serde_json::from_slice(text)
-        .map_err(|error| Error::new(format!("{name} holds no JSON: {error}")))?;
-    if is_deeper(&value, deeper(depth)?) {
+        .map_err(|error| Error::new(format!("failed to parse {name} as JSON: {error}")))?;
+    if exceeds_depth(&value, descend(depth)?) {
         return Err(Error::new(format!("nested deeper than {NESTING_DEPTH}")));
     }
     Ok(value)
 }
 
-fn is_deeper(value: &Value, depth: usize) -> bool {
-    let inner = |value: &Value| depth == 0 || is_deeper(value, depth - 1);
+fn exceeds_depth(value: &Value, depth: usize) -> bool {
+    let inner = |value: &Value| depth == 0 || exceeds_depth(value, depth - 1);
     match value {
         Value::Array(items) => items.iter().any(inner),
         Value::Object(fields) => fields.values().any(inner),
@@ -123,7 +123,7 @@ fn read_schema_or(
             }
             (Content::SchemaOrArray, 2) => {
                 let bytes = raw.bytes("jSONSchemas")?;
-                let depth = deeper(depth)?;
+                let depth = descend(depth)?;
                 others.push(decoder.value(table::json_schema_props(), bytes, depth)?);
             }
             (Content::SchemaOrStrings, 2) => {
@@ -136,13 +136,13 @@ fn read_schema_or(
     Ok(match (content, schema) {
         (Content::SchemaOrBool, None) => allows.into(),
         (Content::SchemaOrBool, Some(schema)) => schema,
-        // As Go writes them: the list, where there is one.
+        // As in Go's JSON, a non-empty list takes precedence over the schema.
         (_, schema) if others.is_empty() => schema.unwrap_or_default(),
         _ => others.into(),
     })
 }
 
-/// Appends one as field `number`, of a field named `name`.
+/// Encodes a special message as field `number`. `name` is the field's name, for errors.
 pub(super) fn write(
     content: &Content,
     number: u32,
@@ -150,7 +150,7 @@ pub(super) fn write(
     value: &Value,
     out: &mut Vec<u8>,
 ) -> Result<(), Error> {
-    let wrong = || Error::new(format!("{name} cannot be {value}"));
+    let invalid = || Error::new(format!("{name} cannot be {value}"));
     match content {
         Content::Quantity => {
             let text = value
@@ -162,7 +162,7 @@ pub(super) fn write(
             let int = value.as_i64().unwrap_or_default();
             let text = value.as_str();
             if text.is_none() && !value.is_i64() {
-                return Err(wrong());
+                return Err(invalid());
             }
             out.delimited(number, |out| {
                 out.varint(1, if text.is_some() { STRING } else { INT });
@@ -171,11 +171,11 @@ pub(super) fn write(
             });
         }
         Content::Time | Content::MicroTime => {
-            let stamp = timestamp::parse(value.as_str().ok_or_else(wrong)?)?;
+            let stamp = timestamp::parse(value.as_str().ok_or_else(invalid)?)?;
             out.delimited(number, |out| stamp.write(content, out));
         }
         Content::Duration => {
-            let nanos = duration::parse(value.as_str().ok_or_else(wrong)?).ok_or_else(wrong)?;
+            let nanos = duration::parse(value.as_str().ok_or_else(invalid)?).ok_or_else(invalid)?;
             out.delimited(number, |out| out.varint(1, nanos as u64));
         }
         Content::Json => {
@@ -183,9 +183,9 @@ pub(super) fn write(
             out.delimited(number, |out| out.bytes(1, text.as_bytes()));
         }
         Content::Items => {
-            let items = value.as_array().ok_or_else(wrong)?;
+            let items = value.as_array().ok_or_else(invalid)?;
             let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
-            let texts = texts.ok_or_else(wrong)?;
+            let texts = texts.ok_or_else(invalid)?;
             out.delimited(number, |out| {
                 for text in texts {
                     out.bytes(1, text.as_bytes());
@@ -195,7 +195,7 @@ pub(super) fn write(
         Content::SchemaOrBool | Content::SchemaOrArray | Content::SchemaOrStrings => {
             out.try_delimited(number, |out| write_schema_or(content, name, value, out))?;
         }
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     }
     Ok(())
 }
@@ -206,7 +206,7 @@ fn write_schema_or(
     value: &Value,
     out: &mut Vec<u8>,
 ) -> Result<(), Error> {
-    let wrong = || Error::new(format!("{name} cannot be {value}"));
+    let invalid = || Error::new(format!("{name} cannot be {value}"));
     let schema = table::json_schema_props();
     match (content, value) {
         (Content::SchemaOrBool, Value::Bool(allows)) => out.varint(1, u64::from(*allows)),
@@ -216,16 +216,16 @@ fn write_schema_or(
         }
         (_, Value::Object(_)) => out.try_delimited(1, |out| encode::message(schema, value, out))?,
         (Content::SchemaOrArray, Value::Array(schemas)) => {
-            for one in schemas {
-                out.try_delimited(2, |out| encode::message(schema, one, out))?;
+            for item in schemas {
+                out.try_delimited(2, |out| encode::message(schema, item, out))?;
             }
         }
         (Content::SchemaOrStrings, Value::Array(properties)) => {
             for property in properties {
-                out.bytes(2, property.as_str().ok_or_else(wrong)?.as_bytes());
+                out.bytes(2, property.as_str().ok_or_else(invalid)?.as_bytes());
             }
         }
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     }
     Ok(())
 }

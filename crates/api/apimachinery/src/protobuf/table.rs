@@ -8,19 +8,18 @@
 //! ScaleSpec replicas=1:int32? selector=2.1:{}string
 //! ```
 //!
-//! `2.1` is field 1 of a message that is field 2, and that JSON has no name for (Go inlines it). No type means text, `[]`
-//! a list, `{}` a map from text. `?` marks what Go's JSON shows even when zero (a pointer, or no `omitempty`).
+//! `2.1` is field 1 of the message in field 2, which Go inlines in JSON. A missing type means string, `[]` a list, and `{}` a map
+//! with string keys. `?` marks a field that Go's JSON includes even if it is zero (a pointer, or no `omitempty`).
 
 use std::sync::OnceLock;
 
-/// The facts.
-const TEXT: &str = include_str!("messages.txt");
+const TABLE: &str = include_str!("messages.txt");
 
-/// apiVersion under which the meta types stand.
+/// The apiVersion of the meta types.
 const META: &str = "meta.k8s.io/v1";
 
 /// Meta types that upstream registers with every version.
-const EVERYWHERE: &[&str] = &[
+const IN_EVERY_VERSION: &[&str] = &[
     "CreateOptions",
     "DeleteOptions",
     "GetOptions",
@@ -30,33 +29,29 @@ const EVERYWHERE: &[&str] = &[
     "UpdateOptions",
 ];
 
-/// A message, read when it is first met.
+/// A message, whose fields are parsed at first use.
 #[derive(Debug)]
 pub(super) struct Message {
     /// apiVersion of its package.
     pub package: &'static str,
-    /// Its Go name.
+    /// The name of the Go type.
     pub name: &'static str,
     text: &'static str,
     fields: OnceLock<Box<[Field]>>,
 }
 
-/// A field of a message.
 #[derive(Debug)]
 pub(super) struct Field {
-    /// Its number.
     pub number: u32,
-    /// Its name in JSON; empty for what JSON inlines.
+    /// The JSON name; empty for a message that JSON inlines.
     pub name: &'static str,
-    /// How often it comes.
     pub label: Label,
-    /// Whether JSON shows a zero.
+    /// Whether JSON includes the field if it is zero.
     pub keeps_zero: bool,
-    /// What it holds.
     pub content: Content,
 }
 
-/// How often a field comes.
+/// The cardinality of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Label {
     One,
@@ -64,7 +59,6 @@ pub(super) enum Label {
     Map,
 }
 
-/// What a field holds.
 #[derive(Debug)]
 pub(super) enum Content {
     String,
@@ -83,7 +77,7 @@ pub(super) enum Content {
     Duration,
     /// Bytes that are JSON.
     Json,
-    /// A list of texts that protobuf wraps in a message.
+    /// A list of strings that protobuf wraps in a message.
     Items,
     SchemaOrBool,
     SchemaOrArray,
@@ -91,50 +85,55 @@ pub(super) enum Content {
 }
 
 impl Message {
-    /// Its fields by number.
+    /// The fields, sorted by number.
     pub fn fields(&'static self) -> &'static [Field] {
         self.fields.get_or_init(|| {
-            let words: Vec<Word> = self.text.split(' ').skip(1).map(Word::of).collect();
-            read(self.package, &words, 0)
+            let specs: Vec<FieldSpec> =
+                self.text.split(' ').skip(1).map(FieldSpec::parse).collect();
+            parse_fields(self.package, &specs, 0)
         })
     }
 }
 
 /// The message of an object's type.
 pub(super) fn root(api_version: &str, kind: &str) -> Option<&'static Message> {
-    let everywhere = || EVERYWHERE.contains(&kind).then(|| meta(kind));
+    let everywhere = || IN_EVERY_VERSION.contains(&kind).then(|| meta(kind));
     find(api_version, kind).or_else(everywhere)
 }
 
 /// A message of the meta package.
 pub(super) fn meta(name: &str) -> &'static Message {
-    find(META, name).expect("the meta package has all that is asked for by name: a test asks")
+    find(META, name).expect("messages.txt contains this meta type")
 }
 
 /// The message that describes a schema of a custom resource.
 pub(super) fn json_schema_props() -> &'static Message {
-    find("apiextensions.k8s.io/v1", "JSONSchemaProps").expect("the table has it: a test asks")
+    find("apiextensions.k8s.io/v1", "JSONSchemaProps")
+        .expect("messages.txt contains JSONSchemaProps")
 }
 
 fn find(package: &str, name: &str) -> Option<&'static Message> {
     let all = all();
-    let at = all.binary_search_by(|message| (message.package, message.name).cmp(&(package, name)));
-    at.ok().map(|at| &all[at])
+    let index =
+        all.binary_search_by(|message| (message.package, message.name).cmp(&(package, name)));
+    index.ok().map(|index| &all[index])
 }
 
-/// Fields of a definition, such as `io.k8s.api.core.v1.PodSpec`, that Go's JSON leaves out when they are zero. Lists and
-/// maps are all among them: one that Go shows when empty it shows as null.
+/// The fields of a definition, such as `io.k8s.api.core.v1.PodSpec`, that Go's JSON omits if they are zero. This includes all
+/// lists and maps, because Go writes an empty one either as null or not at all.
 pub fn omitted_when_zero(definition: &str) -> Vec<&'static str> {
     let Some((prefix, name)) = definition.rsplit_once('.') else {
         return Vec::new();
     };
-    let package = packages().find(|(_, known)| *known == prefix);
-    let message = package.and_then(|(package, _)| find(package, name));
-    let words = message
+    packages()
+        .find(|(_, candidate)| *candidate == prefix)
+        .and_then(|(package, _)| find(package, name))
         .into_iter()
-        .flat_map(|it| it.text.split(' ').skip(1));
-    let omitted = words.map(Word::of).filter(|word| !word.keeps_zero);
-    omitted.map(|word| word.name).collect()
+        .flat_map(|message| message.text.split(' ').skip(1))
+        .map(FieldSpec::parse)
+        .filter(|spec| !spec.keeps_zero)
+        .map(|spec| spec.name)
+        .collect()
 }
 
 /// All messages, by package and name.
@@ -142,12 +141,12 @@ pub(super) fn all() -> &'static [Message] {
     static ALL: OnceLock<Vec<Message>> = OnceLock::new();
     ALL.get_or_init(|| {
         let mut package = "";
-        let lines = TEXT.lines().filter(|line| !line.starts_with('#'));
+        let lines = TABLE.lines().filter(|line| !line.starts_with('#'));
         let messages = lines.filter_map(|text| {
-            let mut words = text.split(' ');
-            let name = words.next().unwrap_or_default();
+            let mut specs = text.split(' ');
+            let name = specs.next().unwrap_or_default();
             if name == "package" {
-                package = words.next().unwrap_or_default();
+                package = specs.next().unwrap_or_default();
                 return None;
             }
             Some(Message {
@@ -163,9 +162,9 @@ pub(super) fn all() -> &'static [Message] {
     })
 }
 
-/// `name=path:type?`
+/// A field as `messages.txt` specifies it: `name=path:type?`.
 #[derive(Debug, Clone)]
-struct Word {
+struct FieldSpec {
     name: &'static str,
     path: Vec<u32>,
     label: Label,
@@ -173,8 +172,8 @@ struct Word {
     kind: &'static str,
 }
 
-impl Word {
-    fn of(text: &'static str) -> Self {
+impl FieldSpec {
+    fn parse(text: &'static str) -> Self {
         let (name, rest) = text.rsplit_once('=').expect("every field has a number");
         let (rest, keeps_zero) = match rest.strip_suffix('?') {
             Some(rest) => (rest, true),
@@ -189,7 +188,7 @@ impl Word {
         let numbers: Result<_, _> = path.split('.').map(str::parse).collect();
         Self {
             name,
-            path: numbers.expect("field numbers are numbers"),
+            path: numbers.expect("field numbers in messages.txt are integers"),
             label,
             keeps_zero,
             kind,
@@ -198,26 +197,26 @@ impl Word {
 }
 
 /// Parses fields whose paths agree up to `depth`. Those that also agree in the next element form an embedded message.
-fn read(package: &'static str, words: &[Word], depth: usize) -> Box<[Field]> {
-    let groups = words.chunk_by(|a, b| a.path[depth] == b.path[depth]);
+fn parse_fields(package: &'static str, specs: &[FieldSpec], depth: usize) -> Box<[Field]> {
+    let groups = specs.chunk_by(|a, b| a.path[depth] == b.path[depth]);
     let fields = groups.map(|group| {
-        let word = &group[0];
-        let number = word.path[depth];
-        if word.path.len() > depth + 1 {
+        let spec = &group[0];
+        let number = spec.path[depth];
+        if spec.path.len() > depth + 1 {
             return Field {
                 number,
                 name: "",
                 label: Label::One,
                 keeps_zero: false,
-                content: Content::Inline(read(package, group, depth + 1)),
+                content: Content::Inline(parse_fields(package, group, depth + 1)),
             };
         }
         Field {
             number,
-            name: word.name,
-            label: word.label,
-            keeps_zero: word.keeps_zero,
-            content: content(package, word.kind),
+            name: spec.name,
+            label: spec.label,
+            keeps_zero: spec.keeps_zero,
+            content: content(package, spec.kind),
         }
     });
     fields.collect()
@@ -243,15 +242,16 @@ fn content(package: &'static str, kind: &'static str) -> Content {
         "schemaOrStrings" => Content::SchemaOrStrings,
         name => {
             let (package, name) = name.rsplit_once('.').unwrap_or((package, name));
-            Content::Message(find(package, name).expect("the table is complete: a test reads all"))
+            Content::Message(
+                find(package, name).expect("messages.txt contains every referenced message"),
+            )
         }
     }
 }
 
-/// Apiversions of the packages, and the prefixes of their definitions.
+/// The apiVersion of each package, and the prefix of its definitions.
 pub(super) fn packages() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let heads = TEXT
+    TABLE
         .lines()
-        .filter_map(|line| line.strip_prefix("package "));
-    heads.filter_map(|head| head.split_once(' '))
+        .filter_map(|line| line.strip_prefix("package ")?.split_once(' '))
 }

@@ -1,4 +1,4 @@
-//! The table against the kinds' schemas, round trips of everything there is, and bytes that are wrong.
+//! Checks the table against the schemas of all kinds, round-trips every message, and decodes malformed input.
 
 use std::collections::BTreeSet;
 
@@ -10,24 +10,24 @@ use super::wire::{Raw, Writer as _};
 use super::*;
 use crate::schema::{self, Object, Schema};
 
-/// Makes objects with every field of the table set, none to its zero.
+/// Generates objects in which every field of the table has a non-zero value.
 #[derive(Default)]
 struct Sampler {
-    /// Messages around the one at hand: what contains itself ends there.
-    around: Vec<(&'static str, &'static str)>,
-    n_made: u32,
+    /// The enclosing messages, to end the recursion of messages that contain themselves.
+    ancestors: Vec<(&'static str, &'static str)>,
+    counter: u32,
 }
 
 impl Sampler {
     fn object(&mut self, message: &'static Message) -> Value {
         let id = (message.package, message.name);
-        if self.around.contains(&id) {
+        if self.ancestors.contains(&id) {
             return json!({});
         }
-        self.around.push(id);
+        self.ancestors.push(id);
         let mut object = Map::new();
         self.fields(message.fields(), &mut object);
-        self.around.pop();
+        self.ancestors.pop();
         object.into()
     }
 
@@ -49,8 +49,8 @@ impl Sampler {
     }
 
     fn content(&mut self, content: &'static Content) -> Value {
-        self.n_made += 1;
-        let n = self.n_made;
+        self.counter += 1;
+        let n = self.counter;
         match content {
             Content::String => format!("text-{n}").into(),
             Content::Bool => true.into(),
@@ -78,8 +78,8 @@ impl Sampler {
     }
 }
 
-/// An object of a kind with everything set.
-fn full(message: &'static Message) -> Value {
+/// An object with all fields set.
+fn sample_object(message: &'static Message) -> Value {
     let mut object = Sampler::default().object(message);
     object["apiVersion"] = message.package.into();
     object["kind"] = message.name.into();
@@ -87,13 +87,16 @@ fn full(message: &'static Message) -> Value {
 }
 
 fn kinds() -> impl Iterator<Item = &'static Message> {
-    let all = table::all().iter();
-    all.filter(|message| message.package != "meta.k8s.io/v1" && has_metadata(message))
+    table::all()
+        .iter()
+        .filter(|message| message.package != "meta.k8s.io/v1" && has_metadata(message))
 }
 
 fn has_metadata(message: &'static Message) -> bool {
-    let mut fields = message.fields().iter();
-    fields.any(|field| field.name == "metadata")
+    message
+        .fields()
+        .iter()
+        .any(|field| field.name == "metadata")
 }
 
 fn pod() -> (&'static str, &'static str) {
@@ -111,7 +114,7 @@ fn enveloped(kind: &str, raw: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_table_is_whole() {
+fn table_is_sorted_and_has_the_meta_types() {
     for message in table::all() {
         let fields = message.fields();
         assert!(
@@ -143,14 +146,14 @@ fn the_table_is_whole() {
 }
 
 #[test]
-fn every_kind_and_its_list_are_known() {
+fn table_covers_every_kind_and_its_list() {
     for kind in KINDS {
         let schema = crate::schema::for_test(kind);
         let Schema::Object(object) = schema else {
             panic!("{kind:?}")
         };
         let mut seen = BTreeSet::new();
-        covers(object, &mut seen);
+        assert_covers(object, &mut seen);
         if kind.review().is_some() {
             continue; // never listed
         }
@@ -167,38 +170,38 @@ fn every_kind_and_its_list_are_known() {
     }
 }
 
-/// Every field of a schema is in the table, with a type that fits.
-fn covers(object: &Object, seen: &mut BTreeSet<String>) {
+/// Asserts that every field of a schema is in the table, with a matching type.
+fn assert_covers(object: &Object, seen: &mut BTreeSet<String>) {
     if !seen.insert(object.definition.to_string()) {
         return;
     }
     let (definitions, name) = object.definition.rsplit_once('.').unwrap();
-    let package = table::packages().find(|(_, known)| *known == definitions);
+    let package = table::packages().find(|(_, entry)| *entry == definitions);
     let (package, _) = package.unwrap_or_else(|| panic!("no package {definitions}"));
     let message = table::root(package, name).unwrap_or_else(|| panic!("no {}", object.definition));
     for (name, field) in &object.fields {
         if matches!(&**name, "apiVersion" | "kind") && object.fields.contains_key("metadata") {
             continue;
         }
-        let known = find(message.fields(), name);
-        let known = known.unwrap_or_else(|| panic!("no {}.{name}", object.definition));
+        let entry = find(message.fields(), name);
+        let entry = entry.unwrap_or_else(|| panic!("no {}.{name}", object.definition));
         let (label, inner) = match &field.schema {
-            Schema::List(_) if matches!(known.content, Content::Items) => {
+            Schema::List(_) if matches!(entry.content, Content::Items) => {
                 (Label::One, &field.schema)
             }
             Schema::List(list) => (Label::List, &list.item),
             Schema::Map(value) => (Label::Map, &**value),
             other => (Label::One, other),
         };
-        assert_eq!(known.label, label, "{}.{name}", object.definition);
+        assert_eq!(entry.label, label, "{}.{name}", object.definition);
         assert!(
-            fits(inner, &known.content),
+            types_match(inner, &entry.content),
             "{}.{name}: {:?}",
             object.definition,
-            known.content
+            entry.content
         );
         if let Schema::Object(inner) = inner {
-            covers(inner, seen);
+            assert_covers(inner, seen);
         }
     }
 }
@@ -210,10 +213,10 @@ fn find(fields: &'static [Field], name: &str) -> Option<&'static Field> {
     })
 }
 
-fn fits(schema: &Schema, content: &Content) -> bool {
+fn types_match(schema: &Schema, content: &Content) -> bool {
     match (schema, content) {
         (Schema::Object(object), Content::Message(message)) => &*object.name == message.name,
-        (Schema::Later(_), content) => fits(schema.known(), content),
+        (Schema::Later(_), content) => types_match(schema.known(), content),
         (Schema::Either(_), content) => matches!(
             content,
             Content::SchemaOrBool | Content::SchemaOrArray | Content::SchemaOrStrings
@@ -241,13 +244,13 @@ fn fits(schema: &Schema, content: &Content) -> bool {
 }
 
 #[test]
-fn every_kind_comes_back_as_it_went() {
+fn every_kind_round_trips() {
     let mut n_kinds = 0;
     for message in kinds() {
-        let object = full(message);
+        let object = sample_object(message);
         let bytes = encode(&object).unwrap();
         assert_eq!(decode(&bytes, pod()).unwrap(), object, "{}", message.name);
-        // What is sampled from the table is what the schema expects.
+        // The schema accepts every field of the table.
         if let Some(kind) = by_gvk(message.package, message.name) {
             let mut checked = object.clone();
             let found = schema::check(crate::schema::for_test(kind), &mut checked).unwrap();
@@ -264,7 +267,7 @@ fn every_kind_comes_back_as_it_went() {
         "PartialObjectMetadata",
         "PartialObjectMetadataList",
     ] {
-        let object = full(table::meta(name));
+        let object = sample_object(table::meta(name));
         assert_eq!(
             decode(&encode(&object).unwrap(), pod()).unwrap(),
             object,
@@ -274,7 +277,7 @@ fn every_kind_comes_back_as_it_went() {
 }
 
 #[test]
-fn bytes_are_gos() {
+fn encoding_matches_go() {
     let config_map = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": "v"},
     });
@@ -282,7 +285,7 @@ fn bytes_are_gos() {
         encode(&config_map).unwrap(),
         b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09ConfigMap\x12\x0d\x0a\x03\x0a\x01a\x12\x06\x0a\x01k\x12\x01v\x1a\0\"\0"
     );
-    // A service as Go writes it: zeros everywhere, and the time that is none.
+    // A Service as Go encodes it, with explicit zero values and an empty timestamp.
     let metadata = b"\x0a\x01a\x12\0\x1a\0\"\0*\x002\08\0B\0";
     let port = b"\x0a\0\x12\x03TCP\x18\x50\"\x06\x08\0\x10\x50\x1a\0(\0";
     let mut raw = Vec::new();
@@ -308,7 +311,7 @@ fn bytes_are_gos() {
     );
 }
 
-/// What kubectl 1.33 sent for `create NAME`, and what it printed of the same as JSON.
+/// The request bodies of kubectl 1.33 for `create NAME`, and its JSON output for the same objects.
 macro_rules! vectors {
     ($($name:literal)*) => {
         [$((
@@ -320,7 +323,7 @@ macro_rules! vectors {
 }
 
 #[test]
-fn what_kubectl_sends_is_what_it_prints() {
+fn kubectl_requests_decode_to_their_json() {
     for (name, bytes, text) in vectors! {
         "config-map" "cron-job" "deployment" "ingress" "job" "namespace" "pod-disruption-budget" "priority-class"
         "resource-quota" "role-binding" "secret" "self-subject-access-review" "service" "service-account"
@@ -349,12 +352,12 @@ fn drop_nulls(value: &mut Value) {
 }
 
 #[test]
-fn zeros_are_shown_where_go_shows_them() {
+fn zero_values_are_kept_only_where_go_keeps_them() {
     let mut raw = Vec::new();
     raw.delimited(2, |out| {
         out.varint(1, 0); // replicas, a pointer
-        out.varint(5, 0); // minReadySeconds, no pointer
-        out.varint(7, 0); // paused, no pointer
+        out.varint(5, 0); // minReadySeconds, not a pointer
+        out.varint(7, 0); // paused, not a pointer
     });
     let spec = |raw: &[u8]| {
         let mut deployment = MAGIC.to_vec();
@@ -366,7 +369,7 @@ fn zeros_are_shown_where_go_shows_them() {
         decode(&deployment, pod()).unwrap()["spec"].take()
     };
     assert_eq!(spec(&raw), json!({"replicas": 0}));
-    // The last value of a field counts, also when it is a zero; parts of a message add up.
+    // The last value of a field wins, even if it is zero. Repeated parts of a message are merged.
     raw.delimited(2, |out| {
         out.varint(5, 7);
         out.varint(5, 0);
@@ -388,7 +391,7 @@ fn nulls_in_maps_are_zeros() {
 }
 
 #[test]
-fn numbers_come_packed_or_not() {
+fn repeated_numbers_decode_packed_and_unpacked() {
     let groups = |write: fn(&mut Vec<u8>)| {
         let mut raw = Vec::new();
         raw.delimited(2, |out| out.delimited(14, write));
@@ -404,7 +407,7 @@ fn numbers_come_packed_or_not() {
 }
 
 #[test]
-fn a_type_that_is_not_told_is_the_expected_one() {
+fn missing_type_meta_uses_the_default_type() {
     let mut bytes = MAGIC.to_vec();
     bytes.bytes(RAW, b"\x0a\x03\x0a\x01a");
     let object = decode(&bytes, pod()).unwrap();
@@ -415,7 +418,7 @@ fn a_type_that_is_not_told_is_the_expected_one() {
 }
 
 #[test]
-fn wrong_bytes_are_told() {
+fn malformed_input_gives_go_errors() {
     let pod_with = |raw: &[u8]| decode(&enveloped("Pod", raw), pod()).unwrap_err();
     for (raw, why) in [
         (&b"\x0a"[..], "unexpected EOF"),
@@ -500,25 +503,25 @@ fn depth_and_number_of_values_are_bounded() {
 #[test]
 fn damaged_bytes_never_panic() {
     let mut random = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut next = move |below: usize| {
+    let mut next = move |bound: usize| {
         random ^= random << 13;
         random ^= random >> 7;
         random ^= random << 17;
-        (random % below as u64) as usize
+        (random % bound as u64) as usize
     };
     for kind in [
         ("v1", "Service"),
         ("apps/v1", "Deployment"),
         ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
     ] {
-        let whole = encode(&full(table::root(kind.0, kind.1).unwrap())).unwrap();
+        let encoded = encode(&sample_object(table::root(kind.0, kind.1).unwrap())).unwrap();
         for _ in 0..200 {
-            let mut damaged = whole[..next(whole.len() + 1)].to_vec();
+            let mut damaged = encoded[..next(encoded.len() + 1)].to_vec();
             let _ = decode(&damaged, kind);
-            damaged.clone_from(&whole);
+            damaged.clone_from(&encoded);
             for _ in 0..=next(4) {
-                let at = next(damaged.len());
-                damaged[at] ^= 1 << next(8);
+                let index = next(damaged.len());
+                damaged[index] ^= 1 << next(8);
             }
             if let Ok(object) = decode(&damaged, kind) {
                 let _ = encode(&object);
@@ -528,7 +531,7 @@ fn damaged_bytes_never_panic() {
 }
 
 #[test]
-fn events_stand_around_whole_objects() {
+fn watch_events_wrap_enveloped_objects() {
     let object = encode(&json!({"apiVersion": "v1", "kind": "Pod"})).unwrap();
     let event = event("ADDED", &object);
     let mut reader = Reader::new(&event);

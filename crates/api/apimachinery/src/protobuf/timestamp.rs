@@ -11,7 +11,7 @@ use super::wire::{Reader, Writer as _};
 /// Go's zero time, 0001-01-01T00:00:00Z, which its JSON shows as null.
 const ZERO: i64 = -62_135_596_800;
 
-/// How exactly JSON shows a time.
+/// The precision of a time in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Precision {
     Seconds,
@@ -19,13 +19,13 @@ pub(super) enum Precision {
 }
 
 /// A point in time.
-pub(super) struct Stamp {
+pub(super) struct WireTime {
     seconds: i64,
-    /// Of the second, never negative.
+    /// The fraction of the second; never negative.
     nanos: i32,
 }
 
-/// Reads a time; null for Go's zero.
+/// Decodes a time. Go's zero time becomes null.
 pub(super) fn decode(bytes: &[u8], precision: Precision) -> Result<Value, Error> {
     if bytes.is_empty() {
         return Ok(Value::Null);
@@ -40,7 +40,7 @@ pub(super) fn decode(bytes: &[u8], precision: Precision) -> Result<Value, Error>
         }
     }
     let (nanos, format) = match precision {
-        // As upstream: JSON knows whole seconds only, so a fraction must not come in by the other way.
+        // JSON has whole seconds only, so upstream drops the fraction of a protobuf time too.
         Precision::Seconds => (0, "%Y-%m-%dT%H:%M:%SZ"),
         Precision::Micros => (nanos / 1000 * 1000, "%Y-%m-%dT%H:%M:%S%.6fZ"),
     };
@@ -56,21 +56,21 @@ pub(super) fn decode(bytes: &[u8], precision: Precision) -> Result<Value, Error>
     Ok(text.into())
 }
 
-/// Reads RFC 3339.
-pub(super) fn parse(text: &str) -> Result<Stamp, Error> {
+/// Parses an RFC 3339 time.
+pub(super) fn parse(text: &str) -> Result<WireTime, Error> {
     const SECOND: i128 = 1_000_000_000;
     let time: Timestamp = text
         .parse()
         .map_err(|_| Error::new(format!("parsing time {text:?}")))?;
     let nanos = time.as_nanosecond();
-    Ok(Stamp {
-        // Both fit: a timestamp's seconds do.
+    Ok(WireTime {
+        // Neither cast truncates, given the range of `Timestamp`.
         seconds: nanos.div_euclid(SECOND) as i64,
         nanos: nanos.rem_euclid(SECOND) as i32,
     })
 }
 
-impl Stamp {
+impl WireTime {
     /// Appends both fields.
     pub fn write(&self, content: &Content, out: &mut Vec<u8>) {
         let nanos = match content {
@@ -78,7 +78,6 @@ impl Stamp {
             _ => 0,
         };
         out.varint(1, self.seconds as u64);
-        // Never negative, see the field.
         out.varint(2, nanos as u64);
     }
 }

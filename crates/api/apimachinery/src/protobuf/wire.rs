@@ -1,6 +1,6 @@
 //! Protobuf's wire format: keys, varints, length-delimited fields. It is independent of the messages.
 //!
-//! Errors are worded as Go's generated decoders word them. Groups, which Kubernetes never writes, are refused.
+//! Errors use the wording of Go's generated decoders. Groups, which Kubernetes never writes, are rejected.
 
 use super::Error;
 
@@ -19,7 +19,6 @@ pub(super) enum Raw<'a> {
 }
 
 impl<'a> Raw<'a> {
-    /// The wire type's number.
     fn wire_type(self) -> u8 {
         match self {
             Self::Varint(_) => 0,
@@ -29,7 +28,7 @@ impl<'a> Raw<'a> {
         }
     }
 
-    fn wrong(self, field: &str) -> Error {
+    fn wrong_type(self, field: &str) -> Error {
         Error::new(format!(
             "proto: wrong wireType = {} for field {field}",
             self.wire_type()
@@ -40,28 +39,27 @@ impl<'a> Raw<'a> {
     pub fn bytes(self, field: &str) -> Result<&'a [u8], Error> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_type(field)),
         }
     }
 
-    /// Text. What is no UTF-8 reads as upstream's JSON shows it.
+    /// A string. Invalid UTF-8 is replaced, as in upstream's JSON.
     pub fn text(self, field: &str) -> Result<String, Error> {
         Ok(String::from_utf8_lossy(self.bytes(field)?).into_owned())
     }
 
-    /// An integer or a truth value.
+    /// An integer or a boolean.
     pub fn varint(self, field: &str) -> Result<u64, Error> {
         match self {
             Self::Varint(value) => Ok(value),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_type(field)),
         }
     }
 
-    /// A floating-point number.
     pub fn double(self, field: &str) -> Result<f64, Error> {
         match self {
             Self::Fixed64(bits) => Ok(f64::from_bits(bits)),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_type(field)),
         }
     }
 }
@@ -99,11 +97,11 @@ impl<'a> Reader<'a> {
             5 => Raw::Fixed32(u32::from_le_bytes(self.fixed()?)),
             other => return Err(Error::new(format!("proto: illegal wireType {other}"))),
         };
-        // It fits: checked above.
+        // The cast is safe, because `number` is at most `MAX_NUMBER`.
         Ok(Some((number as u32, raw)))
     }
 
-    /// A varint that stands alone, as in packed lists.
+    /// Reads a varint without a key, as in packed lists.
     pub fn varint(&mut self) -> Result<u64, Error> {
         let mut value = 0;
         for idx in 0..MAX_VARINT {
@@ -143,22 +141,21 @@ fn unexpected_end() -> Error {
 
 /// Appends fields to a message.
 pub(super) trait Writer {
-    /// An integer or a truth value.
+    /// An integer or a boolean.
     fn varint(&mut self, number: u32, value: u64);
-    /// A floating-point number.
     fn double(&mut self, number: u32, value: f64);
     /// A length-delimited part.
     fn bytes(&mut self, number: u32, bytes: &[u8]);
     /// Writes the key and the length of a length-delimited field.
     fn delimiter(&mut self, number: u32, length: usize);
-    /// A length-delimited part that `write` appends; nothing stays of one that fails.
+    /// Appends a length-delimited field whose content `write` produces. Appends nothing if `write` fails.
     fn try_delimited<E>(
         &mut self,
         number: u32,
         write: impl FnOnce(&mut Self) -> Result<(), E>,
     ) -> Result<(), E>;
 
-    /// As `try_delimited`, where nothing fails.
+    /// Like `try_delimited`, for a `write` that cannot fail.
     fn delimited(&mut self, number: u32, write: impl FnOnce(&mut Self)) {
         let Ok(()) = self.try_delimited(number, |out| {
             write(out);
@@ -195,7 +192,7 @@ impl Writer for Vec<u8> {
     ) -> Result<(), E> {
         let before = self.len();
         push_varint(self, u64::from(number) << 3 | 2);
-        // Most parts are short: one byte is kept for the length, and a longer one moves the part.
+        // Most fields are short, so one byte is reserved for the length. A longer field is moved afterwards.
         let start = self.len();
         self.push(0);
         if let Err(error) = write(self) {

@@ -8,25 +8,25 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::{Object, Schema};
-use crate::field_error::go_quote;
+use crate::field_error::{MAX_PATH_BYTES, go_quote, truncated};
 use crate::quantity::{self, canonical, canonical_amount};
 use crate::time::{UNSET, UNSET_MICRO};
 
-/// Unknown field paths kept for one object; more are dropped silently, as they tell nothing new.
+/// Maximum number of unknown fields reported for one object. Further ones are pruned silently.
 const MAX_UNKNOWN: usize = 100;
 
 /// Structs whose maps of quantities are not resource lists, so their values are not rounded.
-const OF_DEVICES: &[&str] = &["CapacityRequirements", "DeviceRequestAllocationResult"];
+const DEVICE_STRUCTS: &[&str] = &["CapacityRequirements", "DeviceRequestAllocationResult"];
 
-/// A value that does not fit the schema, worded as Go's decoder does.
+/// A value does not match the schema. The message is that of Go's decoder.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(pub String);
 
-/// What decoding found.
+/// The result of a successful check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// Paths of unknown fields, all pruned, such as `spec.containers[0].imagee`.
+    /// Paths of the unknown fields that were pruned, such as `spec.containers[0].imagee`.
     pub unknown: Vec<String>,
 }
 
@@ -64,11 +64,11 @@ enum Step<'a> {
 }
 
 struct Walk<'a> {
-    /// Whether zeros stay also where Go leaves them out.
+    /// Whether to keep zero values that Go would omit.
     keeps_zeros: bool,
     checked: Checked,
     path: Vec<Step<'a>>,
-    /// The struct that holds the value at hand.
+    /// The name of the struct that contains the current value.
     owner: Option<&'a str>,
 }
 
@@ -104,13 +104,13 @@ impl<'a> Walk<'a> {
                 let fits = value
                     .as_i64()
                     .is_some_and(|number| i32::try_from(number).is_ok());
-                let word = match &*value {
+                let actual = match &*value {
                     Value::Number(number) => format!("number {number}"),
-                    value => json_word(value).to_owned(),
+                    value => json_type(value).to_owned(),
                 };
                 let message = || {
                     Error(format!(
-                        "json: cannot unmarshal {word} into Go value of type int32"
+                        "json: cannot unmarshal {actual} into Go value of type int32"
                     ))
                 };
                 fits.then_some(()).ok_or_else(message)
@@ -119,22 +119,22 @@ impl<'a> Walk<'a> {
             (Schema::Time, value) => time(value, 0),
             (Schema::MicroTime, value) => time(value, 6),
             (Schema::Bytes, Value::String(text)) => bytes(text),
-            (schema, value) => Err(self.mismatch(schema, json_word(value))),
+            (schema, value) => Err(self.mismatch(schema, json_type(value))),
         }
     }
 
     fn object(&mut self, object: &'a Object, fields: &mut Map<String, Value>) -> Result<(), Error> {
         let owner = self.owner.replace(&object.name);
         // Nearly always empty, and then cheaper than `retain`.
-        let mut gone = Vec::new();
-        for (sent, value) in fields.iter_mut() {
-            // One look-up for each field, of which a request has hundreds.
-            let Some((name, field)) = object.fields.get_key_value(sent.as_str()) else {
+        let mut pruned = Vec::new();
+        for (key, value) in fields.iter_mut() {
+            // Only one lookup per field, since a request has hundreds.
+            let Some((name, field)) = object.fields.get_key_value(key.as_str()) else {
                 if self.checked.unknown.len() < MAX_UNKNOWN {
-                    let path = self.join(sent);
+                    let path = self.join(key);
                     self.checked.unknown.push(path);
                 }
-                gone.push(sent.clone());
+                pruned.push(key.clone());
                 continue;
             };
             if !value.is_null() {
@@ -144,10 +144,10 @@ impl<'a> Walk<'a> {
             }
             let keeps_zero = field.keeps_zero || self.keeps_zeros;
             if value.is_null() || (!keeps_zero && is_zero(value)) {
-                gone.push(sent.clone());
+                pruned.push(key.clone());
             }
         }
-        for name in gone {
+        for name in pruned {
             fields.remove(&name);
         }
         if !self.keeps_zeros {
@@ -162,8 +162,11 @@ impl<'a> Walk<'a> {
     }
 
     fn map(&mut self, item: &'a Schema, entries: &mut Map<String, Value>) -> Result<(), Error> {
-        let is_of_device = || self.owner.is_some_and(|it| OF_DEVICES.contains(&it));
-        let is_resource_list = matches!(item, Schema::Quantity) && !is_of_device();
+        let is_device_struct = || {
+            self.owner
+                .is_some_and(|owner| DEVICE_STRUCTS.contains(&owner))
+        };
+        let is_resource_list = matches!(item, Schema::Quantity) && !is_device_struct();
         for (key, value) in entries.iter_mut() {
             if value.is_null() {
                 *value = zero(item);
@@ -196,7 +199,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The path of `field` below here, as strict decoding prints it.
+    /// The path of `field` in the current object, as strict decoding prints it.
     fn join(&self, field: &str) -> String {
         let mut path = String::new();
         for step in &self.path {
@@ -207,10 +210,10 @@ impl<'a> Walk<'a> {
             }
         }
         push_dotted(&mut path, field);
-        shortened(path)
+        truncated(path, MAX_PATH_BYTES)
     }
 
-    fn mismatch(&self, schema: &Schema, word: &str) -> Error {
+    fn mismatch(&self, schema: &Schema, actual: &str) -> Error {
         let go_type = go_type(schema);
         let mut path = String::new();
         for step in &self.path {
@@ -220,22 +223,11 @@ impl<'a> Walk<'a> {
         }
         Error(match self.owner {
             Some(owner) => format!(
-                "json: cannot unmarshal {word} into Go struct field {owner}.{path} of type {go_type}"
+                "json: cannot unmarshal {actual} into Go struct field {owner}.{path} of type {go_type}"
             ),
-            None => format!("json: cannot unmarshal {word} into Go value of type {go_type}"),
+            None => format!("json: cannot unmarshal {actual} into Go value of type {go_type}"),
         })
     }
-}
-
-/// The maximum size of a reported path, so that errors don't become larger than the request.
-const PATH_BYTES: usize = 1024;
-
-fn shortened(mut path: String) -> String {
-    if path.len() > PATH_BYTES {
-        path.truncate(path.floor_char_boundary(PATH_BYTES));
-        path.push_str("...");
-    }
-    path
 }
 
 fn push_dotted(path: &mut String, name: &str) {
@@ -245,7 +237,7 @@ fn push_dotted(path: &mut String, name: &str) {
     path.push_str(name);
 }
 
-fn json_word(value: &Value) -> &'static str {
+fn json_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",
@@ -256,7 +248,7 @@ fn json_word(value: &Value) -> &'static str {
     }
 }
 
-/// The Go type as messages name it.
+/// The name of the Go type, for error messages.
 fn go_type(schema: &Schema) -> String {
     match schema {
         Schema::Object(object) => {
@@ -280,7 +272,7 @@ fn go_type(schema: &Schema) -> String {
     }
 }
 
-/// Whether a value is what Go has in a field that was never set.
+/// Whether a value is Go's zero value.
 fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -292,7 +284,7 @@ fn is_zero(value: &Value) -> bool {
     }
 }
 
-/// What Go has where JSON has null inside a list or map, and in a time that nobody has set.
+/// Go's zero value, which replaces a null in a list or map, and an unset time.
 fn zero(schema: &Schema) -> Value {
     match schema {
         Schema::Object(_) | Schema::Map(_) | Schema::Later(_) => Value::Object(Map::new()),
@@ -323,22 +315,22 @@ fn quantity(
 /// Formats a time with this number of fractional digits.
 fn time(value: &mut Value, n_digits: usize) -> Result<(), Error> {
     let Value::String(text) = &*value else {
-        let word = json_word(value);
+        let actual = json_type(value);
         return Err(Error(format!(
-            "json: cannot unmarshal {word} into Go value of type string"
+            "json: cannot unmarshal {actual} into Go value of type string"
         )));
     };
-    let wrong = || {
+    let malformed = || {
         let text = go_quote(text);
         Error(format!(
             "parsing time {text} as \"2006-01-02T15:04:05Z07:00\": cannot parse {text} as \"2006\""
         ))
     };
-    // The plain date forms that jiff also takes are none of RFC 3339.
+    // jiff also accepts plain dates, which are not RFC 3339 timestamps.
     if text.len() < "2006-01-02T15:04:05Z".len() || text.as_bytes()[10] != b'T' {
-        return Err(wrong());
+        return Err(malformed());
     }
-    let timestamp: Timestamp = text.parse().map_err(|_| wrong())?;
+    let timestamp: Timestamp = text.parse().map_err(|_| malformed())?;
     *value = format!("{timestamp:.n_digits$}").into();
     Ok(())
 }
@@ -378,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn type_errors_are_gos() {
+    fn type_errors_match_go() {
         for (resource, value, message) in [
             (
                 "deployments.apps",
@@ -425,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_named_and_pruned_and_nulls_go() {
+    fn unknown_fields_are_reported_and_pruned_with_nulls() {
         let (result, value) = checked(
             "pods",
             json!({"bogus": 1, "metadata": {"name": "a",
@@ -443,8 +435,8 @@ mod tests {
     }
 
     #[test]
-    fn zeros_and_amounts_are_as_go_writes_them_back() {
-        let sent = json!({
+    fn zero_values_and_quantities_are_normalized_like_go() {
+        let key = json!({
             "metadata": {"name": "a", "labels": {}},
             "spec": {
                 "replicas": 0, "paused": false, "minReadySeconds": 0, "selector": {}, "strategy": {},
@@ -462,7 +454,7 @@ mod tests {
             },
             "status": {},
         });
-        let (result, value) = checked("deployments.apps", sent.clone());
+        let (result, value) = checked("deployments.apps", key.clone());
         result.unwrap();
         assert_eq!(
             value,
@@ -485,20 +477,20 @@ mod tests {
                 "status": {},
             })
         );
-        let mut applied = sent;
+        let mut applied = key;
         check_applied(
             crate::schema::for_test(by_resource("deployments.apps").unwrap()),
             &mut applied,
         )
         .unwrap();
         assert_eq!(applied["spec"]["paused"], false);
-        // A pointer's zero and a map's are values.
+        // Zero values behind a pointer or in a map are kept.
         let (_, map) = checked("configmaps", json!({"immutable": false, "data": {"a": ""}}));
         assert_eq!(map, json!({"immutable": false, "data": {"a": ""}}));
     }
 
     #[test]
-    fn times_and_quantities_are_spelled_as_go_does() {
+    fn times_and_quantities_are_formatted_like_go() {
         let (result, value) = checked(
             "leases.coordination.k8s.io",
             json!({
@@ -511,7 +503,7 @@ mod tests {
             "2026-01-02T03:00:45Z"
         );
         assert_eq!(value["spec"]["renewTime"], "2026-01-02T03:00:45.000000Z");
-        // One that has to be there is, but not in what a client applies.
+        // A required time is added, except to an applied configuration.
         let status = json!({"status": {"conditions": [{"type": "A", "lastTransitionTime": null}]}});
         let since = |value: &Value| value["status"]["conditions"][0]["lastTransitionTime"].clone();
         assert_eq!(since(&checked("services", status.clone()).1), UNSET);
@@ -532,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_of_resources_have_thousandths_and_those_of_devices_more() {
+    fn resource_amounts_are_rounded_but_device_capacities_are_not() {
         let limits = json!({"spec": {"containers": [{"resources": {"limits": {"cpu": "1u"}}}]}});
         let (result, pod) = checked("pods", limits);
         assert!(result.is_ok());

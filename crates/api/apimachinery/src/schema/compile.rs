@@ -1,7 +1,6 @@
 //! Compiles schemars' JSON schemas to the compact `Schema`.
 //!
-//! The generated tree is dropped at the end; structs that several kinds share (`PodSpec`, `ObjectMeta`) are compiled
-//! once for all.
+//! The generated tree is dropped afterwards. Structs that several kinds share (`PodSpec`, `ObjectMeta`) are compiled only once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,7 +38,7 @@ pub fn compile(root: Root) -> Schema {
     let mut compiler = Compiler {
         definitions: &definitions,
         objects: &mut objects,
-        begun: BTreeMap::new(),
+        in_progress: BTreeMap::new(),
     };
     compiler.schema(&root, super::rules::DEFAULT)
 }
@@ -53,7 +52,7 @@ struct Compiler<'a> {
     definitions: &'a Map<String, Value>,
     objects: &'a mut Objects,
     /// Definitions that are being compiled: they may contain themselves.
-    begun: BTreeMap<String, Later>,
+    in_progress: BTreeMap<String, Later>,
 }
 
 impl Compiler<'_> {
@@ -107,15 +106,15 @@ impl Compiler<'_> {
                 return Schema::Any;
             }
             "JSONSchemaPropsOrArray" | "JSONSchemaPropsOrBool" => {
-                let own = definition
+                let base = definition
                     .trim_end_matches("OrArray")
                     .trim_end_matches("OrBool");
-                return (self.begun.get(own).cloned()).map_or(Schema::Any, Schema::Either);
+                return (self.in_progress.get(base).cloned()).map_or(Schema::Any, Schema::Either);
             }
             _ => {}
         }
-        if let Some(later) = self.begun.get(definition) {
-            return Schema::Later(later.clone());
+        if let Some(recursive) = self.in_progress.get(definition) {
+            return Schema::Later(recursive.clone());
         }
         if let Some(object) = self.objects.get(definition) {
             return Schema::Object(Arc::clone(object));
@@ -126,8 +125,9 @@ impl Compiler<'_> {
         let Some(properties) = schema.get("properties").and_then(Value::as_object) else {
             return self.schema_or_empty(schema, definition, name);
         };
-        let later = Later::default();
-        self.begun.insert(definition.to_owned(), later.clone());
+        let recursive = Later::default();
+        self.in_progress
+            .insert(definition.to_owned(), recursive.clone());
         let required = schema.get("required").and_then(Value::as_array);
         let is_required =
             |field: &str| required.is_some_and(|list| list.iter().any(|name| name == field));
@@ -148,9 +148,9 @@ impl Compiler<'_> {
         });
         let fields = fields.collect();
         let object = self.object(definition, name, fields);
-        self.begun.remove(definition);
-        // Set once: a definition is compiled once.
-        let _ = later.0.set(object.clone());
+        self.in_progress.remove(definition);
+        // This cannot fail, because each definition is compiled once.
+        let _ = recursive.0.set(object.clone());
         object
     }
 
@@ -189,7 +189,7 @@ impl Compiler<'_> {
     }
 }
 
-/// Whether Go's JSON can leave out a zero of this shape: a struct is always written, and so is what writes itself.
+/// Whether Go's JSON can omit a zero value of this type. Structs and types with their own marshaler are always written.
 fn may_be_omitted(schema: &Schema) -> bool {
     matches!(
         schema,
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_carry_upstreams_rules() {
+    fn lists_have_upstream_merge_rules() {
         let schema = crate::schema::for_test(by_resource("deployments.apps").unwrap());
         let at = |path: &[&str]| schema.at(path).unwrap().list().unwrap();
         let containers = at(&["spec", "template", "spec", "containers"]);

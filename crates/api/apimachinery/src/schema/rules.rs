@@ -5,10 +5,10 @@
 
 use super::Merge;
 
-/// How server-side apply tells items of a list apart.
+/// How server-side apply identifies the items of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListRule {
-    /// One value.
+    /// The list is a single value.
     Atomic,
     /// A set of scalars.
     Set,
@@ -25,7 +25,7 @@ pub struct Rule {
     pub merge: Option<Merge>,
     /// Strategic merge with `retainKeys`.
     pub retain_keys: bool,
-    /// Server-side apply, for maps: one value.
+    /// Whether server-side apply treats a map as a single value.
     pub atomic: bool,
 }
 
@@ -38,7 +38,7 @@ impl Rule {
     }
 }
 
-/// The rule of a field without one.
+/// The rule of fields that are not listed.
 pub const DEFAULT: Rule = Rule {
     list: ListRule::Atomic,
     merge: None,
@@ -195,7 +195,7 @@ static RULES: &[(&str, &[Row])] = &[
     ]),
 ];
 
-/// Structs that are one value to server-side apply.
+/// Structs that server-side apply treats as a single value.
 static ATOMIC_STRUCTS: &[&str] = &[
     "io.k8s.api.admissionregistration.v1.ParamKind",
     "io.k8s.api.admissionregistration.v1.Variable",
@@ -245,7 +245,7 @@ const BY_VALUE: &[(&str, &str)] = &[
 ];
 
 /// Whether a field is a struct that Go holds by value.
-pub fn is_by_value(definition: &str, field: &str) -> bool {
+pub(super) fn is_by_value(definition: &str, field: &str) -> bool {
     matches!(field, "metadata" | "spec" | "status") || BY_VALUE.contains(&(definition, field))
 }
 
@@ -254,17 +254,15 @@ pub fn rule(definition: &str, field: &str) -> Rule {
     let Some((package, name)) = definition.rsplit_once('.') else {
         return DEFAULT;
     };
-    let rows = RULES
+    RULES
         .iter()
-        .find(|(known, _)| *known == package)
-        .map_or(&[][..], |(_, rows)| rows);
-    let row = rows
-        .iter()
-        .find(|(known, known_field, _)| *known == name && *known_field == field);
-    row.map_or(DEFAULT, |(_, _, rule)| *rule)
+        .filter(|(candidate, _)| *candidate == package)
+        .flat_map(|(_, rows)| *rows)
+        .find(|(row_type, row_field, _)| *row_type == name && *row_field == field)
+        .map_or(DEFAULT, |(_, _, rule)| *rule)
 }
 
-/// Whether a struct is one value to server-side apply.
+/// Whether server-side apply treats a struct as a single value.
 pub fn is_atomic(definition: &str) -> bool {
     ATOMIC_STRUCTS.contains(&definition)
 }
@@ -273,7 +271,7 @@ pub fn is_atomic(definition: &str) -> bool {
 pub(super) fn key_default(key: &str) -> Option<&'static str> {
     match key {
         "protocol" => Some("TCP"),
-        // An image pull secret's; all others are needed.
+        // Only image pull secrets may omit their name.
         "name" => Some(""),
         _ => None,
     }

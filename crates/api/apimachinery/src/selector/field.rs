@@ -5,7 +5,6 @@ use std::fmt;
 use super::{Error, Lookup};
 use crate::meta::names;
 
-/// One comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldTerm {
     /// Field path, such as `status.phase`.
@@ -16,7 +15,7 @@ pub struct FieldTerm {
     pub equal: bool,
 }
 
-/// All terms must hold. The default one matches everything.
+/// A conjunction of terms. The default selector matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSelector {
     /// Terms in the order given.
@@ -24,7 +23,7 @@ pub struct FieldSelector {
 }
 
 impl FieldSelector {
-    /// From a query string; the empty one matches everything.
+    /// Parses a query parameter. An empty string matches everything.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let mut terms = Vec::new();
         for part in split(text) {
@@ -57,20 +56,18 @@ impl FieldSelector {
 
     /// The value that the selector requires for `field`, if any.
     pub fn requires(&self, field: &str) -> Option<&str> {
-        let term = self
-            .terms
+        self.terms
             .iter()
-            .find(|term| term.equal && term.field == field);
-        term.map(|term| term.value.as_str())
+            .find(|term| term.equal && term.field == field)
+            .map(|term| term.value.as_str())
     }
 
-    /// The name of the one object that it can match. Who lists or watches by it needs the right to that object alone.
+    /// The name of the only object that the selector can match. Such a list or watch only needs permission for that object.
     pub fn name(&self) -> Option<&str> {
         let name = self.requires("metadata.name")?;
         names::path_segment(name, false).is_empty().then_some(name)
     }
 
-    /// Whether it matches everything.
     pub fn is_everything(&self) -> bool {
         self.terms.is_empty()
     }
@@ -78,15 +75,12 @@ impl FieldSelector {
 
 impl fmt::Display for FieldSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (
-            idx,
-            FieldTerm {
+        for (idx, term) in self.terms.iter().enumerate() {
+            let FieldTerm {
                 field,
                 value,
                 equal,
-            },
-        ) in self.terms.iter().enumerate()
-        {
+            } = term;
             let comma = if idx == 0 { "" } else { "," };
             let operator = if *equal { "=" } else { "!=" };
             let value = value
@@ -99,7 +93,7 @@ impl fmt::Display for FieldSelector {
     }
 }
 
-/// Parts between commas that no backslash escapes.
+/// Splits at unescaped commas.
 fn split(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let (mut start, mut escaped) = (0, false);
@@ -118,7 +112,7 @@ fn split(text: &str) -> Vec<&str> {
     parts
 }
 
-/// Field, whether equal, and value still escaped.
+/// Splits a term into its field, whether it tests for equality, and its still escaped value.
 fn comparison(part: &str) -> Option<(&str, bool, &str)> {
     let idx = part.find(['=', '!'])?;
     let (field, rest) = part.split_at(idx);
@@ -160,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_match_and_absent_reads_as_empty() {
+    fn terms_match_and_absent_fields_are_empty() {
         let fields = [("status.phase", "Running"), ("spec.nodeName", "n1")];
         for (text, matches) in [
             ("", true),
@@ -183,8 +177,8 @@ mod tests {
         let selector = FieldSelector::parse(r"a=x\,y\=z\\").unwrap();
         assert_eq!(selector.requires("a"), Some(r"x,y=z\"));
         assert_eq!(selector.to_string(), r"a=x\,y\=z\\");
-        for wrong in ["a", r"a=\x", "a=b=c", "a!b"] {
-            assert!(FieldSelector::parse(wrong).is_err(), "{wrong}");
+        for malformed in ["a", r"a=\x", "a=b=c", "a!b"] {
+            assert!(FieldSelector::parse(malformed).is_err(), "{malformed}");
         }
     }
 }

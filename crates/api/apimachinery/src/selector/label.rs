@@ -11,7 +11,7 @@ use super::{Error, Lookup};
 use crate::field_error::{FieldError, MAX_ERRORS, go_quote};
 use crate::meta::{self, names};
 
-/// Requirements of one selector; more are refused.
+/// Maximum number of requirements in a selector string.
 const MAX_REQUIREMENTS: usize = 1000;
 
 /// How a requirement compares.
@@ -19,24 +19,19 @@ const MAX_REQUIREMENTS: usize = 1000;
 pub enum Operator {
     /// The value is one of those listed.
     In,
-    /// No value, or none of those listed.
+    /// The label is absent, or its value is not listed.
     NotIn,
-    /// Some value.
     Exists,
-    /// No value.
     DoesNotExist,
-    /// An integer above the one listed.
+    /// The value is an integer greater than the listed one.
     Greater,
-    /// An integer below the one listed.
+    /// The value is an integer less than the listed one.
     Less,
 }
 
-/// One requirement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Requirement {
-    /// Label key.
     pub key: String,
-    /// Operator.
     pub operator: Operator,
     /// Values, sorted.
     pub values: BTreeSet<String>,
@@ -74,14 +69,14 @@ impl Requirement {
     }
 
     fn check(&self) -> Result<(), Error> {
-        let wrong = |rule: &str, messages: Vec<String>| {
+        let reject_if_any = |rule: &str, messages: Vec<String>| {
             if messages.is_empty() {
                 Ok(())
             } else {
                 Err(Error(format!("{rule}: {}", messages.join("; "))))
             }
         };
-        wrong(
+        reject_if_any(
             &format!("key: Invalid value: {}", go_quote(&self.key)),
             names::qualified_name(&self.key),
         )?;
@@ -105,13 +100,13 @@ impl Requirement {
                 self.key,
                 go_quote(value)
             );
-            wrong(&rule, names::label_value(value))?;
+            reject_if_any(&rule, names::label_value(value))?;
         }
         Ok(())
     }
 }
 
-/// All requirements must hold. The default one matches everything.
+/// A conjunction of requirements. The default selector matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LabelSelector {
     /// Requirements, sorted by key.
@@ -134,21 +129,23 @@ impl LabelSelector {
         }
     }
 
-    /// From a query string; the empty one matches everything.
+    /// Parses a query parameter. An empty string matches everything.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let tokens = tokens(text)?;
+        let tokens = tokens(text);
         let mut parser = Parser { tokens: &tokens };
         let mut requirements = parser.requirements()?;
         requirements.sort_by(|left, right| left.key.cmp(&right.key));
-        let checked = requirements.iter().try_for_each(Requirement::check);
-        checked.map_err(unreadable)?;
+        requirements
+            .iter()
+            .try_for_each(Requirement::check)
+            .map_err(parse_error)?;
         Ok(Self {
             requirements,
             nothing: false,
         })
     }
 
-    /// From a map in which each entry must be equal (a Service's or node selector).
+    /// Requires each label of the map, like the selector of a Service or a `nodeSelector`.
     pub fn from_map(labels: &BTreeMap<String, String>) -> Self {
         let requirements = labels
             .iter()
@@ -206,7 +203,6 @@ impl LabelSelector {
                 .all(|requirement| requirement.matches(labels))
     }
 
-    /// Whether it matches everything.
     pub fn is_everything(&self) -> bool {
         !self.nothing && self.requirements.is_empty()
     }
@@ -215,15 +211,12 @@ impl LabelSelector {
 impl fmt::Display for LabelSelector {
     /// As a query string, the way kubectl prints selectors.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (
-            idx,
-            Requirement {
+        for (idx, requirement) in self.requirements.iter().enumerate() {
+            let Requirement {
                 key,
                 operator,
                 values,
-            },
-        ) in self.requirements.iter().enumerate()
-        {
+            } = requirement;
             let comma = if idx == 0 { "" } else { "," };
             let first = values.first().map(String::as_str).unwrap_or_default();
             let list = || {
@@ -274,12 +267,12 @@ impl<'a> Parser<'a> {
             if requirements.len() == MAX_REQUIREMENTS {
                 return Err(Error(format!("more than {MAX_REQUIREMENTS} requirements")));
             }
-            requirements.push(self.requirement().map_err(unreadable)?);
+            requirements.push(self.requirement().map_err(parse_error)?);
             match self.next() {
                 Token::End => return Ok(requirements),
                 Token::Comma if matches!(self.peek(), Token::Word(_) | Token::Not) => {}
-                Token::Comma => return Err(found(self.peek(), "identifier after ','")),
-                other => return Err(found(other, "',' or 'end of string'")),
+                Token::Comma => return Err(unexpected(self.peek(), "identifier after ','")),
+                other => return Err(unexpected(other, "',' or 'end of string'")),
             }
         }
     }
@@ -291,7 +284,7 @@ impl<'a> Parser<'a> {
         }
         let key = match self.next() {
             Token::Word(word) => *word,
-            other => return Err(found(other, "identifier")),
+            other => return Err(unexpected(other, "identifier")),
         };
         if negated {
             return Ok(Requirement::new(key, Operator::DoesNotExist, []));
@@ -308,7 +301,7 @@ impl<'a> Parser<'a> {
             Token::NotEqual => Operator::NotIn,
             Token::Greater => Operator::Greater,
             Token::Less => Operator::Less,
-            other => return Err(found(other, "in, notin, =, ==, !=, gt, lt")),
+            other => return Err(unexpected(other, "in, notin, =, ==, !=, gt, lt")),
         };
         let value = match self.peek() {
             Token::Word(word) => {
@@ -316,7 +309,7 @@ impl<'a> Parser<'a> {
                 *word
             }
             Token::End | Token::Comma => "",
-            other => return Err(found(other, "identifier")),
+            other => return Err(unexpected(other, "identifier")),
         };
         Ok(Requirement::new(key, operator, [value.to_owned()]))
     }
@@ -324,7 +317,7 @@ impl<'a> Parser<'a> {
     fn values(&mut self) -> Result<Vec<String>, Error> {
         match self.next() {
             Token::Open => {}
-            other => return Err(found(other, "'('")),
+            other => return Err(unexpected(other, "'('")),
         }
         let mut values = Vec::new();
         loop {
@@ -339,21 +332,21 @@ impl<'a> Parser<'a> {
             match self.next() {
                 Token::Comma => {}
                 Token::Close => return Ok(values),
-                other => return Err(found(other, "',' or ')'")),
+                other => return Err(unexpected(other, "',' or ')'")),
             }
         }
     }
 }
 
-fn found(token: &Token<'_>, expected: &str) -> Error {
+fn unexpected(token: &Token<'_>, expected: &str) -> Error {
     Error(format!("found '{}', expected: {expected}", token.text()))
 }
 
-fn unreadable(Error(why): Error) -> Error {
-    Error(format!("unable to parse requirement: {why}"))
+fn parse_error(Error(message): Error) -> Error {
+    Error(format!("unable to parse requirement: {message}"))
 }
 
-/// Rules of a `LabelSelector` object (upstream `ValidateLabelSelector`).
+/// Validates a `LabelSelector` object (upstream's `ValidateLabelSelector`).
 pub fn validate(selector: &types::LabelSelector, path: &str) -> Vec<FieldError> {
     let mut errors = meta::validate_labels_map(
         selector.match_labels.as_ref(),
@@ -409,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_match_as_upstream() {
+    fn selector_strings_match_like_upstream() {
         let labels = [("app", "web"), ("tier", "1"), ("empty", "")];
         for (text, matches) in [
             ("", true),
@@ -433,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_strings_are_refused() {
+    fn malformed_strings_are_rejected() {
         for text in [
             "a=b,", "a in b", "a in (b", "=b", "a b", "!a=b", "a=b c", "-a=b", "a>b", ",a",
         ] {
@@ -449,7 +442,7 @@ mod tests {
         assert_eq!(selector.to_string(), "a notin (x,y),b=1");
         assert!(LabelSelector::parse("a notin (x,y),b=1").unwrap() == selector);
         assert!(!LabelSelector::nothing().matches(&json!({})));
-        let wrong = json!({"matchExpressions": [{"key": "a", "operator": "Near"}]});
-        assert!(LabelSelector::from_value(&wrong).is_err());
+        let reject_if_any = json!({"matchExpressions": [{"key": "a", "operator": "Near"}]});
+        assert!(LabelSelector::from_value(&reject_if_any).is_err());
     }
 }

@@ -1,8 +1,5 @@
 //! Tokens of a label selector string, as upstream's `labels.Lexer`.
 
-use super::Error;
-
-/// One token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Token<'a> {
     Word(&'a str),
@@ -37,8 +34,8 @@ impl Token<'_> {
     }
 }
 
-/// The tokens of `text`, `End` last.
-pub(super) fn tokens(text: &str) -> Result<Vec<Token<'_>>, Error> {
+/// Splits `text` into tokens, of which the last is `End`.
+pub(super) fn tokens(text: &str) -> Vec<Token<'_>> {
     let special = |c: char| "=!(),<>".contains(c);
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
@@ -54,8 +51,9 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token<'_>>, Error> {
             '!' if rest.starts_with("!=") => (Token::NotEqual, 2),
             '!' => (Token::Not, 1),
             _ => {
-                let end = rest.find(|c: char| c.is_whitespace() || special(c));
-                let end = end.unwrap_or(rest.len());
+                let end = rest
+                    .find(|c: char| c.is_whitespace() || special(c))
+                    .unwrap_or(rest.len());
                 (Token::Word(&rest[..end]), end)
             }
         };
@@ -63,5 +61,5 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token<'_>>, Error> {
         rest = rest[len..].trim_start();
     }
     tokens.push(Token::End);
-    Ok(tokens)
+    tokens
 }

@@ -1,4 +1,4 @@
-//! Label selectors of typed objects, for the validation of workloads. `selector` implements them.
+//! Shortcuts for `metav1.LabelSelector` objects: validation, matching and table cells. `selector` implements them.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
 
 use crate::field_path::{Errors, Given, Path};
-use crate::json::typed;
+use crate::json::decode;
 use crate::selector;
 
 /// Validates an optional selector.
-pub fn validate(errors: &mut Errors, at: &Path<'_>, selector: Option<&LabelSelector>) {
+pub fn validate(errors: &mut Errors, path: &Path<'_>, selector: Option<&LabelSelector>) {
     if let Some(selector) = selector {
         errors
             .0
-            .extend(selector::validate(selector, &at.to_string()));
+            .extend(selector::validate(selector, &path.to_string()));
     }
 }
 
@@ -30,17 +30,19 @@ pub fn is_empty(selector: &LabelSelector) -> bool {
 /// Whether a selector matches `labels`.
 pub fn matches(selector: &LabelSelector, labels: Option<&BTreeMap<String, String>>) -> bool {
     let none = BTreeMap::new();
-    let parsed = selector::LabelSelector::from_object(selector);
-    parsed.is_ok_and(|selector| selector.matches(labels.unwrap_or(&none)))
+    selector::LabelSelector::from_object(selector)
+        .is_ok_and(|selector| selector.matches(labels.unwrap_or(&none)))
 }
 
-/// The selector at a JSON pointer as tables show it.
+/// Formats the selector at a JSON pointer for a table.
+#[deprecated = "cell_at=>format_at later 85260082"]
 pub fn cell_at(object: &Value, pointer: &str) -> String {
-    let selector = object.pointer(pointer).map(|given| typed(Some(given)));
-    cell(selector.as_ref())
+    decode(object.pointer(pointer))
+        .map_or_else(|_| "<error>".to_owned(), |selector| cell(Some(&selector)))
 }
 
-/// A selector as tables show it: `<none>` when it is absent or matches everything.
+/// Formats a selector for a table: `<none>` if it is absent or matches everything.
+#[deprecated = "cell=>format later 85260081"]
 pub fn cell(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else {
         return "<none>".to_owned();

@@ -1,154 +1,176 @@
 //! The estimated cost of function calls, following cel-go's `functionCost` and Kubernetes' `library/cost.go`.
 
-use super::{Coster, Known, Size};
+use super::{Estimate, Estimator, Size};
 use crate::ast::{Call, Expr, Literal};
 use crate::types::Type;
 
-/// An authorizer's decision: no more than two of them fit into one expression.
+/// The cost of an authorization check. At most two fit into one expression.
 const CHECK_COST: u64 = 350_000;
-/// Longest pattern of a named format.
+/// Upstream's assumed length of a named format's regular expression.
 const FORMAT_PATTERN_BYTES: u64 = 128;
 
 /// The receiver and the arguments of a call.
-struct Parts<'e> {
-    target: Option<Known<'e>>,
+struct Operands<'e> {
+    target: Option<Estimate<'e>>,
     target_type: Type,
-    arguments: Vec<Known<'e>>,
+    arguments: Vec<Estimate<'e>>,
     types: Vec<Type>,
 }
 
-impl Parts<'_> {
+impl Operands<'_> {
     fn size(&self, idx: usize) -> Size {
-        self.arguments.get(idx).map_or(Size::UNKNOWN, |it| it.size)
+        self.arguments
+            .get(idx)
+            .map_or(Size::UNKNOWN, |argument| argument.size)
     }
 
     fn target(&self) -> Size {
-        self.target.map_or_else(|| self.size(0), |it| it.size)
+        self.target
+            .map_or_else(|| self.size(0), |target| target.size)
     }
 
-    fn is(&self, wanted: fn(&Type) -> bool) -> bool {
-        self.types.iter().any(|of| wanted(of) || of.is_dyn())
+    fn may_have_argument(&self, matches: fn(&Type) -> bool) -> bool {
+        self.types.iter().any(|ty| matches(ty) || ty.is_dyn())
     }
 }
 
-fn is_text(of: &Type) -> bool {
-    matches!(of, Type::String | Type::Bytes)
+fn is_string_or_bytes(ty: &Type) -> bool {
+    matches!(ty, Type::String | Type::Bytes)
 }
 
-/// Matching a text against a pattern: as long as the one, as many states as a quarter of the other's length.
-fn matching(text: Size, pattern: Size) -> u64 {
-    let text = text.plus(Size::exactly(1)).traversal();
+/// The cost of a regex match: the length of the text times the number of states, estimated as a quarter of the pattern length.
+fn match_cost(text: Size, pattern: Size) -> u64 {
+    let text = text.plus(Size::exactly(1)).traversal_cost();
     text.saturating_mul(pattern.max.div_ceil(4))
 }
 
-impl<'e> Coster<'e> {
-    pub(super) fn call(&mut self, call: &Call, of: &Type) -> Known<'e> {
+impl<'e> Estimator<'e> {
+    pub(super) fn call(&mut self, call: &Call, ty: &Type) -> Estimate<'e> {
         let target = call.target.as_ref().map(|target| self.node(target));
-        let arguments: Vec<Known<'e>> = call.arguments.iter().map(|it| self.node(it)).collect();
-        let all = target.iter().chain(&arguments);
-        let below = all.fold(0u64, |sum, known| sum.saturating_add(known.cost));
-        let parts = Parts {
+        let arguments: Vec<Estimate<'e>> = call
+            .arguments
+            .iter()
+            .map(|argument| self.node(argument))
+            .collect();
+        let arguments_cost = target
+            .iter()
+            .chain(&arguments)
+            .fold(0u64, |sum, estimate| sum.saturating_add(estimate.cost));
+        let operands = Operands {
             target,
-            target_type: call.target.as_ref().map_or(Type::Dyn, |it| it.of.clone()),
-            types: call.arguments.iter().map(|it| it.of.clone()).collect(),
+            target_type: call
+                .target
+                .as_ref()
+                .map_or(Type::Dyn, |target| target.ty.clone()),
+            types: call
+                .arguments
+                .iter()
+                .map(|argument| argument.ty.clone())
+                .collect(),
             arguments,
         };
-        let (own, size) = priced(call, &parts);
-        let made = Known::made(below.saturating_add(own), of);
+        let (own, size) = call_cost(call, &operands);
+        let computed = Estimate::computed(arguments_cost.saturating_add(own), ty);
         match size {
-            Some(size) => made.sized(size),
-            None => made,
+            Some(size) => computed.with_size(size),
+            None => computed,
         }
     }
 }
 
 /// The cost of a call without its arguments, and the size of its result if that is known more precisely than from its type.
-fn priced(call: &Call, parts: &Parts<'_>) -> (u64, Option<Size>) {
-    let (target, first) = (parts.target(), parts.size(0));
+fn call_cost(call: &Call, operands: &Operands<'_>) -> (u64, Option<Size>) {
+    let (target, first) = (operands.target(), operands.size(0));
     match &*call.function {
         "check" => (CHECK_COST, None),
         "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
-            (over_elements(parts), None)
+            (list_scan_cost(operands), None)
         }
-        "lowerAscii" | "upperAscii" | "substring" | "trim" => (target.traversal(), Some(target)),
+        "lowerAscii" | "upperAscii" | "substring" | "trim" => {
+            (target.traversal_cost(), Some(target))
+        }
         "replace" => (
             target.max.div_ceil(5),
-            Some(replaced(target, first, parts.size(1))),
+            Some(replaced_size(target, first, operands.size(1))),
         ),
         "split" => (
             target.max.div_ceil(5),
-            Some(Size::up_to(limit(call, target))),
+            Some(Size::up_to(max_split_parts(call, target))),
         ),
         "join" => {
-            let size = joined(parts);
-            (size.traversal(), Some(size))
+            let size = joined_size(operands);
+            (size.traversal_cost(), Some(size))
         }
-        "matches" => match parts.target {
-            Some(text) => (matching(text.size, first), None),
-            // Upstream prices only the form with a receiver.
+        "matches" => match operands.target {
+            Some(text) => (match_cost(text.size, first), None),
+            // Upstream only has an estimate for the member form.
             None => (1, None),
         },
-        "find" | "findAll" => (matching(target, first), Some(Size::up_to(target.max))),
+        "find" | "findAll" => (match_cost(target, first), Some(Size::up_to(target.max))),
         "contains" => {
-            let cost = target.traversal().saturating_mul(first.traversal());
+            let cost = target
+                .traversal_cost()
+                .saturating_mul(first.traversal_cost());
             (cost, None)
         }
-        "startsWith" | "endsWith" => (first.traversal(), None),
-        // Upstream prices `isURL` as any call that it does not know, however long the text.
+        "startsWith" | "endsWith" => (first.traversal_cost(), None),
+        // `isURL` is missing on purpose: upstream has no estimate for it, so it costs 1 for any length.
         "url" | "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver" => {
-            (first.traversal(), None)
+            (first.traversal_cost(), None)
         }
-        "ip" if parts.target.is_none() => (first.traversal(), None),
+        "ip" if operands.target.is_none() => (first.traversal_cost(), None),
         "ip.isCanonical" => (first.max.div_ceil(5), None),
         "validate" => {
             let pattern = Size::exactly(FORMAT_PATTERN_BYTES);
-            (matching(first, pattern), None)
+            (match_cost(first, pattern), None)
         }
-        "format" => (target.traversal(), None),
+        "format" => (target.traversal_cost(), None),
         "strings.quote" => {
             let quoted = Size {
                 min: first.min.saturating_add(2),
                 max: first.max.saturating_mul(2).saturating_add(2),
             };
-            (first.traversal(), Some(quoted))
+            (first.traversal_cost(), Some(quoted))
         }
-        "bytes" if parts.is(|of| *of == Type::String) => {
-            let most = first.max.saturating_mul(4);
+        "bytes" if operands.may_have_argument(|ty| *ty == Type::String) => {
+            let max_size = first.max.saturating_mul(4);
             let size = Size {
                 min: first.min,
-                max: most,
+                max: max_size,
             };
-            (first.traversal(), Some(size))
+            (first.traversal_cost(), Some(size))
         }
-        "string" if parts.is(|of| *of == Type::Bytes) => {
+        "string" if operands.may_have_argument(|ty| *ty == Type::Bytes) => {
             let size = Size {
                 min: first.min / 4,
                 max: first.max,
             };
-            (first.traversal(), Some(size))
+            (first.traversal_cost(), Some(size))
         }
-        "@in" if matches!(parts.types.get(1), Some(Type::Map(_) | Type::Object(_))) => (1, None),
-        "@in" => (parts.size(1).max, None),
-        "_+_" => added(parts),
-        "_==_" | "_!=_" => (compared(parts), None),
-        "_<_" | "_<=_" | "_>_" | "_>=_" if parts.is(is_text) => (compared(parts).max(1), None),
+        "@in" if matches!(operands.types.get(1), Some(Type::Map(_) | Type::Object(_))) => (1, None),
+        "@in" => (operands.size(1).max, None),
+        "_+_" => addition_cost(operands),
+        "_==_" | "_!=_" => (comparison_cost(operands), None),
+        "_<_" | "_<=_" | "_>_" | "_>=_" if operands.may_have_argument(is_string_or_bytes) => {
+            (comparison_cost(operands).max(1), None)
+        }
         _ => (1, None),
     }
 }
 
-/// Each element is looked at once, all of it where it is a text.
-fn over_elements(parts: &Parts<'_>) -> u64 {
-    let Some(target) = &parts.target else {
+/// The cost of visiting each element of a list once, and of reading it if it is a string or bytes.
+fn list_scan_cost(operands: &Operands<'_>) -> u64 {
+    let Some(target) = &operands.target else {
         return 1;
     };
-    let Type::List(list) = &parts.target_type else {
-        return target.size.traversal();
+    let Type::List(list) = &operands.target_type else {
+        return target.size.traversal_cost();
     };
-    let element = if is_text(&list.element) {
+    let element = if is_string_or_bytes(&list.element) {
         target
-            .inside(None, &list.element)
+            .child(None, &list.element)
             .size
-            .traversal()
+            .traversal_cost()
             .saturating_add(1)
     } else {
         1
@@ -156,36 +178,40 @@ fn over_elements(parts: &Parts<'_>) -> u64 {
     target.size.max.saturating_mul(element)
 }
 
-fn replaced(text: Size, what: Size, by: Size) -> Size {
-    let most = if what.min == 0 {
-        // Put around every character.
+fn replaced_size(text: Size, pattern: Size, replacement: Size) -> Size {
+    let max_size = if pattern.min == 0 {
+        // An empty string matches around every character.
         let times = text.max.saturating_add(1);
-        times.saturating_mul(by.max).saturating_add(text.max)
-    } else if by.max <= what.min {
+        times
+            .saturating_mul(replacement.max)
+            .saturating_add(text.max)
+    } else if replacement.max <= pattern.min {
         text.max
     } else {
-        text.max.div_ceil(what.min).saturating_mul(by.max)
+        text.max
+            .div_ceil(pattern.min)
+            .saturating_mul(replacement.max)
     };
-    Size::up_to(most)
+    Size::up_to(max_size)
 }
 
-/// Parts that a text falls into: as many as it has characters, or as are asked for.
-fn limit(call: &Call, text: Size) -> u64 {
-    match call.arguments.get(1).map(|it| &it.expr) {
-        Some(Expr::Literal(Literal::Int(most))) if *most >= 0 => most.unsigned_abs(),
+/// The maximum number of parts that `split` returns: its literal limit, or else the length of the string.
+fn max_split_parts(call: &Call, text: Size) -> u64 {
+    match call.arguments.get(1).map(|argument| &argument.expr) {
+        Some(Expr::Literal(Literal::Int(max_size))) if *max_size >= 0 => max_size.unsigned_abs(),
         _ => text.max,
     }
 }
 
-fn joined(parts: &Parts<'_>) -> Size {
-    let Some(list) = &parts.target else {
+fn joined_size(operands: &Operands<'_>) -> Size {
+    let Some(list) = &operands.target else {
         return Size::UNKNOWN;
     };
     let texts = list
         .size
         .max
-        .saturating_mul(list.inside(None, &Type::String).size.max);
-    let between = match parts.arguments.first() {
+        .saturating_mul(list.child(None, &Type::String).size.max);
+    let between = match operands.arguments.first() {
         Some(separator) => {
             let times = list.size.max.saturating_sub(1);
             times.saturating_mul(separator.size.max)
@@ -195,19 +221,19 @@ fn joined(parts: &Parts<'_>) -> Size {
     Size::up_to(texts.saturating_add(between))
 }
 
-fn added(parts: &Parts<'_>) -> (u64, Option<Size>) {
-    let size = parts.size(0).plus(parts.size(1));
-    if parts.is(is_text) {
-        (size.traversal().max(1), Some(size))
-    } else if parts.is(|of| matches!(of, Type::List(_))) {
+fn addition_cost(operands: &Operands<'_>) -> (u64, Option<Size>) {
+    let size = operands.size(0).plus(operands.size(1));
+    if operands.may_have_argument(is_string_or_bytes) {
+        (size.traversal_cost().max(1), Some(size))
+    } else if operands.may_have_argument(|ty| matches!(ty, Type::List(_))) {
         (1, Some(size))
     } else {
         (1, None)
     }
 }
 
-/// As far as the smaller of the two goes.
-fn compared(parts: &Parts<'_>) -> u64 {
-    let smaller = parts.size(0).max.min(parts.size(1).max);
-    Size::up_to(smaller).traversal()
+/// A comparison reads at most the smaller operand.
+fn comparison_cost(operands: &Operands<'_>) -> u64 {
+    let smaller = operands.size(0).max.min(operands.size(1).max);
+    Size::up_to(smaller).traversal_cost()
 }

@@ -3,134 +3,142 @@
 use super::*;
 use crate::{Environment, ListSemantics};
 
-const MEBIBYTES: u64 = 3 * 1024 * 1024;
+const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 
-fn text(max: u64) -> Extent {
-    Extent {
+fn string_bounds(max: u64) -> SizeBounds {
+    SizeBounds {
         max,
-        below: Below::Nothing,
+        below: ChildBounds::Nothing,
     }
 }
 
-fn many(max: u64, of: Extent) -> Extent {
-    Extent {
+fn list_bounds(max: u64, item: SizeBounds) -> SizeBounds {
+    SizeBounds {
         max,
-        below: Below::Items(Box::new(of)),
+        below: ChildBounds::Items(Box::new(item)),
     }
 }
 
-fn object(fields: Vec<(&str, Extent)>) -> Extent {
-    let fields = fields.into_iter();
-    Extent {
+fn object(fields: Vec<(&str, SizeBounds)>) -> SizeBounds {
+    let fields = fields
+        .into_iter()
+        .map(|(name, bounds)| (name.to_owned(), bounds));
+    SizeBounds {
         max: 0,
-        below: Below::Fields(fields.map(|(name, of)| (name.to_owned(), of)).collect()),
+        below: ChildBounds::Fields(fields.collect()),
     }
 }
 
-fn cost(of: Type, extent: &Extent, source: &str) -> u64 {
-    let environment = Environment::new().with("self", of).with_bind();
+fn cost(ty: Type, extent: &SizeBounds, source: &str) -> u64 {
+    let environment = Environment::new().with("self", ty).with_bind();
     let program = Program::compile(source, &environment);
     program.expect(source).max_cost(&[("self", extent)])
 }
 
 #[test]
-fn loops_cost_by_how_often_they_turn() {
+fn loop_cost_scales_with_iterations() {
     let numbers = Type::list_of(Type::Int, ListSemantics::Atomic);
-    let extent = many(10, Extent::default());
-    let of = |source: &str| cost(numbers.clone(), &extent, source);
-    // self: 1, each round: 3 and the body, the end: 1.
-    assert_eq!(of("self.all(x, true)"), 2 + 10 * 3);
-    assert_eq!(of("self.exists(x, x > 1)"), 2 + 10 * (4 + 2));
+    let extent = list_bounds(10, SizeBounds::default());
+    let cost_of = |source: &str| cost(numbers.clone(), &extent, source);
+    // `self`: 1; each iteration: 3 plus the body; the result: 1.
+    assert_eq!(cost_of("self.all(x, true)"), 2 + 10 * 3);
+    assert_eq!(cost_of("self.exists(x, x > 1)"), 2 + 10 * (4 + 2));
     assert_eq!(
-        of("self.all(x, self.all(y, x == y))"),
+        cost_of("self.all(x, self.all(y, x == y))"),
         2 + 10 * (3 + 2 + 10 * (3 + 2))
     );
-    let unbounded = many(MEBIBYTES, Extent::default());
+    let unbounded = list_bounds(REQUEST_BYTES, SizeBounds::default());
     let twice = cost(numbers, &unbounded, "self.all(x, self.all(y, x != y))");
     assert!(twice > 1_000_000_000_000);
 }
 
 #[test]
-fn texts_cost_by_how_long_they_may_be() {
-    let of_string = |max, source: &str| cost(Type::String, &text(max), source);
-    assert_eq!(of_string(100, "self == 'abc'"), 1 + 1);
-    assert_eq!(of_string(100, "self == self"), 2 + 10);
-    assert_eq!(of_string(100, "self.startsWith('0123456789a')"), 1 + 2);
-    assert_eq!(of_string(99, "self.matches('12345678')"), 1 + 10 * 2);
-    assert_eq!(of_string(100, "self.contains('0123456789a')"), 1 + 10 * 2);
-    assert_eq!(of_string(100, "(self + self).size() > 3"), 2 + 20 + 1 + 1);
-    assert_eq!(of_string(100, "self.lowerAscii() == self"), 1 + 10 + 1 + 10);
+fn string_cost_scales_with_max_length() {
+    let string_cost = |max, source: &str| cost(Type::String, &string_bounds(max), source);
+    assert_eq!(string_cost(100, "self == 'abc'"), 1 + 1);
+    assert_eq!(string_cost(100, "self == self"), 2 + 10);
+    assert_eq!(string_cost(100, "self.startsWith('0123456789a')"), 1 + 2);
+    assert_eq!(string_cost(99, "self.matches('12345678')"), 1 + 10 * 2);
+    assert_eq!(string_cost(100, "self.contains('0123456789a')"), 1 + 10 * 2);
+    assert_eq!(string_cost(100, "(self + self).size() > 3"), 2 + 20 + 1 + 1);
+    assert_eq!(
+        string_cost(100, "self.lowerAscii() == self"),
+        1 + 10 + 1 + 10
+    );
 }
 
 #[test]
-fn a_test_for_a_url_costs_one_whatever_its_length() {
-    let of_string = |source: &str| cost(Type::String, &text(MEBIBYTES), source);
-    // Traefik's definitions ask it of texts in lists: more would refuse them.
-    assert_eq!(of_string("isURL(self)"), 1 + 1);
+fn is_url_has_constant_cost() {
+    let string_cost = |source: &str| cost(Type::String, &string_bounds(REQUEST_BYTES), source);
+    // Traefik's CRDs call it on strings in lists, and a higher estimate would reject them.
+    assert_eq!(string_cost("isURL(self)"), 1 + 1);
     assert_eq!(
-        of_string("isURL(self) && self.startsWith('https://')"),
+        string_cost("isURL(self) && self.startsWith('https://')"),
         2 + 2
     );
-    assert!(of_string("url(self).getHost() == 'a'") > 100_000);
+    assert!(string_cost("url(self).getHost() == 'a'") > 100_000);
 }
 
 #[test]
-fn parts_of_a_text_are_as_long_as_the_text() {
-    let of_string = |source: &str| cost(Type::String, &text(99), source);
+fn split_parts_are_bounded_by_the_string() {
+    let string_cost = |source: &str| cost(Type::String, &string_bounds(99), source);
     // self: 1, split: 20, the index: 1; a match: 10 for the text, 1 for the pattern.
-    assert_eq!(of_string("self.split('@')[0].matches('a')"), 22 + 10);
-    // Each of 16 rounds: 3, the part: 1, the match: 10; the end: 1.
+    assert_eq!(string_cost("self.split('@')[0].matches('a')"), 22 + 10);
+    // Each of 16 iterations: 3, the element: 1, the match: 10; the result: 1.
     assert_eq!(
-        of_string("self.split('.', 16).all(f, f.matches('a'))"),
+        string_cost("self.split('.', 16).all(f, f.matches('a'))"),
         21 + 16 * 14 + 1
     );
     assert_eq!(
-        of_string("matches(url(self).getEscapedPath(), 'a')"),
+        string_cost("matches(url(self).getEscapedPath(), 'a')"),
         1 + 10 + 1 + 1
     );
 }
 
 #[test]
 fn a_bound_value_costs_once_and_keeps_its_size() {
-    let of_string = |source: &str| cost(Type::String, &text(100), source);
+    let string_cost = |source: &str| cost(Type::String, &string_bounds(100), source);
     // The binding: 10, the value, the body.
-    assert_eq!(of_string("cel.bind(s, self, s == s)"), 10 + 1 + 2 + 10);
+    assert_eq!(string_cost("cel.bind(s, self, s == s)"), 10 + 1 + 2 + 10);
     assert_eq!(
-        of_string("cel.bind(s, self + self, s.size() > 3)"),
+        string_cost("cel.bind(s, self + self, s.size() > 3)"),
         10 + 2 + 20 + 3
     );
 }
 
 #[test]
-fn fields_elements_and_entries_are_found_in_the_schema() {
-    let names = object(vec![("name", text(40))]);
-    let extent = object(vec![("list", many(5, names.clone()))]);
+fn sizes_of_fields_and_elements_come_from_the_schema() {
+    let names = object(vec![("name", string_bounds(40))]);
+    let extent = object(vec![("list", list_bounds(5, names.clone()))]);
     let item = Type::object("object", [("name".to_owned(), Type::String)]);
-    let of = Type::object("object", [("list".to_owned(), Type::list(item))]);
-    // self.list: 2; a round: 3, each x.name: 2, the comparison of 40 bytes: 4; the end: 1.
+    let ty = Type::object("object", [("list".to_owned(), Type::list(item))]);
+    // self.list: 2; an iteration: 3, each x.name: 2, the comparison of 40 bytes: 4; the result: 1.
     let source = "self.list.all(x, x.name == x.name)";
-    assert_eq!(cost(of.clone(), &extent, source), 2 + 5 * (3 + 4 + 4) + 1);
+    assert_eq!(cost(ty.clone(), &extent, source), 2 + 5 * (3 + 4 + 4) + 1);
     assert_eq!(
-        cost(of.clone(), &extent, "self.list[0].name == 'a'"),
+        cost(ty.clone(), &extent, "self.list[0].name == 'a'"),
         2 + 1 + 1 + 1
     );
-    assert_eq!(cost(of.clone(), &extent, "has(self.list)"), 1);
+    assert_eq!(cost(ty.clone(), &extent, "has(self.list)"), 1);
     assert_eq!(
-        cost(of, &extent, "self.list.map(x, x.name).exists(n, n == 'ab')"),
+        cost(ty, &extent, "self.list.map(x, x.name).exists(n, n == 'ab')"),
         2 + 5 * (12 + 2) + 11 + 5 * (4 + 1 + 1) + 1
     );
 }
 
 #[test]
-fn branches_cost_what_the_dearer_one_does() {
-    let of_string = |source: &str| cost(Type::String, &text(100), source);
-    assert_eq!(of_string("true ? self == self : true"), 12);
-    assert_eq!(of_string("self == 'a' && self == 'b' || false"), 4);
-    assert_eq!(of_string("[1, 2, 3] == [1]"), 20 + 1);
-    let extent = object(vec![("list", many(5, text(40)))]);
+fn conditional_costs_its_most_expensive_branch() {
+    let string_cost = |source: &str| cost(Type::String, &string_bounds(100), source);
+    assert_eq!(string_cost("true ? self == self : true"), 12);
+    assert_eq!(string_cost("self == 'a' && self == 'b' || false"), 4);
+    assert_eq!(string_cost("[1, 2, 3] == [1]"), 20 + 1);
+    let extent = object(vec![("list", list_bounds(5, string_bounds(40)))]);
     let list = Type::list(Type::String);
-    let of = Type::object("object", [("list".to_owned(), list)]);
+    let ty = Type::object("object", [("list".to_owned(), list)]);
     let source = "(has(self.list) ? self.list : []).exists(k, k.contains('/'))";
-    let known = cost(of, &extent, source);
-    assert!(known < 100, "what an empty list stands in for: {known}");
+    let estimate = cost(ty, &extent, source);
+    assert!(
+        estimate < 100,
+        "the empty list must not make the size unknown: {estimate}"
+    );
 }

@@ -1,24 +1,24 @@
 //! The macros that iterate (`all`, `exists`, `map`, `filter`): they evaluate their body once for each element.
 
-use super::{Evaluated, Evaluator, LIST_UNITS};
-use crate::ast::{Bind, Loop, Macro};
+use super::{Evaluator, LIST_UNITS};
+use crate::ast::{Bind, Comprehension, Macro};
 use crate::error::EvalError;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
 impl<'p, 'a> Evaluator<'p, 'a> {
-    pub(super) fn looped(&mut self, found: &'p Loop) -> Evaluated<'a> {
-        let range = self.evaluate(&found.range)?;
+    pub(super) fn comprehension(&mut self, comprehension: &'p Comprehension) -> EvalResult<'a> {
+        let range = self.evaluate(&comprehension.range)?;
         let n_locals = self.locals.len();
-        let result = match found.what {
-            Macro::OptMap | Macro::OptFlatMap => self.optional(found, range),
-            _ => self.each(found, &range),
+        let result = match comprehension.kind {
+            Macro::OptMap | Macro::OptFlatMap => self.optional(comprehension, range),
+            _ => self.iterate(comprehension, &range),
         };
         self.locals.truncate(n_locals);
         result
     }
 
-    /// Upstream evaluates the value where it is first named: one that fails and is not named does no harm.
-    pub(super) fn bound(&mut self, bind: &'p Bind) -> Evaluated<'a> {
+    /// Upstream evaluates the bound value at its first use, so an error in an unused value is ignored.
+    pub(super) fn bind_variable(&mut self, bind: &'p Bind) -> EvalResult<'a> {
         self.budget.charge(LIST_UNITS)?;
         let value = self.evaluate(&bind.value);
         if matches!(value, Err(EvalError::CostExceeded)) {
@@ -30,34 +30,39 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         body
     }
 
-    fn optional(&mut self, found: &'p Loop, range: Value<'a>) -> Evaluated<'a> {
+    fn optional(&mut self, comprehension: &'p Comprehension, range: Value<'a>) -> EvalResult<'a> {
         let Value::Optional(value) = range else {
             return Err(EvalError::no_such_overload());
         };
         let Some(value) = value else {
             return Ok(Value::Optional(None));
         };
-        self.locals.push((&found.name, Ok((*value).clone())));
-        let body = self.evaluate(&found.body)?;
-        Ok(match found.what {
+        self.locals
+            .push((&comprehension.name, Ok((*value).clone())));
+        let body = self.evaluate(&comprehension.body)?;
+        Ok(match comprehension.kind {
             Macro::OptMap => Value::some(body),
             _ => body,
         })
     }
 
-    fn each(&mut self, found: &'p Loop, range: &Value<'a>) -> Evaluated<'a> {
-        let mut result = Gathered::default();
-        match (range, &found.second) {
+    fn iterate(&mut self, comprehension: &'p Comprehension, range: &Value<'a>) -> EvalResult<'a> {
+        let mut result = Accumulator::default();
+        match (range, &comprehension.second) {
             (Value::List(list), None) => {
                 for value in list.iter() {
-                    if self.step(found, (value, None), &mut result)? {
+                    if self.step(comprehension, (value, None), &mut result)? {
                         break;
                     }
                 }
             }
             (Value::List(list), Some(_)) => {
                 for (i, value) in list.iter().enumerate() {
-                    if self.step(found, (Value::Int(i as i64), Some(value)), &mut result)? {
+                    if self.step(
+                        comprehension,
+                        (Value::Int(i as i64), Some(value)),
+                        &mut result,
+                    )? {
                         break;
                     }
                 }
@@ -66,53 +71,53 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 self.budget.charge_tenths(map.len() as u64)?;
                 for (key, value) in map.entries() {
                     let value = second.is_some().then_some(value);
-                    if self.step(found, (key, value), &mut result)? {
+                    if self.step(comprehension, (key, value), &mut result)? {
                         break;
                     }
                 }
             }
             _ => return Err(EvalError::no_such_overload()),
         }
-        result.finished(found.what)
+        result.finish(comprehension.kind)
     }
 
-    /// One element; answers whether the rest does not matter.
+    /// Processes one element, and returns whether the loop can stop.
     fn step(
         &mut self,
-        found: &'p Loop,
+        comprehension: &'p Comprehension,
         (first, second): (Value<'a>, Option<Value<'a>>),
-        result: &mut Gathered<'a>,
+        result: &mut Accumulator<'a>,
     ) -> Result<bool, EvalError> {
         self.budget.charge(1)?;
         let n_locals = self.locals.len();
-        self.locals.push((&found.name, Ok(first.clone())));
-        if let (Some(name), Some(value)) = (&found.second, second) {
+        self.locals.push((&comprehension.name, Ok(first.clone())));
+        if let (Some(name), Some(value)) = (&comprehension.second, second) {
             self.locals.push((name, Ok(value)));
         }
-        let done = self.gather(found, first, result);
+        let done = self.accumulate(comprehension, first, result);
         self.locals.truncate(n_locals);
         done
     }
 
-    fn gather(
+    fn accumulate(
         &mut self,
-        found: &'p Loop,
+        comprehension: &'p Comprehension,
         first: Value<'a>,
-        result: &mut Gathered<'a>,
+        result: &mut Accumulator<'a>,
     ) -> Result<bool, EvalError> {
-        if let Some(filter) = &found.filter {
+        if let Some(filter) = &comprehension.filter {
             match self.evaluate(filter)? {
                 Value::Bool(true) => {}
                 Value::Bool(false) => return Ok(false),
                 _ => return Err(EvalError::no_such_overload()),
             }
         }
-        let body = self.evaluate(&found.body);
-        match found.what {
+        let body = self.evaluate(&comprehension.body);
+        match comprehension.kind {
             Macro::All | Macro::Exists => {
-                let decides = found.what == Macro::Exists;
+                let short_circuit = comprehension.kind == Macro::Exists;
                 match body {
-                    Ok(Value::Bool(value)) if value == decides => {
+                    Ok(Value::Bool(value)) if value == short_circuit => {
                         result.is_decided = true;
                         return Ok(true);
                     }
@@ -123,8 +128,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                             .get_or_insert_with(EvalError::no_such_overload);
                     }
                     Err(EvalError::CostExceeded) => return Err(EvalError::CostExceeded),
-                    Err(why) => {
-                        result.failed.get_or_insert(why);
+                    Err(error) => {
+                        result.failed.get_or_insert(error);
                     }
                 }
             }
@@ -149,9 +154,9 @@ impl<'p, 'a> Evaluator<'p, 'a> {
     }
 }
 
-/// What a loop has found so far.
+/// The intermediate result of a comprehension.
 #[derive(Default)]
-struct Gathered<'a> {
+struct Accumulator<'a> {
     is_decided: bool,
     failed: Option<EvalError>,
     n_true: usize,
@@ -159,13 +164,13 @@ struct Gathered<'a> {
     map: Vec<(Value<'a>, Value<'a>)>,
 }
 
-impl<'a> Gathered<'a> {
-    fn finished(self, what: Macro) -> Evaluated<'a> {
-        Ok(match what {
+impl<'a> Accumulator<'a> {
+    fn finish(self, kind: Macro) -> EvalResult<'a> {
+        Ok(match kind {
             Macro::All | Macro::Exists => match (self.is_decided, self.failed) {
-                (true, _) => Value::Bool(what == Macro::Exists),
-                (false, Some(why)) => return Err(why),
-                (false, None) => Value::Bool(what == Macro::All),
+                (true, _) => Value::Bool(kind == Macro::Exists),
+                (false, Some(error)) => return Err(error),
+                (false, None) => Value::Bool(kind == Macro::All),
             },
             Macro::ExistsOne => Value::Bool(self.n_true == 1),
             Macro::TransformMap | Macro::TransformMapEntry => Value::map(self.map),

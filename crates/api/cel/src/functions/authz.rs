@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Overload, Scope, member, unfit};
+use super::overload::{CallContext, Overload, member, no_such_overload};
 use crate::authorizer::{Check, Decision, Stage};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
-/// Upstream's price of asking the authorizer.
+/// Upstream's cost of an authorization check.
 const CHECK_UNITS: u64 = 350_000;
 
 pub(super) fn table() -> Vec<Overload> {
@@ -43,7 +42,7 @@ pub(super) fn table() -> Vec<Overload> {
         member("name", "resource, string", "resource", |args, _| {
             step(args, None, |check, name| check.name = name)
         }),
-        // Selectors narrow what a list may show; a check without them asks for more.
+        // Selectors are ignored. They only narrow a check, so ignoring them never allows too much.
         member(
             "fieldSelector",
             "resource, string",
@@ -59,16 +58,16 @@ pub(super) fn table() -> Vec<Overload> {
         member("check", "path, string", "decision", check),
         member("check", "resource, string", "decision", check),
         member("allowed", "decision", "bool", |args, _| {
-            of_decision(args, |decision| Value::Bool(decision.is_allowed))
+            decision_field(args, |decision| Value::Bool(decision.is_allowed))
         }),
         member("reason", "decision", "string", |args, _| {
-            of_decision(args, |decision| Value::text(decision.reason.clone()))
+            decision_field(args, |decision| Value::text(decision.reason.clone()))
         }),
         member("errored", "decision", "bool", |args, _| {
-            of_decision(args, |decision| Value::Bool(decision.error.is_some()))
+            decision_field(args, |decision| Value::Bool(decision.error.is_some()))
         }),
         member("error", "decision", "string", |args, _| {
-            of_decision(args, |decision| {
+            decision_field(args, |decision| {
                 Value::text(decision.error.clone().unwrap_or_default())
             })
         }),
@@ -79,23 +78,23 @@ fn step<'a>(
     args: &[Value<'a>],
     stage: Option<Stage>,
     change: fn(&mut Check, String),
-) -> Evaluated<'a> {
+) -> EvalResult<'a> {
     let [Value::Authz(authz), Value::String(text)] = args else {
-        return unfit();
+        return no_such_overload();
     };
     let stage = stage.unwrap_or_else(|| authz.stage.clone());
     let next = authz.next(stage, |check| change(check, text.to_string()));
     Ok(Value::Authz(next))
 }
 
-fn service_account<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn service_account<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     let [
         Value::Authz(authz),
         Value::String(namespace),
         Value::String(name),
     ] = args
     else {
-        return unfit();
+        return no_such_overload();
     };
     if name.is_empty() || namespace.is_empty() {
         return Err(EvalError::failed(
@@ -109,24 +108,24 @@ fn service_account<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
     Ok(Value::Authz(next))
 }
 
-fn check<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn check<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let [Value::Authz(authz), Value::String(verb)] = args else {
-        return unfit();
+        return no_such_overload();
     };
-    scope.budget.charge(CHECK_UNITS)?;
-    let mut asked = (*authz.check).clone();
-    asked.verb = verb.to_string();
-    let decision = authz.by.decide(&asked);
+    context.budget.charge(CHECK_UNITS)?;
+    let mut check = (*authz.check).clone();
+    check.verb = verb.to_string();
+    let decision = authz.authorizer.decide(&check);
     let stage = Stage::Decision(Arc::new(decision));
     Ok(Value::Authz(authz.next(stage, |_| {})))
 }
 
-fn of_decision<'a>(args: &[Value<'a>], of: fn(&Decision) -> Value<'static>) -> Evaluated<'a> {
+fn decision_field<'a>(args: &[Value<'a>], get: fn(&Decision) -> Value<'static>) -> EvalResult<'a> {
     match args {
         [Value::Authz(authz)] => match &authz.stage {
-            Stage::Decision(decision) => Ok(of(decision)),
-            _ => unfit(),
+            Stage::Decision(decision) => Ok(get(decision)),
+            _ => no_such_overload(),
         },
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }

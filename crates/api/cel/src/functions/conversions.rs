@@ -2,11 +2,10 @@
 
 use chrono::{DateTime, Utc};
 
-use super::time::{parse_duration, shown_duration, shown_timestamp};
-use super::{Overload, Scope, global, unfit};
+use super::overload::{CallContext, Overload, charge_read, global, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::time::{format_duration, format_timestamp, parse_duration};
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
@@ -14,12 +13,12 @@ pub(super) fn table() -> Vec<Overload> {
         global("type", "A", "type", |args, _| {
             Ok(Value::Type(args[0].type_name().into()))
         }),
-        global("bytes", "string", "bytes", |args, scope| match args {
+        global("bytes", "string", "bytes", |args, context| match args {
             [Value::String(text)] => {
-                super::read(scope, text)?;
+                charge_read(context, text)?;
                 Ok(Value::Bytes(text.as_bytes().into()))
             }
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("bytes", "bytes", "bytes", |args, _| Ok(args[0].clone())),
     ];
@@ -57,17 +56,17 @@ pub(super) fn table() -> Vec<Overload> {
     table
 }
 
-fn range_error<'a>() -> Evaluated<'a> {
+fn range_error<'a>() -> EvalResult<'a> {
     Err(EvalError::failed("range error"))
 }
 
-fn to_int<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn to_int<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Int(value)] => Ok(Value::Int(*value)),
         [Value::Uint(value)] => {
             i64::try_from(*value).map_or_else(|_| range_error(), |v| Ok(Value::Int(v)))
         }
-        // The bounds themselves are not exact as doubles.
+        // The bounds of `i64` are not exactly representable as doubles.
         [Value::Double(value)] if value.abs() < 9.223_372_036_854_775e18 => {
             Ok(Value::Int(*value as i64))
         }
@@ -75,13 +74,13 @@ fn to_int<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
         [Value::String(text)] => text
             .parse()
             .map(Value::Int)
-            .map_err(|_| unparsable(text, "int")),
-        [Value::Timestamp(at)] => Ok(Value::Int(at.timestamp())),
-        _ => unfit(),
+            .map_err(|_| conversion_error(text, "int")),
+        [Value::Timestamp(time)] => Ok(Value::Int(time.timestamp())),
+        _ => no_such_overload(),
     }
 }
 
-fn to_uint<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn to_uint<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Uint(value)] => Ok(Value::Uint(*value)),
         [Value::Int(value)] => {
@@ -94,12 +93,12 @@ fn to_uint<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
         [Value::String(text)] => text
             .parse()
             .map(Value::Uint)
-            .map_err(|_| unparsable(text, "uint")),
-        _ => unfit(),
+            .map_err(|_| conversion_error(text, "uint")),
+        _ => no_such_overload(),
     }
 }
 
-fn to_double<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn to_double<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Double(value)] => Ok(Value::Double(*value)),
         [Value::Int(value)] => Ok(Value::Double(*value as f64)),
@@ -107,31 +106,31 @@ fn to_double<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
         [Value::String(text)] => text
             .parse()
             .map(Value::Double)
-            .map_err(|_| unparsable(text, "double")),
-        _ => unfit(),
+            .map_err(|_| conversion_error(text, "double")),
+        _ => no_such_overload(),
     }
 }
 
-fn unparsable(text: &str, of: &str) -> EvalError {
+fn conversion_error(text: &str, target: &str) -> EvalError {
     EvalError::failed(format!(
-        "type conversion error from 'string' to '{of}': {text:?}"
+        "type conversion error from 'string' to '{target}': {text:?}"
     ))
 }
 
-fn to_bool<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn to_bool<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Bool(value)] => Ok(Value::Bool(*value)),
         [Value::String(text)] => match text.as_str() {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-            other => Err(unparsable(other, "bool")),
+            other => Err(conversion_error(other, "bool")),
         },
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 
-/// A double as Go writes it shortest.
-pub(super) fn shown_double(value: f64) -> String {
+/// Formats a double like Go's shortest representation.
+pub(super) fn format_double(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
     }
@@ -151,49 +150,49 @@ pub(super) fn shown_double(value: f64) -> String {
     value.to_string()
 }
 
-fn to_string<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn to_string<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     Ok(Value::text(match args {
         [text @ Value::String(_)] => return Ok(text.clone()),
         [Value::Int(value)] => value.to_string(),
         [Value::Uint(value)] => value.to_string(),
-        [Value::Double(value)] => shown_double(*value),
+        [Value::Double(value)] => format_double(*value),
         [Value::Bool(value)] => value.to_string(),
         [Value::Bytes(bytes)] => {
-            scope.budget.charge_tenths(bytes.len() as u64)?;
+            context.budget.charge_tenths(bytes.len() as u64)?;
             let text = std::str::from_utf8(bytes);
             text.map_err(|_| EvalError::failed("invalid UTF-8 in bytes, cannot convert to string"))?
                 .to_owned()
         }
-        [Value::Timestamp(at)] => shown_timestamp(at),
-        [Value::Duration(span)] => shown_duration(*span),
+        [Value::Timestamp(time)] => format_timestamp(time),
+        [Value::Duration(duration)] => format_duration(*duration),
         [Value::Ip(ip)] => ip.to_string(),
-        [Value::Cidr(cidr)] => format!("{}/{}", cidr.ip, cidr.prefix),
-        _ => return unfit(),
+        [Value::Cidr(cidr)] => cidr.to_string(),
+        _ => return no_such_overload(),
     }))
 }
 
-fn to_timestamp<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn to_timestamp<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
-        [at @ Value::Timestamp(_)] => Ok(at.clone()),
+        [time @ Value::Timestamp(_)] => Ok(time.clone()),
         [Value::Int(seconds)] => DateTime::from_timestamp(*seconds, 0)
             .map(Value::Timestamp)
             .ok_or_else(|| EvalError::failed("range error")),
         [Value::String(text)] => DateTime::parse_from_rfc3339(text)
-            .map(|at| Value::Timestamp(at.with_timezone(&Utc)))
-            .map_err(|_| unparsable(text, "google.protobuf.Timestamp")),
-        _ => unfit(),
+            .map(|time| Value::Timestamp(time.with_timezone(&Utc)))
+            .map_err(|_| conversion_error(text, "google.protobuf.Timestamp")),
+        _ => no_such_overload(),
     }
 }
 
-fn to_duration<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn to_duration<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
-        [span @ Value::Duration(_)] => Ok(span.clone()),
+        [duration @ Value::Duration(_)] => Ok(duration.clone()),
         [Value::Int(seconds)] => chrono::TimeDelta::try_seconds(*seconds)
             .map(Value::Duration)
             .ok_or_else(|| EvalError::failed("range error")),
         [Value::String(text)] => parse_duration(text)
             .map(Value::Duration)
-            .ok_or_else(|| unparsable(text, "google.protobuf.Duration")),
-        _ => unfit(),
+            .ok_or_else(|| conversion_error(text, "google.protobuf.Duration")),
+        _ => no_such_overload(),
     }
 }

@@ -1,9 +1,8 @@
 //! cel-go's string library, version 2. Positions count characters, not bytes.
 
-use super::{Overload, Scope, global, member, read, unfit};
+use super::overload::{CallContext, Overload, charge_read, global, member, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     vec![
@@ -14,14 +13,14 @@ pub(super) fn table() -> Vec<Overload> {
         member("lastIndexOf", "string, string, int", "int", last_index_of),
         member("join", "list(string)", "string", join),
         member("join", "list(string), string", "string", join),
-        member("lowerAscii", "string", "string", |args, scope| {
-            mapped(args, scope, str::to_ascii_lowercase)
+        member("lowerAscii", "string", "string", |args, context| {
+            map_string(args, context, str::to_ascii_lowercase)
         }),
-        member("upperAscii", "string", "string", |args, scope| {
-            mapped(args, scope, str::to_ascii_uppercase)
+        member("upperAscii", "string", "string", |args, context| {
+            map_string(args, context, str::to_ascii_uppercase)
         }),
-        member("trim", "string", "string", |args, scope| {
-            mapped(args, scope, |text| text.trim().to_owned())
+        member("trim", "string", "string", |args, context| {
+            map_string(args, context, |text| text.trim().to_owned())
         }),
         member("replace", "string, string, string", "string", replace),
         member("replace", "string, string, string, int", "string", replace),
@@ -35,23 +34,27 @@ pub(super) fn table() -> Vec<Overload> {
             "string",
             super::format::format,
         ),
-        global("strings.quote", "string", "string", |args, scope| {
-            mapped(args, scope, quoted)
+        global("strings.quote", "string", "string", |args, context| {
+            map_string(args, context, quoted)
         }),
     ]
 }
 
-fn out_of_range<'a>(index: i64) -> Evaluated<'a> {
+fn out_of_range<'a>(index: i64) -> EvalResult<'a> {
     Err(EvalError::failed(format!("index out of range: {index}")))
 }
 
-fn mapped<'a>(args: &[Value<'a>], scope: &mut Scope<'_>, of: fn(&str) -> String) -> Evaluated<'a> {
+fn map_string<'a>(
+    args: &[Value<'a>],
+    context: &mut CallContext<'_>,
+    transform: fn(&str) -> String,
+) -> EvalResult<'a> {
     match args {
         [Value::String(text)] => {
-            read(scope, text)?;
-            Ok(Value::text(of(text)))
+            charge_read(context, text)?;
+            Ok(Value::text(transform(text)))
         }
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 
@@ -76,11 +79,11 @@ fn quoted(text: &str) -> String {
     quoted
 }
 
-fn char_at<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn char_at<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let [Value::String(text), Value::Int(index)] = args else {
-        return unfit();
+        return no_such_overload();
     };
-    read(scope, text)?;
+    charge_read(context, text)?;
     let Ok(i) = usize::try_from(*index) else {
         return out_of_range(*index);
     };
@@ -91,23 +94,26 @@ fn char_at<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
     }
 }
 
-/// A text, a part of it, and where the search begins, if it is said.
+/// The string, the substring to find, and the optional start index.
 type Search = (Vec<char>, Vec<char>, Option<i64>);
 
-/// What is searched for, the search's price paid.
-fn search<'v, 'a>(args: &'v [Value<'a>], scope: &mut Scope<'_>) -> Result<Search, EvalError> {
+/// Extracts the arguments of a search, and charges its cost.
+fn search<'v, 'a>(
+    args: &'v [Value<'a>],
+    context: &mut CallContext<'_>,
+) -> Result<Search, EvalError> {
     let (text, part, from) = match args {
         [Value::String(text), Value::String(part)] => (text, part, None),
         [Value::String(text), Value::String(part), Value::Int(from)] => (text, part, Some(*from)),
         _ => return Err(EvalError::no_such_overload()),
     };
     let work = (text.len() as u64).saturating_mul(part.len().max(1) as u64);
-    scope.budget.charge_tenths(work.max(text.len() as u64))?;
+    context.budget.charge_tenths(work.max(text.len() as u64))?;
     Ok((text.chars().collect(), part.chars().collect(), from))
 }
 
-fn index_of<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
-    let (text, part, from) = search(args, scope)?;
+fn index_of<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
+    let (text, part, from) = search(args, context)?;
     let from = from.unwrap_or(0);
     let Some(start) = usize::try_from(from)
         .ok()
@@ -124,8 +130,8 @@ fn index_of<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
     Ok(Value::Int(found.map_or(-1, |i| (start + i) as i64)))
 }
 
-fn last_index_of<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
-    let (text, part, from) = search(args, scope)?;
+fn last_index_of<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
+    let (text, part, from) = search(args, context)?;
     let from = from.unwrap_or(text.len() as i64);
     let Some(start) = usize::try_from(from)
         .ok()
@@ -143,18 +149,18 @@ fn last_index_of<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a>
     Ok(Value::Int(found.map_or(-1, |i| i as i64)))
 }
 
-fn join<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn join<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (list, separator) = match args {
         [Value::List(list)] => (list, ""),
         [Value::List(list), Value::String(separator)] => (list, separator.as_str()),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
     let mut joined = String::new();
     for (i, part) in list.iter().enumerate() {
         let Value::String(part) = part else {
-            return unfit();
+            return no_such_overload();
         };
-        scope
+        context
             .budget
             .charge_tenths((part.len() + separator.len() + 1) as u64)?;
         if i > 0 {
@@ -165,7 +171,7 @@ fn join<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
     Ok(Value::text(joined))
 }
 
-fn replace<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn replace<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, old, new, n) = match args {
         [Value::String(text), Value::String(old), Value::String(new)] => (text, old, new, -1),
         [
@@ -174,41 +180,41 @@ fn replace<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
             Value::String(new),
             Value::Int(n),
         ] => (text, old, new, *n),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
-    read(scope, text)?;
+    charge_read(context, text)?;
     let n = usize::try_from(n).unwrap_or(usize::MAX);
     let n_found = if old.is_empty() {
         text.chars().count() + 1
     } else {
         text.matches(old.as_str()).count()
     };
-    // The result is paid for before it is made.
+    // Charge for the result before allocating it.
     let grown = (n_found.min(n) as u64).saturating_mul(new.len() as u64);
-    scope.budget.charge_tenths(grown)?;
+    context.budget.charge_tenths(grown)?;
     Ok(Value::text(text.replacen(old.as_str(), new, n)))
 }
 
-fn split<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn split<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, separator, n) = match args {
         [Value::String(text), Value::String(separator)] => (text, separator, -1),
         [Value::String(text), Value::String(separator), Value::Int(n)] => (text, separator, *n),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
-    // Each part is a value of its own.
-    scope.budget.charge(text.len() as u64 / 4 + 1)?;
+    // Each part becomes a separate value.
+    context.budget.charge(text.len() as u64 / 4 + 1)?;
     let n = usize::try_from(n).unwrap_or(usize::MAX);
     let parts: Vec<&str> = match (n, separator.as_str()) {
         (0, _) => Vec::new(),
         (n, "") => {
             let n_chars = text.chars().count();
-            let whole = text.char_indices().map(|(i, c)| &text[i..i + c.len_utf8()]);
+            let chars = text.char_indices().map(|(i, c)| &text[i..i + c.len_utf8()]);
             if n >= n_chars {
-                whole.collect()
+                chars.collect()
             } else {
-                let mut parts: Vec<&str> = whole.take(n - 1).collect();
-                let at: usize = parts.iter().map(|part| part.len()).sum();
-                parts.push(&text[at..]);
+                let mut parts: Vec<&str> = chars.take(n - 1).collect();
+                let offset: usize = parts.iter().map(|part| part.len()).sum();
+                parts.push(&text[offset..]);
                 parts
             }
         }
@@ -218,13 +224,13 @@ fn split<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
     Ok(Value::list(parts.collect()))
 }
 
-fn substring<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn substring<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, start, end) = match args {
         [Value::String(text), Value::Int(start)] => (text, *start, None),
         [Value::String(text), Value::Int(start), Value::Int(end)] => (text, *start, Some(*end)),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
-    read(scope, text)?;
+    charge_read(context, text)?;
     let n_chars = text.chars().count() as i64;
     let end = end.unwrap_or(n_chars);
     for index in [start, end] {

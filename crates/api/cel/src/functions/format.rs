@@ -2,28 +2,27 @@
 
 use std::fmt::Write as _;
 
-use super::conversions::shown_double;
-use super::time::{shown_duration, shown_timestamp};
-use super::{Scope, read, unfit};
+use super::conversions::format_double;
+use super::overload::{CallContext, charge_read, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::time::{format_duration, format_timestamp};
+use crate::value::{EvalResult, Value};
 
-/// Digits after the point that may be asked for.
+/// Maximum number of digits after the decimal point.
 const MAX_PRECISION: usize = 100;
-/// Lists in lists that are shown.
+/// Maximum nesting of formatted lists and maps.
 const MAX_DEPTH: usize = 64;
 
-pub(super) fn format<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+pub(super) fn format<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let [Value::String(template), Value::List(list)] = args else {
-        return unfit();
+        return no_such_overload();
     };
-    read(scope, template)?;
+    charge_read(context, template)?;
     let (mut text, mut next) = (String::new(), 0);
     let mut rest = template.as_str();
-    while let Some(at) = rest.find('%') {
-        text.push_str(&rest[..at]);
-        rest = &rest[at + 1..];
+    while let Some(offset) = rest.find('%') {
+        text.push_str(&rest[..offset]);
+        rest = &rest[offset + 1..];
         if let Some(after) = rest.strip_prefix('%') {
             text.push('%');
             rest = after;
@@ -35,8 +34,8 @@ pub(super) fn format<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated
             .ok_or_else(|| EvalError::failed(format!("index {next} out of range")))?;
         next += 1;
         let length = text.len();
-        written(&mut text, &value, verb, precision, scope)?;
-        scope.budget.charge_tenths((text.len() - length) as u64)?;
+        write_clause(&mut text, &value, verb, precision, context)?;
+        context.budget.charge_tenths((text.len() - length) as u64)?;
         rest = after;
     }
     text.push_str(rest);
@@ -66,27 +65,27 @@ fn clause(rest: &str) -> Result<(Option<usize>, char, &str), EvalError> {
     Ok((precision, verb, &rest[verb.len_utf8()..]))
 }
 
-fn written(
+fn write_clause(
     text: &mut String,
     value: &Value<'_>,
     verb: char,
     precision: Option<usize>,
-    scope: &mut Scope<'_>,
+    context: &mut CallContext<'_>,
 ) -> Result<(), EvalError> {
     let digits = precision.unwrap_or(6);
-    let done = match (verb, value) {
-        ('s', value) => return shown(text, value, scope, 0),
+    let result = match (verb, value) {
+        ('s', value) => return write_value(text, value, context, 0),
         ('d', Value::Int(value)) => write!(text, "{value}"),
         ('d', Value::Uint(value)) => write!(text, "{value}"),
         ('d', Value::Double(value)) if !value.is_finite() => {
-            write!(text, "{}", shown_double(*value))
+            write!(text, "{}", format_double(*value))
         }
         ('f', Value::Double(value)) => write!(text, "{value:.digits$}"),
         ('f', Value::Int(value)) => write!(text, "{:.digits$}", *value as f64),
         ('f', Value::Uint(value)) => write!(text, "{:.digits$}", *value as f64),
         ('e', Value::Double(value)) => {
-            let shown = format!("{value:.digits$e}");
-            let (mantissa, exponent) = shown.split_once('e').unwrap_or((&shown, "0"));
+            let write_value = format!("{value:.digits$e}");
+            let (mantissa, exponent) = write_value.split_once('e').unwrap_or((&write_value, "0"));
             let (sign, magnitude) = match exponent.strip_prefix('-') {
                 Some(magnitude) => ('-', magnitude),
                 None => ('+', exponent),
@@ -104,15 +103,17 @@ fn written(
             write!(
                 text,
                 "-{}",
-                hex(verb, format!("{:x}", value.unsigned_abs()))
+                with_case(verb, format!("{:x}", value.unsigned_abs()))
             )
         }
-        ('x' | 'X', Value::Int(value)) => write!(text, "{}", hex(verb, format!("{value:x}"))),
-        ('x' | 'X', Value::Uint(value)) => write!(text, "{}", hex(verb, format!("{value:x}"))),
-        ('x' | 'X', Value::String(value)) => {
-            write!(text, "{}", hex(verb, hex_bytes(value.as_bytes())))
+        ('x' | 'X', Value::Int(value)) => write!(text, "{}", with_case(verb, format!("{value:x}"))),
+        ('x' | 'X', Value::Uint(value)) => {
+            write!(text, "{}", with_case(verb, format!("{value:x}")))
         }
-        ('x' | 'X', Value::Bytes(value)) => write!(text, "{}", hex(verb, hex_bytes(value))),
+        ('x' | 'X', Value::String(value)) => {
+            write!(text, "{}", with_case(verb, hex::encode(value.as_bytes())))
+        }
+        ('x' | 'X', Value::Bytes(value)) => write!(text, "{}", with_case(verb, hex::encode(value))),
         ('d' | 'f' | 'e' | 'b' | 'o' | 'x' | 'X', value) => {
             return Err(EvalError::failed(format!(
                 "error during formatting: clause '%{verb}' can't be used on {}",
@@ -125,18 +126,10 @@ fn written(
             )));
         }
     };
-    done.map_err(|_| EvalError::failed("error during formatting"))
+    result.map_err(|_| EvalError::failed("error during formatting"))
 }
 
-fn hex_bytes(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
-}
-
-fn hex(verb: char, digits: String) -> String {
+fn with_case(verb: char, digits: String) -> String {
     if verb == 'X' {
         digits.to_uppercase()
     } else {
@@ -144,27 +137,29 @@ fn hex(verb: char, digits: String) -> String {
     }
 }
 
-/// `%s`: every value has a text; maps are in the order of their keys.
-fn shown(
+/// Formats a value for `%s`. Map entries are sorted by key.
+fn write_value(
     text: &mut String,
     value: &Value<'_>,
-    scope: &mut Scope<'_>,
+    context: &mut CallContext<'_>,
     depth: usize,
 ) -> Result<(), EvalError> {
-    scope.budget.charge_tenths(value.weight())?;
+    context.budget.charge_tenths(value.weight())?;
     if depth > MAX_DEPTH {
-        return Err(EvalError::failed("too deep to be formatted"));
+        return Err(EvalError::failed(
+            "error during formatting: the value is nested too deeply",
+        ));
     }
     match value {
         Value::Null => text.push_str("null"),
         Value::Bool(value) => text.push_str(if *value { "true" } else { "false" }),
         Value::Int(value) => text.push_str(&value.to_string()),
         Value::Uint(value) => text.push_str(&value.to_string()),
-        Value::Double(value) => text.push_str(&shown_double(*value)),
+        Value::Double(value) => text.push_str(&format_double(*value)),
         Value::String(value) => text.push_str(value),
         Value::Bytes(bytes) => text.push_str(&String::from_utf8_lossy(bytes)),
-        Value::Timestamp(at) => text.push_str(&shown_timestamp(at)),
-        Value::Duration(span) => text.push_str(&shown_duration(*span)),
+        Value::Timestamp(offset) => text.push_str(&format_timestamp(offset)),
+        Value::Duration(span) => text.push_str(&format_duration(*span)),
         Value::Type(name) => text.push_str(name),
         Value::List(list) => {
             text.push('[');
@@ -172,7 +167,7 @@ fn shown(
                 if i > 0 {
                     text.push_str(", ");
                 }
-                shown(text, &value, scope, depth + 1)?;
+                write_value(text, &value, context, depth + 1)?;
             }
             text.push(']');
         }
@@ -180,8 +175,8 @@ fn shown(
             let mut parts = Vec::new();
             for (key, value) in map.entries() {
                 let (mut k, mut v) = (String::new(), String::new());
-                shown(&mut k, &key, scope, depth + 1)?;
-                shown(&mut v, &value, scope, depth + 1)?;
+                write_value(&mut k, &key, context, depth + 1)?;
+                write_value(&mut v, &value, context, depth + 1)?;
                 parts.push((k, v));
             }
             parts.sort();

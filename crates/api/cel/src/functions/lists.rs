@@ -3,21 +3,20 @@
 use std::cmp::Ordering;
 
 use super::operators::add;
-use super::{Overload, Scope, member, unfit};
+use super::overload::{CallContext, Overload, member, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::{List, Value};
+use crate::value::{EvalResult, List, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
-        member("indexOf", "list(A), A", "int", |args, scope| {
-            place(args, scope, false)
+        member("indexOf", "list(A), A", "int", |args, context| {
+            index_of(args, context, false)
         }),
-        member("lastIndexOf", "list(A), A", "int", |args, scope| {
-            place(args, scope, true)
+        member("lastIndexOf", "list(A), A", "int", |args, context| {
+            index_of(args, context, true)
         }),
     ];
-    for of in [
+    for ty in [
         "int",
         "uint",
         "double",
@@ -27,65 +26,65 @@ pub(super) fn table() -> Vec<Overload> {
         "string",
         "bytes",
     ] {
-        let list = format!("list({of})");
+        let list = format!("list({ty})");
         table.push(member("isSorted", &list, "bool", is_sorted));
-        table.push(member("min", &list, of, |args, scope| {
-            extreme(args, scope, "min", Ordering::Less)
+        table.push(member("min", &list, ty, |args, context| {
+            extreme(args, context, "min", Ordering::Less)
         }));
-        table.push(member("max", &list, of, |args, scope| {
-            extreme(args, scope, "max", Ordering::Greater)
+        table.push(member("max", &list, ty, |args, context| {
+            extreme(args, context, "max", Ordering::Greater)
         }));
     }
-    for of in ["int", "uint", "double", "duration"] {
-        table.push(member("sum", &format!("list({of})"), of, sum));
+    for ty in ["int", "uint", "double", "duration"] {
+        table.push(member("sum", &format!("list({ty})"), ty, sum));
     }
     table
 }
 
-fn charged<'v, 'a>(
+fn charge_list<'v, 'a>(
     args: &'v [Value<'a>],
-    scope: &mut Scope<'_>,
+    context: &mut CallContext<'_>,
 ) -> Result<&'v List<'a>, EvalError> {
     match args.first() {
         Some(Value::List(list)) => {
             let weight: u64 = list.iter().map(|value| value.weight()).sum();
-            scope.budget.charge(list.len() as u64)?;
-            scope.budget.charge_tenths(weight)?;
+            context.budget.charge(list.len() as u64)?;
+            context.budget.charge_tenths(weight)?;
             Ok(list)
         }
         _ => Err(EvalError::no_such_overload()),
     }
 }
 
-fn is_sorted<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
-    let list = charged(args, scope)?;
-    let mut before: Option<Value<'a>> = None;
+fn is_sorted<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
+    let list = charge_list(args, context)?;
+    let mut previous: Option<Value<'a>> = None;
     for value in list.iter() {
-        if let Some(before) = &before {
-            let order = before
+        if let Some(previous) = &previous {
+            let order = previous
                 .order(&value)
                 .ok_or_else(EvalError::no_such_overload)?;
             if order == Ordering::Greater {
                 return Ok(Value::Bool(false));
             }
         }
-        before = Some(value);
+        previous = Some(value);
     }
     Ok(Value::Bool(true))
 }
 
 fn extreme<'a>(
     args: &[Value<'a>],
-    scope: &mut Scope<'_>,
+    context: &mut CallContext<'_>,
     name: &str,
-    wanted: Ordering,
-) -> Evaluated<'a> {
-    let list = charged(args, scope)?;
+    target: Ordering,
+) -> EvalResult<'a> {
+    let list = charge_list(args, context)?;
     let mut best: Option<Value<'a>> = None;
     for value in list.iter() {
         let is_better = match &best {
             None => true,
-            Some(best) => value.order(best).ok_or_else(EvalError::no_such_overload)? == wanted,
+            Some(best) => value.order(best).ok_or_else(EvalError::no_such_overload)? == target,
         };
         if is_better {
             best = Some(value);
@@ -95,26 +94,30 @@ fn extreme<'a>(
 }
 
 /// The sum of an empty list is the integer 0, because its element type is unknown.
-fn sum<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
-    let list = charged(args, scope)?;
+fn sum<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
+    let list = charge_list(args, context)?;
     let mut total: Option<Value<'a>> = None;
     for value in list.iter() {
         total = Some(match total {
             None => value,
-            Some(total) => add(&[total, value], scope)?,
+            Some(total) => add(&[total, value], context)?,
         });
     }
     Ok(total.unwrap_or(Value::Int(0)))
 }
 
-fn place<'a>(args: &[Value<'a>], scope: &mut Scope<'_>, from_end: bool) -> Evaluated<'a> {
-    let [Value::List(list), wanted] = args else {
-        return unfit();
+fn index_of<'a>(
+    args: &[Value<'a>],
+    context: &mut CallContext<'_>,
+    from_end: bool,
+) -> EvalResult<'a> {
+    let [Value::List(list), target] = args else {
+        return no_such_overload();
     };
     for i in 0..list.len() {
         let i = if from_end { list.len() - 1 - i } else { i };
         if let Some(value) = list.get(i)
-            && value.equals(wanted, scope.budget)?
+            && value.equals(target, context.budget)?
         {
             return Ok(Value::Int(i as i64));
         }

@@ -1,13 +1,14 @@
 //! Kubernetes' library of named formats: `format.dns1123Label().validate('x')`.
 
-use super::{Overload, Scope, global, member, read, unfit};
-use crate::eval::Evaluated;
+use super::overload::{
+    CallContext, Implementation, Overload, charge_read, global, member, no_such_overload,
+};
 use crate::formats::FORMATS;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     // Function pointers have no captured variables, so there is an entry for each format.
-    let runs: [(&'static str, super::Run); 13] = [
+    let runs: [(&'static str, Implementation); 13] = [
         ("format.dns1123Label", |_, _| Ok(Value::Format(&FORMATS[0]))),
         ("format.dns1123Subdomain", |_, _| {
             Ok(Value::Format(&FORMATS[1]))
@@ -46,20 +47,20 @@ pub(super) fn table() -> Vec<Overload> {
     table
 }
 
-fn named<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn named<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     let [Value::String(name)] = args else {
-        return unfit();
+        return no_such_overload();
     };
     let found = FORMATS.iter().find(|format| format.name == name.as_str());
     Ok(Value::optional(found.map(Value::Format)))
 }
 
-/// None when all is well, else what is wrong.
-fn validate<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+/// Returns the error messages, or `optional.none()` if the string is valid.
+fn validate<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let [Value::Format(format), Value::String(text)] = args else {
-        return unfit();
+        return no_such_overload();
     };
-    read(scope, text)?;
+    charge_read(context, text)?;
     let messages = (format.check)(text);
     if messages.is_empty() {
         return Ok(Value::Optional(None));

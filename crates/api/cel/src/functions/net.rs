@@ -3,83 +3,77 @@
 
 use std::net::IpAddr;
 
-use super::{Overload, Scope, global, member, unfit};
+use kontiki_apimachinery::ip::Cidr;
+
+use super::overload::{CallContext, Implementation, Overload, global, member, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::{Cidr, Value};
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
         global("ip", "string", "ip", |args, _| match args {
             [Value::String(text)] => parse_ip(text).map(Value::Ip),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("isIP", "string", "bool", |args, _| match args {
             [Value::String(text)] => Ok(Value::Bool(parse_ip(text).is_ok())),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("ip.isCanonical", "string", "bool", |args, _| match args {
             [Value::String(text)] => Ok(Value::Bool(parse_ip(text)?.to_string() == text.as_str())),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("cidr", "string", "cidr", |args, _| match args {
             [Value::String(text)] => parse_cidr(text).map(Value::Cidr),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("isCIDR", "string", "bool", |args, _| match args {
             [Value::String(text)] => Ok(Value::Bool(parse_cidr(text).is_ok())),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member("family", "ip", "int", |args, _| match args {
             [Value::Ip(ip)] => Ok(Value::Int(if ip.is_ipv4() { 4 } else { 6 })),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member("ip", "cidr", "ip", |args, _| match args {
             [Value::Cidr(cidr)] => Ok(Value::Ip(cidr.ip)),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member("masked", "cidr", "cidr", |args, _| match args {
-            [Value::Cidr(cidr)] => Ok(Value::Cidr(Cidr {
-                ip: masked(cidr.ip, cidr.prefix),
-                prefix: cidr.prefix,
-            })),
-            _ => unfit(),
+            [Value::Cidr(cidr)] => Ok(Value::Cidr(cidr.masked())),
+            _ => no_such_overload(),
         }),
         member("prefixLength", "cidr", "int", |args, _| match args {
             [Value::Cidr(cidr)] => Ok(Value::Int(i64::from(cidr.prefix))),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
     ];
-    for of in ["ip", "string"] {
+    for ty in ["ip", "string"] {
         table.push(member(
             "containsIP",
-            &format!("cidr, {of}"),
+            &format!("cidr, {ty}"),
             "bool",
             contains_ip,
         ));
     }
-    for of in ["cidr", "string"] {
+    for ty in ["cidr", "string"] {
         table.push(member(
             "containsCIDR",
-            &format!("cidr, {of}"),
+            &format!("cidr, {ty}"),
             "bool",
             contains_cidr,
         ));
     }
-    let properties: [(&'static str, super::Run); 5] = [
+    let properties: [(&'static str, Implementation); 5] = [
         ("isUnspecified", |args, _| {
-            property(args, |ip| ip.is_unspecified())
+            test_ip(args, |ip| ip.is_unspecified())
         }),
-        ("isLoopback", |args, _| {
-            property(args, |ip| ip.is_loopback())
-        }),
+        ("isLoopback", |args, _| test_ip(args, |ip| ip.is_loopback())),
         ("isLinkLocalMulticast", |args, _| {
-            property(args, is_link_local_multicast)
+            test_ip(args, is_link_local_multicast)
         }),
-        ("isLinkLocalUnicast", |args, _| {
-            property(args, is_link_local)
-        }),
-        ("isGlobalUnicast", |args, _| property(args, is_global)),
+        ("isLinkLocalUnicast", |args, _| test_ip(args, is_link_local)),
+        ("isGlobalUnicast", |args, _| test_ip(args, is_global)),
     ];
     for (name, run) in properties {
         table.push(member(name, "ip", "bool", run));
@@ -87,10 +81,10 @@ pub(super) fn table() -> Vec<Overload> {
     table
 }
 
-fn property<'a>(args: &[Value<'a>], of: fn(IpAddr) -> bool) -> Evaluated<'a> {
+fn test_ip<'a>(args: &[Value<'a>], predicate: fn(IpAddr) -> bool) -> EvalResult<'a> {
     match args {
-        [Value::Ip(ip)] => Ok(Value::Bool(of(*ip))),
-        _ => unfit(),
+        [Value::Ip(ip)] => Ok(Value::Bool(predicate(*ip))),
+        _ => no_such_overload(),
     }
 }
 
@@ -108,7 +102,7 @@ fn is_link_local_multicast(ip: IpAddr) -> bool {
     }
 }
 
-/// Go's notion: private addresses are global unicast too.
+/// As in Go, private addresses count as global unicast.
 fn is_global(ip: IpAddr) -> bool {
     let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
     !is_broadcast
@@ -138,60 +132,29 @@ fn parse_ip(text: &str) -> Result<IpAddr, EvalError> {
 }
 
 fn parse_cidr(text: &str) -> Result<Cidr, EvalError> {
-    let failed = || {
+    Cidr::parse_strict(text).ok_or_else(|| {
         EvalError::failed(format!(
             "network address parse error during conversion from string: netip.ParsePrefix({text:?}): invalid"
         ))
-    };
-    let (ip, prefix) = text.split_once('/').ok_or_else(failed)?;
-    let ip = parse_ip(ip).map_err(|_| failed())?;
-    let is_plain = !prefix.is_empty()
-        && prefix.bytes().all(|byte| byte.is_ascii_digit())
-        && (prefix == "0" || !prefix.starts_with('0'));
-    let prefix: u8 = prefix
-        .parse()
-        .ok()
-        .filter(|_| is_plain)
-        .ok_or_else(failed)?;
-    let bits = if ip.is_ipv4() { 32 } else { 128 };
-    if prefix > bits {
-        return Err(failed());
-    }
-    Ok(Cidr { ip, prefix })
+    })
 }
 
-fn masked(ip: IpAddr, prefix: u8) -> IpAddr {
-    match ip {
-        IpAddr::V4(ip) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0);
-            std::net::Ipv4Addr::from(u32::from(ip) & mask).into()
-        }
-        IpAddr::V6(ip) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
-            std::net::Ipv6Addr::from(u128::from(ip) & mask).into()
-        }
-    }
-}
-
-fn contains(cidr: &Cidr, ip: IpAddr) -> bool {
-    cidr.ip.is_ipv4() == ip.is_ipv4() && masked(ip, cidr.prefix) == masked(cidr.ip, cidr.prefix)
-}
-
-fn contains_ip<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn contains_ip<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     let (cidr, ip) = match args {
         [Value::Cidr(cidr), Value::Ip(ip)] => (cidr, *ip),
         [Value::Cidr(cidr), Value::String(text)] => (cidr, parse_ip(text)?),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
-    Ok(Value::Bool(contains(cidr, ip)))
+    Ok(Value::Bool(cidr.contains(ip)))
 }
 
-fn contains_cidr<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn contains_cidr<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     let (cidr, other) = match args {
         [Value::Cidr(cidr), Value::Cidr(other)] => (cidr, *other),
         [Value::Cidr(cidr), Value::String(text)] => (cidr, parse_cidr(text)?),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
-    let holds = contains(cidr, other.ip) && cidr.prefix <= other.prefix;
-    Ok(Value::Bool(holds))
+    Ok(Value::Bool(
+        cidr.contains(other.ip) && cidr.prefix <= other.prefix,
+    ))
 }

@@ -2,30 +2,30 @@
 
 use std::cmp::Ordering;
 
-use super::{Overload, Scope, global, member, unfit};
+use super::overload::{CallContext, Overload, charge_read, global, member, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::types::ListSemantics;
+use crate::value::{EvalResult, List, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
-        global("_==_", "A, A", "bool", |args, scope| {
-            Ok(Value::Bool(args[0].equals(&args[1], scope.budget)?))
+        global("_==_", "A, A", "bool", |args, context| {
+            Ok(Value::Bool(args[0].equals(&args[1], context.budget)?))
         }),
-        global("_!=_", "A, A", "bool", |args, scope| {
-            Ok(Value::Bool(!args[0].equals(&args[1], scope.budget)?))
+        global("_!=_", "A, A", "bool", |args, context| {
+            Ok(Value::Bool(!args[0].equals(&args[1], context.budget)?))
         }),
         global("!_", "bool", "bool", |args, _| match args {
             [Value::Bool(value)] => Ok(Value::Bool(!value)),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("-_", "int", "int", |args, _| match args {
             [Value::Int(value)] => value.checked_neg().map(Value::Int).ok_or_else(overflow),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("-_", "double", "double", |args, _| match args {
             [Value::Double(value)] => Ok(Value::Double(-value)),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         global("@in", "A, list(A)", "bool", is_in),
         global("@in", "A, map(A, B)", "bool", is_in),
@@ -37,21 +37,21 @@ pub(super) fn table() -> Vec<Overload> {
         global("_%_", "int, int", "int", modulo),
         global("_%_", "uint, uint", "uint", modulo),
     ];
-    for of in ["int", "uint", "double"] {
-        let two = format!("{of}, {of}");
-        table.push(global("_-_", &two, of, subtract));
-        table.push(global("_*_", &two, of, multiply));
-        table.push(global("_/_", &two, of, divide));
+    for ty in ["int", "uint", "double"] {
+        let pair = format!("{ty}, {ty}");
+        table.push(global("_-_", &pair, ty, subtract));
+        table.push(global("_*_", &pair, ty, multiply));
+        table.push(global("_/_", &pair, ty, divide));
     }
-    for of in [
+    for ty in [
         "int", "uint", "double", "string", "bytes", "duration", "list(A)",
     ] {
-        table.push(global("_+_", &format!("{of}, {of}"), of, add));
+        table.push(global("_+_", &format!("{ty}, {ty}"), ty, add));
     }
     comparisons(&mut table);
-    for of in ["string", "bytes", "list(A)", "map(A, B)"] {
-        table.push(global("size", of, "int", size));
-        table.push(member("size", of, "int", size));
+    for ty in ["string", "bytes", "list(A)", "map(A, B)"] {
+        table.push(global("size", ty, "int", size));
+        table.push(member("size", ty, "int", size));
     }
     table
 }
@@ -60,56 +60,58 @@ fn comparisons(table: &mut Vec<Overload>) {
     let numbers = ["int", "uint", "double"];
     let mut pairs: Vec<String> = ["bool", "string", "bytes", "timestamp", "duration"]
         .iter()
-        .map(|of| format!("{of}, {of}"))
+        .map(|ty| format!("{ty}, {ty}"))
         .collect();
     for a in numbers {
         pairs.extend(numbers.iter().map(|b| format!("{a}, {b}")));
     }
     for pair in pairs {
-        table.push(global("_<_", &pair, "bool", |args, scope| {
-            compared(args, scope, |order| order == Ordering::Less)
+        table.push(global("_<_", &pair, "bool", |args, context| {
+            compare(args, context, |order| order == Ordering::Less)
         }));
-        table.push(global("_<=_", &pair, "bool", |args, scope| {
-            compared(args, scope, |order| order != Ordering::Greater)
+        table.push(global("_<=_", &pair, "bool", |args, context| {
+            compare(args, context, |order| order != Ordering::Greater)
         }));
-        table.push(global("_>_", &pair, "bool", |args, scope| {
-            compared(args, scope, |order| order == Ordering::Greater)
+        table.push(global("_>_", &pair, "bool", |args, context| {
+            compare(args, context, |order| order == Ordering::Greater)
         }));
-        table.push(global("_>=_", &pair, "bool", |args, scope| {
-            compared(args, scope, |order| order != Ordering::Less)
+        table.push(global("_>=_", &pair, "bool", |args, context| {
+            compare(args, context, |order| order != Ordering::Less)
         }));
     }
 }
 
-fn compared<'a>(
+fn compare<'a>(
     args: &[Value<'a>],
-    scope: &mut Scope<'_>,
-    holds: fn(Ordering) -> bool,
-) -> Evaluated<'a> {
-    let [a, b] = args else { return unfit() };
-    scope.budget.charge_tenths(a.weight().min(b.weight()))?;
-    // Nothing is less or greater than what is no number.
-    Ok(Value::Bool(a.order(b).is_some_and(holds)))
+    context: &mut CallContext<'_>,
+    predicate: fn(Ordering) -> bool,
+) -> EvalResult<'a> {
+    let [a, b] = args else {
+        return no_such_overload();
+    };
+    context.budget.charge_tenths(a.weight().min(b.weight()))?;
+    // Every comparison with NaN is false.
+    Ok(Value::Bool(a.order(b).is_some_and(predicate)))
 }
 
-fn is_in<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn is_in<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
-        [value, Value::List(list)] => Ok(Value::Bool(list.has(value, scope.budget)?)),
-        [key, Value::Map(map)] => Ok(Value::Bool(map.get(key, scope.budget)?.is_some())),
-        _ => unfit(),
+        [value, Value::List(list)] => Ok(Value::Bool(list.has(value, context.budget)?)),
+        [key, Value::Map(map)] => Ok(Value::Bool(map.get(key, context.budget)?.is_some())),
+        _ => no_such_overload(),
     }
 }
 
-fn size<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn size<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let n = match args {
         [Value::String(text)] => {
-            super::read(scope, text)?;
+            charge_read(context, text)?;
             text.chars().count()
         }
         [Value::Bytes(bytes)] => bytes.len(),
         [Value::List(list)] => list.len(),
         [Value::Map(map)] => map.len(),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
     Ok(Value::Int(n as i64))
 }
@@ -118,66 +120,63 @@ fn overflow() -> EvalError {
     EvalError::failed("integer overflow")
 }
 
-fn span_overflow() -> EvalError {
+fn duration_overflow() -> EvalError {
     EvalError::failed("duration overflow")
 }
 
-pub(super) fn add<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
-    let [a, b] = args else { return unfit() };
+pub(super) fn add<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
+    let [a, b] = args else {
+        return no_such_overload();
+    };
     match (a, b) {
         (Value::Int(a), Value::Int(b)) => a.checked_add(*b).map(Value::Int).ok_or_else(overflow),
         (Value::Uint(a), Value::Uint(b)) => a.checked_add(*b).map(Value::Uint).ok_or_else(overflow),
         (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a + b)),
         (Value::String(a), Value::String(b)) => {
-            scope.budget.charge_tenths((a.len() + b.len()) as u64)?;
+            context.budget.charge_tenths((a.len() + b.len()) as u64)?;
             Ok(Value::text(format!("{}{}", a.as_str(), b.as_str())))
         }
         (Value::Bytes(a), Value::Bytes(b)) => {
-            scope.budget.charge_tenths((a.len() + b.len()) as u64)?;
+            context.budget.charge_tenths((a.len() + b.len()) as u64)?;
             Ok(Value::Bytes([&**a, &**b].concat().into()))
         }
-        (Value::List(a), Value::List(b)) => join_lists(a, b, scope),
+        (Value::List(a), Value::List(b)) => join_lists(a, b, context),
         (Value::Duration(a), Value::Duration(b)) => a
             .checked_add(b)
             .map(Value::Duration)
-            .ok_or_else(span_overflow),
-        (Value::Timestamp(at), Value::Duration(span))
-        | (Value::Duration(span), Value::Timestamp(at)) => at
-            .checked_add_signed(*span)
+            .ok_or_else(duration_overflow),
+        (Value::Timestamp(time), Value::Duration(duration))
+        | (Value::Duration(duration), Value::Timestamp(time)) => time
+            .checked_add_signed(*duration)
             .map(Value::Timestamp)
             .ok_or_else(|| EvalError::failed("timestamp overflow")),
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 
-/// A set takes in only what it has not; a list by keys lets the later element replace the earlier one in its place.
-fn join_lists<'a>(
-    a: &crate::value::List<'a>,
-    b: &crate::value::List<'a>,
-    scope: &mut Scope<'_>,
-) -> Evaluated<'a> {
-    use crate::types::ListSemantics;
-    scope.budget.charge((a.len() + b.len()) as u64)?;
+/// Concatenates lists. A set only gains new elements; in a keyed list, a new element replaces the one with the same key.
+fn join_lists<'a>(a: &List<'a>, b: &List<'a>, context: &mut CallContext<'_>) -> EvalResult<'a> {
+    context.budget.charge((a.len() + b.len()) as u64)?;
     let mut joined: Vec<Value<'a>> = a.iter().collect();
-    match a.schema().map(|of| &of.semantics) {
+    match a.schema().map(|ty| &ty.semantics) {
         None | Some(ListSemantics::Atomic) => joined.extend(b.iter()),
         Some(ListSemantics::Set) => {
             for value in b.iter() {
-                if !a.has(&value, scope.budget)? {
+                if !a.has(&value, context.budget)? {
                     joined.push(value);
                 }
             }
         }
         Some(ListSemantics::Map(keys)) => {
             for value in b.iter() {
-                let mut place = None;
-                for (i, known) in joined.iter().enumerate() {
-                    if same_keys(keys, known, &value, scope)? {
-                        place = Some(i);
+                let mut index = None;
+                for (i, existing) in joined.iter().enumerate() {
+                    if same_keys(keys, existing, &value, context)? {
+                        index = Some(i);
                         break;
                     }
                 }
-                match place {
+                match index {
                     Some(i) => joined[i] = value,
                     None => joined.push(value),
                 }
@@ -191,16 +190,16 @@ fn same_keys(
     keys: &[String],
     a: &Value<'_>,
     b: &Value<'_>,
-    scope: &mut Scope<'_>,
+    context: &mut CallContext<'_>,
 ) -> Result<bool, EvalError> {
     let (Value::Map(a), Value::Map(b)) = (a, b) else {
         return Ok(false);
     };
     for key in keys {
         let key = Value::text(key.as_str());
-        let (a, b) = (a.get(&key, scope.budget)?, b.get(&key, scope.budget)?);
+        let (a, b) = (a.get(&key, context.budget)?, b.get(&key, context.budget)?);
         let same = match (a, b) {
-            (Some(a), Some(b)) => a.equals(&b, scope.budget)?,
+            (Some(a), Some(b)) => a.equals(&b, context.budget)?,
             (None, None) => true,
             _ => false,
         };
@@ -211,7 +210,7 @@ fn same_keys(
     Ok(true)
 }
 
-fn subtract<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn subtract<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Int(a), Value::Int(b)] => a.checked_sub(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => a.checked_sub(*b).map(Value::Uint).ok_or_else(overflow),
@@ -219,26 +218,26 @@ fn subtract<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
         [Value::Duration(a), Value::Duration(b)] => a
             .checked_sub(b)
             .map(Value::Duration)
-            .ok_or_else(span_overflow),
+            .ok_or_else(duration_overflow),
         [Value::Timestamp(a), Value::Timestamp(b)] => Ok(Value::Duration(*a - *b)),
-        [Value::Timestamp(at), Value::Duration(span)] => at
-            .checked_sub_signed(*span)
+        [Value::Timestamp(time), Value::Duration(duration)] => time
+            .checked_sub_signed(*duration)
             .map(Value::Timestamp)
             .ok_or_else(|| EvalError::failed("timestamp overflow")),
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 
-fn multiply<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn multiply<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Int(a), Value::Int(b)] => a.checked_mul(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => a.checked_mul(*b).map(Value::Uint).ok_or_else(overflow),
         [Value::Double(a), Value::Double(b)] => Ok(Value::Double(a * b)),
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 
-fn divide<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn divide<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
             Err(EvalError::failed("division by zero"))
@@ -246,17 +245,17 @@ fn divide<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
         [Value::Int(a), Value::Int(b)] => a.checked_div(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => Ok(Value::Uint(a / b)),
         [Value::Double(a), Value::Double(b)] => Ok(Value::Double(a / b)),
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 
-fn modulo<'a>(args: &[Value<'a>], _: &mut Scope<'_>) -> Evaluated<'a> {
+fn modulo<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
             Err(EvalError::failed("modulus by zero"))
         }
         [Value::Int(a), Value::Int(b)] => a.checked_rem(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => Ok(Value::Uint(a % b)),
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }

@@ -1,6 +1,6 @@
 //! Optional values.
 
-use super::{Overload, global, member, unfit};
+use super::overload::{Overload, global, member, no_such_overload};
 use crate::error::EvalError;
 use crate::value::Value;
 
@@ -19,7 +19,7 @@ pub(super) fn table() -> Vec<Overload> {
         }),
         member("hasValue", "optional(A)", "bool", |args, _| match args {
             [Value::Optional(value)] => Ok(Value::Bool(value.is_some())),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member("value", "optional(A)", "A", |args, _| match args {
             [Value::Optional(Some(value))] => Ok((**value).clone()),
@@ -32,13 +32,13 @@ pub(super) fn table() -> Vec<Overload> {
             |args, _| match args {
                 [Value::Optional(None), other] => Ok(other.clone()),
                 [found, _] => Ok(found.clone()),
-                _ => unfit(),
+                _ => no_such_overload(),
             },
         ),
         member("orValue", "optional(A), A", "A", |args, _| match args {
             [Value::Optional(Some(value)), _] => Ok((**value).clone()),
             [_, other] => Ok(other.clone()),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
     ]
 }

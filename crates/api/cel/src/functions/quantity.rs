@@ -4,39 +4,36 @@ use std::cmp::Ordering;
 
 use kontiki_apimachinery::quantity::{Format, Quantity};
 
-use super::{Overload, global, member, unfit};
+use super::overload::{Overload, global, member, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
         global("quantity", "string", "quantity", |args, _| match args {
-            [Value::String(text)] => {
-                let parsed: Result<Quantity, _> = text.parse();
-                parsed
-                    .map(Value::Quantity)
-                    .map_err(|why| EvalError::failed(why.to_string()))
-            }
-            _ => unfit(),
+            [Value::String(text)] => text
+                .parse::<Quantity>()
+                .map(Value::Quantity)
+                .map_err(|error| EvalError::failed(error.to_string())),
+            _ => no_such_overload(),
         }),
         global("isQuantity", "string", "bool", |args, _| match args {
             [Value::String(text)] => Ok(Value::Bool(text.parse::<Quantity>().is_ok())),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member("sign", "quantity", "int", |args, _| match args {
             [Value::Quantity(value)] => Ok(Value::Int(i64::from(value.sign()))),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member("isInteger", "quantity", "bool", |args, _| match args {
             [Value::Quantity(value)] => Ok(Value::Bool(integer(*value).is_some())),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member("asInteger", "quantity", "int", |args, _| match args {
             [Value::Quantity(value)] => integer(*value)
                 .map(Value::Int)
                 .ok_or_else(|| EvalError::failed("cannot convert value to integer")),
-            _ => unfit(),
+            _ => no_such_overload(),
         }),
         member(
             "asApproximateFloat",
@@ -44,7 +41,7 @@ pub(super) fn table() -> Vec<Overload> {
             "double",
             |args, _| match args {
                 [Value::Quantity(value)] => Ok(Value::Double(value.approximate())),
-                _ => unfit(),
+                _ => no_such_overload(),
             },
         ),
         member("compareTo", "quantity, quantity", "int", |args, _| {
@@ -58,13 +55,13 @@ pub(super) fn table() -> Vec<Overload> {
             Ok(Value::Bool(order(args)? == Ordering::Greater))
         }),
     ];
-    for of in ["quantity", "int"] {
-        let two = format!("quantity, {of}");
-        table.push(member("add", &two, "quantity", |args, _| {
-            combined(args, Quantity::plus)
+    for ty in ["quantity", "int"] {
+        let pair = format!("quantity, {ty}");
+        table.push(member("add", &pair, "quantity", |args, _| {
+            combine(args, Quantity::plus)
         }));
-        table.push(member("sub", &two, "quantity", |args, _| {
-            combined(args, Quantity::minus)
+        table.push(member("sub", &pair, "quantity", |args, _| {
+            combine(args, Quantity::minus)
         }));
     }
     table
@@ -83,13 +80,16 @@ fn order(args: &[Value<'_>]) -> Result<Ordering, EvalError> {
     }
 }
 
-fn combined<'a>(args: &[Value<'a>], of: fn(Quantity, Quantity) -> Quantity) -> Evaluated<'a> {
+fn combine<'a>(
+    args: &[Value<'a>],
+    operation: fn(Quantity, Quantity) -> Quantity,
+) -> EvalResult<'a> {
     match args {
-        [Value::Quantity(a), Value::Quantity(b)] => Ok(Value::Quantity(of(*a, *b))),
-        [Value::Quantity(a), Value::Int(b)] => Ok(Value::Quantity(of(
+        [Value::Quantity(a), Value::Quantity(b)] => Ok(Value::Quantity(operation(*a, *b))),
+        [Value::Quantity(a), Value::Int(b)] => Ok(Value::Quantity(operation(
             *a,
             Quantity::units(*b, Format::DecimalSi),
         ))),
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }

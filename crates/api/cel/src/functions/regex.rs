@@ -2,12 +2,11 @@
 
 use ::regex::Regex;
 
-use super::{Overload, Scope, member, unfit};
+use super::overload::{CallContext, Overload, member, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
-/// A compiled pattern's largest size.
+/// Maximum size of a compiled pattern.
 const MAX_PROGRAM_BYTES: usize = 1024 * 1024;
 
 /// A pattern that is compiled during an evaluation costs one unit for this many bytes of its program, if it has more than
@@ -23,52 +22,51 @@ pub(super) fn table() -> Vec<Overload> {
     ]
 }
 
-/// Compiles a pattern.
 pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
     compile_measured(pattern).0
 }
 
 fn compile_measured(pattern: &str) -> (Result<Regex, String>, usize) {
     let (compiled, n_bytes) = kontiki_apimachinery::pattern::compile(pattern, MAX_PROGRAM_BYTES);
-    let compiled = compiled.map_err(|why| format!("error parsing regexp: {why}: `{pattern}`"));
+    let compiled = compiled.map_err(|error| format!("error parsing regexp: {error}: `{pattern}`"));
     (compiled, n_bytes)
 }
 
-/// Works with a pattern on a text, at upstream's price: the one's length times the other's.
-pub(super) fn with<T>(
-    scope: &mut Scope<'_>,
+/// Runs `work` with the compiled pattern, and charges upstream's cost: the length of the text times that of the pattern.
+pub(super) fn with_regex<T>(
+    context: &mut CallContext<'_>,
     text: &str,
     pattern: &str,
     work: impl FnOnce(&Regex) -> T,
 ) -> Result<T, EvalError> {
     let text_units = (text.len() as u64 + 1).div_ceil(10);
     let pattern_units = (pattern.len() as u64).div_ceil(4);
-    scope
+    context
         .budget
         .charge(text_units.saturating_mul(pattern_units))?;
-    if let Some(pattern) = scope.pattern {
+    if let Some(pattern) = context.pattern {
         return Ok(work(pattern));
     }
-    // Compiling takes far longer than reading.
-    scope.budget.charge(pattern.len() as u64 * 10)?;
+    // Compiling a pattern is much more expensive than reading it.
+    context.budget.charge(pattern.len() as u64 * 10)?;
     let (compiled, n_bytes) = compile_measured(pattern);
     let units = n_bytes.saturating_sub(FREE_PROGRAM_BYTES) / PROGRAM_BYTES_PER_UNIT;
-    scope.budget.charge(units as u64)?;
+    context.budget.charge(units as u64)?;
     Ok(work(&compiled.map_err(EvalError::Failed)?))
 }
 
-fn find<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn find<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let [Value::String(text), Value::String(pattern)] = args else {
-        return unfit();
+        return no_such_overload();
     };
-    let found = with(scope, text, pattern, |pattern| {
+    let found = with_regex(context, text, pattern, |pattern| {
         let found = pattern.find(text);
         found.map_or_else(String::new, |found| found.as_str().to_owned())
     })?;
     Ok(Value::text(found))
 }
 
-fn find_all<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn find_all<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, pattern, limit) = match args {
         [Value::String(text), Value::String(pattern)] => (text, pattern, -1),
         [
@@ -76,13 +74,14 @@ fn find_all<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
             Value::String(pattern),
             Value::Int(limit),
         ] => (text, pattern, *limit),
-        _ => return unfit(),
+        _ => return no_such_overload(),
     };
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    scope.budget.charge(text.len() as u64 / 8)?;
-    let found: Vec<Value<'a>> = with(scope, text, pattern, |pattern| {
-        let found = pattern.find_iter(text).take(limit);
-        found
+    context.budget.charge(text.len() as u64 / 8)?;
+    let found: Vec<Value<'a>> = with_regex(context, text, pattern, |pattern| {
+        pattern
+            .find_iter(text)
+            .take(limit)
             .map(|found| Value::text(found.as_str().to_owned()))
             .collect()
     })?;

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::semver::Version;
 
-use super::{Overload, global, member, unfit};
+use super::overload::{Overload, global, member, no_such_overload};
 use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = Vec::new();
@@ -38,23 +37,23 @@ pub(super) fn table() -> Vec<Overload> {
     table
 }
 
-/// With a second argument that is true, what is not quite in form is brought into it.
+/// Parses leniently if the second argument is true.
 fn parsed(args: &[Value<'_>]) -> Result<Result<Version, String>, EvalError> {
     match args {
         [Value::String(text)] | [Value::String(text), Value::Bool(false)] => {
             Ok(Version::parse(text.as_str()))
         }
-        [Value::String(text), Value::Bool(true)] => Ok(Version::parse_tolerantly(text.as_str())),
+        [Value::String(text), Value::Bool(true)] => Ok(Version::parse_lenient(text.as_str())),
         _ => Err(EvalError::no_such_overload()),
     }
 }
 
-fn number<'a>(args: &[Value<'a>], idx: usize) -> Evaluated<'a> {
+fn number<'a>(args: &[Value<'a>], idx: usize) -> EvalResult<'a> {
     match args {
         [Value::Semver(version)] => i64::try_from(version.numbers[idx])
             .map(Value::Int)
             .map_err(|_| EvalError::failed("integer overflow")),
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! cel-go's set library, over lists.
 
-use super::{Overload, Scope, global, unfit};
+use super::overload::{CallContext, Overload, global, no_such_overload};
 use crate::error::EvalError;
 use crate::value::{List, Value};
 
@@ -10,30 +10,32 @@ pub(super) fn table() -> Vec<Overload> {
             "sets.contains",
             "list(A), list(A)",
             "bool",
-            |args, scope| {
-                let (a, b) = both(args)?;
-                Ok(Value::Bool(covers(a, b, scope)?))
+            |args, context| {
+                let (a, b) = two_lists(args)?;
+                Ok(Value::Bool(contains_all(a, b, context)?))
             },
         ),
         global(
             "sets.equivalent",
             "list(A), list(A)",
             "bool",
-            |args, scope| {
-                let (a, b) = both(args)?;
-                Ok(Value::Bool(covers(a, b, scope)? && covers(b, a, scope)?))
+            |args, context| {
+                let (a, b) = two_lists(args)?;
+                Ok(Value::Bool(
+                    contains_all(a, b, context)? && contains_all(b, a, context)?,
+                ))
             },
         ),
         global(
             "sets.intersects",
             "list(A), list(A)",
             "bool",
-            |args, scope| {
+            |args, context| {
                 let [Value::List(a), Value::List(b)] = args else {
-                    return unfit();
+                    return no_such_overload();
                 };
                 for value in b.iter() {
-                    if a.has(&value, scope.budget)? {
+                    if a.has(&value, context.budget)? {
                         return Ok(Value::Bool(true));
                     }
                 }
@@ -43,16 +45,20 @@ pub(super) fn table() -> Vec<Overload> {
     ]
 }
 
-fn both<'v, 'a>(args: &'v [Value<'a>]) -> Result<(&'v List<'a>, &'v List<'a>), EvalError> {
+fn two_lists<'v, 'a>(args: &'v [Value<'a>]) -> Result<(&'v List<'a>, &'v List<'a>), EvalError> {
     match args {
         [Value::List(a), Value::List(b)] => Ok((a, b)),
         _ => Err(EvalError::no_such_overload()),
     }
 }
 
-fn covers(a: &List<'_>, b: &List<'_>, scope: &mut Scope<'_>) -> Result<bool, EvalError> {
+fn contains_all(
+    a: &List<'_>,
+    b: &List<'_>,
+    context: &mut CallContext<'_>,
+) -> Result<bool, EvalError> {
     for value in b.iter() {
-        if !a.has(&value, scope.budget)? {
+        if !a.has(&value, context.budget)? {
             return Ok(false);
         }
     }

@@ -1,47 +1,45 @@
-//! The string functions of the language itself.
+//! The string functions of CEL's standard library.
 
-use super::{Overload, Scope, global, member, read, unfit};
-use crate::error::EvalError;
-use crate::eval::Evaluated;
-use crate::value::Value;
+use super::overload::{CallContext, Overload, charge_read, global, member, no_such_overload};
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     vec![
-        member("contains", "string, string", "bool", |args, scope| {
-            two(args, scope, |text, part| text.contains(part))
+        member("contains", "string, string", "bool", |args, context| {
+            test_strings(args, context, |text, part| text.contains(part))
         }),
-        member("startsWith", "string, string", "bool", |args, scope| {
-            two(args, scope, |text, part| text.starts_with(part))
+        member("startsWith", "string, string", "bool", |args, context| {
+            test_strings(args, context, |text, part| text.starts_with(part))
         }),
-        member("endsWith", "string, string", "bool", |args, scope| {
-            two(args, scope, |text, part| text.ends_with(part))
+        member("endsWith", "string, string", "bool", |args, context| {
+            test_strings(args, context, |text, part| text.ends_with(part))
         }),
         member("matches", "string, string", "bool", matches),
         global("matches", "string, string", "bool", matches),
     ]
 }
 
-fn two<'a>(
+fn test_strings<'a>(
     args: &[Value<'a>],
-    scope: &mut Scope<'_>,
-    holds: fn(&str, &str) -> bool,
-) -> Evaluated<'a> {
+    context: &mut CallContext<'_>,
+    predicate: fn(&str, &str) -> bool,
+) -> EvalResult<'a> {
     match args {
         [Value::String(text), Value::String(part)] => {
-            read(scope, text)?;
-            Ok(Value::Bool(holds(text, part)))
+            charge_read(context, text)?;
+            Ok(Value::Bool(predicate(text, part)))
         }
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }
 
-fn matches<'a>(args: &[Value<'a>], scope: &mut Scope<'_>) -> Evaluated<'a> {
+fn matches<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
         [Value::String(text), Value::String(pattern)] => {
             let is_match =
-                super::regex::with(scope, text, pattern, |pattern| pattern.is_match(text))?;
-            Ok::<_, EvalError>(Value::Bool(is_match))
+                super::regex::with_regex(context, text, pattern, |pattern| pattern.is_match(text))?;
+            Ok(Value::Bool(is_match))
         }
-        _ => unfit(),
+        _ => no_such_overload(),
     }
 }

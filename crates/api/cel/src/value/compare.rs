@@ -11,7 +11,7 @@ use crate::types::ListSemantics;
 type Equal = Result<bool, EvalError>;
 
 impl Value<'_> {
-    /// `==`: false across types.
+    /// CEL's `==`. Values of different types are unequal, except for numbers.
     pub fn equals(&self, other: &Value<'_>, budget: &mut Budget) -> Equal {
         budget.charge_tenths(1)?;
         Ok(match (self, other) {
@@ -41,11 +41,12 @@ impl Value<'_> {
             (Value::Quantity(a), Value::Quantity(b)) => a.minus(*b).sign() == 0,
             (Value::Semver(a), Value::Semver(b)) => a == b,
             (Value::Format(a), Value::Format(b)) => a.name == b.name,
-            (a, b) => a.numbers(b) == Some(Ordering::Equal),
+            (a, b) => a.compare_numbers(b) == Some(Ordering::Equal),
         })
     }
 
-    /// The order of two values, none if they have none.
+    /// Compares two values. Returns `None` if they are not comparable.
+    #[deprecated = "order=>compare later 85260122"]
     pub fn order(&self, other: &Value<'_>) -> Option<Ordering> {
         match (self, other) {
             (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
@@ -53,11 +54,11 @@ impl Value<'_> {
             (Value::Bytes(a), Value::Bytes(b)) => Some(a.cmp(b)),
             (Value::Timestamp(a), Value::Timestamp(b)) => Some(a.cmp(b)),
             (Value::Duration(a), Value::Duration(b)) => Some(a.cmp(b)),
-            (a, b) => a.numbers(b),
+            (a, b) => a.compare_numbers(b),
         }
     }
 
-    fn numbers(&self, other: &Value<'_>) -> Option<Ordering> {
+    fn compare_numbers(&self, other: &Value<'_>) -> Option<Ordering> {
         let whole = |value: &Value<'_>| match value {
             Value::Int(value) => Some(i128::from(*value)),
             Value::Uint(value) => Some(i128::from(*value)),
@@ -72,12 +73,12 @@ impl Value<'_> {
     }
 }
 
-/// Exact, also where a double has no room for the number.
+/// Compares exactly, even if the integer is not representable as a double.
 fn double_order(double: f64, number: i128) -> Option<Ordering> {
     if double.is_nan() {
         return None;
     }
-    // Beyond any integer of 64 bits the sign decides.
+    // Outside the range of 64-bit integers, the sign decides.
     if double.abs() >= 2f64.powi(65) {
         return Some(if double > 0.0 {
             Ordering::Greater
@@ -95,7 +96,7 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, budget: &mut Budget) -> Equal {
     if a.len() != b.len() {
         return Ok(false);
     }
-    let semantics = a.schema().or(b.schema()).map(|of| &of.semantics);
+    let semantics = a.schema().or(b.schema()).map(|ty| &ty.semantics);
     match semantics {
         None | Some(ListSemantics::Atomic) => {
             for (a, b) in a.iter().zip(b.iter()) {
@@ -116,7 +117,7 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, budget: &mut Budget) -> Equal {
 }
 
 impl List<'_> {
-    /// Whether an element equals the value.
+    #[deprecated = "has=>contains later 85260121"]
     pub fn has(&self, value: &Value<'_>, budget: &mut Budget) -> Equal {
         for element in self.iter() {
             if element.equals(value, budget)? {

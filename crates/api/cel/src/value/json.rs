@@ -4,33 +4,35 @@ use chrono::{DateTime, Utc};
 use serde_json::{Number, Value as Json};
 
 use super::{List, Map, Value};
-use crate::functions::time::parse_duration;
+use crate::time::parse_duration;
 use crate::types::{Field, Type};
 
 static DYN: Type = Type::Dyn;
 
 impl<'a> Value<'a> {
-    /// A value of the data, with nothing known of its schema.
+    /// Borrows JSON that has no schema.
+    #[deprecated = "json=>from_json later 85260117"]
     pub fn json(json: &'a Json) -> Self {
         Self::of(json, &DYN)
     }
 
-    /// A value of the data as its schema types it. What does not fit stays what it is.
-    pub fn of(json: &'a Json, of: &'a Type) -> Self {
-        match (json, of) {
+    /// Borrows JSON as a value of the type that its schema declares. JSON that does not match the type keeps its own.
+    #[deprecated = "of=>from_typed_json later 85260118"]
+    pub fn of(json: &'a Json, ty: &'a Type) -> Self {
+        match (json, ty) {
             (Json::Null, _) => Self::Null,
             (Json::Bool(value), _) => Self::Bool(*value),
-            (Json::Number(number), of) => numeric(number, of),
-            (Json::String(text), of) => textual(text, of),
-            (Json::Array(elements), Type::List(of)) => Self::List(List::Json(elements, Some(of))),
+            (Json::Number(number), ty) => from_number(number, ty),
+            (Json::String(text), ty) => from_string(text, ty),
+            (Json::Array(elements), Type::List(ty)) => Self::List(List::Json(elements, Some(ty))),
             (Json::Array(elements), _) => Self::List(List::Json(elements, None)),
-            (Json::Object(object), Type::Object(of)) => Self::Map(Map::Object(object, of)),
-            (Json::Object(object), Type::Map(of)) => Self::Map(Map::Json(object, &of.1)),
+            (Json::Object(object), Type::Object(ty)) => Self::Map(Map::Object(object, ty)),
+            (Json::Object(object), Type::Map(ty)) => Self::Map(Map::Json(object, &ty.1)),
             (Json::Object(object), _) => Self::Map(Map::Json(object, &DYN)),
         }
     }
 
-    /// A field that is there.
+    /// The value of a field, if it is present.
     pub(super) fn field(
         object: &'a serde_json::Map<String, Json>,
         field: &'a Field,
@@ -39,7 +41,7 @@ impl<'a> Value<'a> {
         Some(Self::of(value, &field.value))
     }
 
-    /// As JSON; none if it has no such form.
+    /// Converts to JSON. Returns `None` for values that JSON cannot represent.
     pub fn to_json(&self) -> Option<Json> {
         Some(match self {
             Self::Null => Json::Null,
@@ -67,21 +69,21 @@ impl<'a> Value<'a> {
     }
 }
 
-fn numeric<'a>(number: &Number, of: &Type) -> Value<'a> {
+fn from_number<'a>(number: &Number, ty: &Type) -> Value<'a> {
     let double = || Value::Double(number.as_f64().unwrap_or(f64::NAN));
-    match (of, number.as_i64()) {
+    match (ty, number.as_i64()) {
         (Type::Double, _) | (_, None) => double(),
         (_, Some(value)) => Value::Int(value),
     }
 }
 
-fn textual<'a>(text: &'a str, of: &Type) -> Value<'a> {
-    match of {
+fn from_string<'a>(text: &'a str, ty: &Type) -> Value<'a> {
+    match ty {
         Type::Timestamp => {
             let parsed = DateTime::parse_from_rfc3339(text);
             parsed.map_or_else(
                 |_| Value::text(text),
-                |at| Value::Timestamp(at.with_timezone(&Utc)),
+                |time| Value::Timestamp(time.with_timezone(&Utc)),
             )
         }
         Type::Duration => parse_duration(text).map_or_else(|| Value::text(text), Value::Duration),

@@ -3,17 +3,13 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A text.
 #[derive(Debug, Clone)]
 pub enum Text<'a> {
-    /// Of the data.
     Borrowed(&'a str),
-    /// Made.
     Shared(Arc<str>),
 }
 
 impl Text<'_> {
-    /// As a slice.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Borrowed(text) => text,

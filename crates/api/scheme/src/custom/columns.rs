@@ -1,4 +1,4 @@
-//! Printer columns of a definition (`additionalPrinterColumns`): cells by JSONPath.
+//! The printer columns of a CRD (`additionalPrinterColumns`), whose cells are JSONPath expressions.
 
 use kontiki_apimachinery::meta::AGE_DESCRIPTION;
 use kontiki_apimachinery::size::Size;
@@ -11,7 +11,6 @@ use crate::kind::Column;
 /// The work that the cells of one row may take, for each byte of the object. Cells beyond that stay empty.
 const WORK_PER_BYTE: usize = 32;
 
-/// One column.
 #[derive(Debug)]
 pub(crate) struct PrinterColumn {
     definition: Value,
@@ -21,19 +20,19 @@ pub(crate) struct PrinterColumn {
 }
 
 impl PrinterColumn {
-    fn of(column: &Value) -> Self {
+    fn from_json(column: &Value) -> Self {
         let text = |name: &str| column[name].as_str().unwrap_or_default();
-        let described = match text("description") {
+        let description = match text("description") {
             "" => format!(
                 "Custom resource definition column (in JSONPath format): {}",
                 text("jsonPath")
             ),
-            description => description.to_owned(),
+            custom => custom.to_owned(),
         };
         Self {
             definition: json!({
                 "name": text("name"), "type": text("type"), "format": text("format"),
-                "description": described, "priority": column["priority"].as_i64().unwrap_or(0),
+                "description": description, "priority": column["priority"].as_i64().unwrap_or(0),
             }),
             is_text: text("type") == "string",
             kind: text("type").into(),
@@ -50,7 +49,7 @@ impl PrinterColumn {
             return Value::Null;
         }
         match (&*self.kind, value) {
-            _ if self.is_text => printed(value).into(),
+            _ if self.is_text => format_value(value).into(),
             ("integer", Value::Number(number)) => {
                 let whole = number
                     .as_i64()
@@ -68,7 +67,7 @@ impl PrinterColumn {
 }
 
 /// A value as Go's JSONPath prints it.
-fn printed(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => "<nil>".to_owned(),
@@ -76,12 +75,12 @@ fn printed(value: &Value) -> String {
     }
 }
 
-/// The columns of a version: the name, and what it defines or else the age.
-pub(crate) fn of(version: &Value) -> Vec<PrinterColumn> {
-    let own = version["additionalPrinterColumns"].as_array();
-    match own.filter(|columns| !columns.is_empty()) {
-        Some(columns) => columns.iter().map(PrinterColumn::of).collect(),
-        None => vec![PrinterColumn::of(&json!({
+/// The columns of a version after the name: those that it defines, or else the age.
+pub(crate) fn from_version(version: &Value) -> Vec<PrinterColumn> {
+    let declared = version["additionalPrinterColumns"].as_array();
+    match declared.filter(|columns| !columns.is_empty()) {
+        Some(columns) => columns.iter().map(PrinterColumn::from_json).collect(),
+        None => vec![PrinterColumn::from_json(&json!({
             "name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp",
             "description": AGE_DESCRIPTION,
         }))],
@@ -90,20 +89,20 @@ pub(crate) fn of(version: &Value) -> Vec<PrinterColumn> {
 
 /// The `columnDefinitions` of a Table.
 pub(crate) fn definitions(columns: &[PrinterColumn]) -> Value {
-    let own = columns.iter().map(|column| column.definition.clone());
+    let declared = columns.iter().map(|column| column.definition.clone());
     std::iter::once(Column::NAME.definition())
-        .chain(own)
+        .chain(declared)
         .collect()
 }
 
 /// The cells of one object.
 pub(crate) fn row(columns: &[PrinterColumn], object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let mut budget = Budget(WORK_PER_BYTE * Size::of(object).bytes);
-    let own = columns
+    let declared = columns
         .iter()
         .map(|column| column.cell(object, now_unix_ms, &mut budget));
     std::iter::once(crate::table::name(object))
-        .chain(own)
+        .chain(declared)
         .collect()
 }
 
@@ -112,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_are_of_their_columns_type() {
-        let columns = of(&json!({"additionalPrinterColumns": [
+    fn cells_have_the_type_of_their_column() {
+        let columns = from_version(&json!({"additionalPrinterColumns": [
             {"name": "Spec", "type": "string", "jsonPath": ".spec.cron"},
             {"name": "N", "type": "integer", "jsonPath": ".spec.n", "priority": 1},
             {"name": "Ok", "type": "boolean", "jsonPath": ".spec.ok"},
@@ -138,6 +137,6 @@ mod tests {
             ]
         );
         assert_eq!(definitions(&columns)[2]["priority"], 1);
-        assert_eq!(definitions(&of(&json!({})))[1]["name"], "Age");
+        assert_eq!(definitions(&from_version(&json!({})))[1]["name"], "Age");
     }
 }

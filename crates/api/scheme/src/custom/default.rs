@@ -1,13 +1,14 @@
-//! Defaulting along a structural schema (upstream's `schema/defaulting`).
+//! Defaulting by a structural schema (upstream's `schema/defaulting`).
 
 use kontiki_apimachinery::size::{Budget, Size, TooLarge};
 use serde_json::Value;
 
 use super::structural::Structural;
 
-/// Drops nulls where null is no value, then fills in what is absent and has a default, as deep as the object goes. If the
-/// defaults exceed the budget, the value stays as it is.
-pub fn default(
+/// Drops nulls of non-nullable fields, then sets the defaults of absent fields, recursively. If the defaults exceed the budget,
+/// the value is not changed.
+#[deprecated = "default_by=>apply_defaults later 85260173"]
+pub fn default_by(
     schema: &Structural,
     value: &mut Value,
     budget: &mut Budget,
@@ -29,33 +30,33 @@ pub(crate) fn measure(
     match value {
         Value::Object(fields) => {
             let mut is_empty = fields.is_empty();
-            for (name, of, default) in defaulted(schema) {
-                let given = fields.get(name);
-                if given.is_none_or(|given| given.is_null() && !of.nullable) {
+            for (name, child, default) in defaulted(schema) {
+                let current = fields.get(name);
+                if current.is_none_or(|current| current.is_null() && !child.nullable) {
                     budget.charge(Size {
                         n_objects: usize::from(std::mem::take(&mut is_empty)),
                         ..Size::flat(name.len() + 3)
                     })?;
                     budget.charge(Size::of(default))?;
-                    measure(of, default, budget)?;
+                    measure(child, default, budget)?;
                 }
             }
             for (name, value) in fields {
-                if let Some(of) = schema.field(name) {
-                    measure(of, value, budget)?;
+                if let Some(child) = schema.field(name) {
+                    measure(child, value, budget)?;
                 }
             }
         }
         Value::Array(items) => {
-            let Some(of) = &schema.items else {
+            let Some(child) = &schema.items else {
                 return Ok(());
             };
             for item in items {
-                let default = item_default(of, item);
+                let default = item_default(child, item);
                 if let Some(default) = default {
                     budget.charge(Size::of(default))?;
                 }
-                measure(of, default.unwrap_or(item), budget)?;
+                measure(child, default.unwrap_or(item), budget)?;
             }
         }
         _ => {}
@@ -66,25 +67,25 @@ pub(crate) fn measure(
 fn fill(schema: &Structural, value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields.retain(|name, value| !value.is_null() || takes_null(schema.field(name)));
+            fields.retain(|name, value| !value.is_null() || allows_null(schema.field(name)));
             for (name, _, default) in defaulted(schema) {
                 if !fields.contains_key(name) {
                     fields.insert(name.to_owned(), default.clone());
                 }
             }
             for (name, value) in fields.iter_mut() {
-                if let Some(of) = schema.field(name) {
-                    fill(of, value);
+                if let Some(child) = schema.field(name) {
+                    fill(child, value);
                 }
             }
         }
         Value::Array(items) => {
-            let Some(of) = &schema.items else { return };
+            let Some(child) = &schema.items else { return };
             for item in items {
-                if let Some(default) = item_default(of, item) {
+                if let Some(default) = item_default(child, item) {
                     *item = default.clone();
                 }
-                fill(of, item);
+                fill(child, item);
             }
         }
         _ => {}
@@ -94,8 +95,8 @@ fn fill(schema: &Structural, value: &mut Value) {
 /// The properties that have a default: name, schema and default.
 fn defaulted(schema: &Structural) -> impl Iterator<Item = (&str, &Structural, &Value)> {
     schema.defaulted.iter().filter_map(|name| {
-        let of = schema.properties.get(name)?;
-        Some((&**name, of, of.default.as_ref()?))
+        let child = schema.properties.get(name)?;
+        Some((&**name, child, child.default.as_ref()?))
     })
 }
 
@@ -105,8 +106,8 @@ fn item_default<'a>(schema: &'a Structural, item: &Value) -> Option<&'a Value> {
     schema.default.as_ref().filter(|_| is_replaced)
 }
 
-/// Whether null may stand here: where nothing is known of the field, it stays as it was sent.
-fn takes_null(schema: Option<&Structural>) -> bool {
+/// Whether a field may be null. A null in a field without a schema is kept.
+fn allows_null(schema: Option<&Structural>) -> bool {
     schema.is_none_or(|schema| schema.nullable)
 }
 
@@ -117,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_fill_what_is_absent_and_nulls_that_are_no_values() {
+    fn defaults_replace_absent_fields_and_invalid_nulls() {
         let schema = Structural::of(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "default": {}, "properties": {
                 "foo": {"type": "string", "default": "d"},
@@ -142,13 +143,13 @@ mod tests {
             ),
         ] {
             let mut object = sent;
-            default(&schema, &mut object, &mut Budget::for_defaults()).unwrap();
+            default_by(&schema, &mut object, &mut Budget::for_defaults()).unwrap();
             assert_eq!(object, expected);
         }
     }
 
     #[test]
-    fn defaults_that_grow_exponentially_are_refused_unbuilt() {
+    fn exponential_defaults_are_rejected_before_allocation() {
         let mut schema = json!({"type": "string", "default": "x"});
         for _ in 0..15 {
             let item = json!({"type": "object", "properties": {"a": schema}});
@@ -156,7 +157,7 @@ mod tests {
         }
         let mut list = json!([{}]);
         let budget = &mut Budget::for_defaults();
-        let error = default(&Structural::of(&schema), &mut list, budget).unwrap_err();
+        let error = default_by(&Structural::of(&schema), &mut list, budget).unwrap_err();
         assert!(error.0.starts_with("the defaults of the object"), "{error}");
         assert_eq!(list, json!([{}]));
     }

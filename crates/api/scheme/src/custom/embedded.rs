@@ -7,29 +7,21 @@ use std::sync::Arc;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Path;
 use kontiki_apimachinery::meta::{Meta, names, validate_annotations, validate_labels};
-use kontiki_apimachinery::schema;
-use kontiki_apimachinery::schema::{Field, Object, Schema};
+use kontiki_apimachinery::schema::{self, Object, Schema};
 use serde_json::{Value, json};
 
-use super::shape;
+use super::merge_schema;
 use super::structural::Structural;
-use super::validate::MAX_TOLD;
+use super::validate::MAX_REPORTED;
 
-/// Decodes `metadata`; answers its unknown fields, which are gone.
+/// Checks and prunes `metadata`, and returns the paths of its unknown fields.
 pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<String>, String> {
     let schema = Schema::Object(Arc::new(Object {
         name: kind.into(),
         definition: kind.into(),
         fields: BTreeMap::from([(
             "metadata".into(),
-            Field {
-                schema: shape::metadata(),
-                required: false,
-                keeps_zero: true,
-                by_value: false,
-                retain_keys: false,
-                atomic: false,
-            },
+            merge_schema::field(merge_schema::metadata(), false),
         )]),
         atomic: false,
         rest: None,
@@ -38,16 +30,16 @@ pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<Strin
     let Some(metadata) = object.get_mut("metadata") else {
         return Ok(Vec::new());
     };
-    let mut alone = json!({"metadata": metadata.take()});
-    let checked = schema::check(&schema, &mut alone).map_err(|error| error.to_string())?;
-    *metadata = alone["metadata"].take();
+    let mut wrapper = json!({"metadata": metadata.take()});
+    let checked = schema::check(&schema, &mut wrapper).map_err(|error| error.to_string())?;
+    *metadata = wrapper["metadata"].take();
     if metadata.is_null() {
         *metadata = json!({});
     }
     Ok(checked.unknown)
 }
 
-/// Decodes the metadata of embedded resources.
+/// Checks and prunes the metadata of embedded resources, and returns the paths of unknown fields.
 pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<String>, String> {
     if !schema.any(&|schema| schema.is_embedded) {
         return Ok(Vec::new());
@@ -55,7 +47,7 @@ pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<Strin
     let mut unknown = Vec::new();
     walk(schema, object, &Path::EMPTY, &mut |value, path| {
         let found = check_metadata("ObjectMeta", value)?;
-        let room = MAX_TOLD - unknown.len();
+        let room = MAX_REPORTED - unknown.len();
         unknown.extend(
             found
                 .into_iter()
@@ -71,25 +63,25 @@ fn walk(
     schema: &Structural,
     value: &mut Value,
     path: &Path<'_>,
-    look: &mut impl FnMut(&mut Value, &Path<'_>) -> Result<(), String>,
+    visit: &mut impl FnMut(&mut Value, &Path<'_>) -> Result<(), String>,
 ) -> Result<(), String> {
     if schema.is_embedded && value.is_object() {
-        look(value, path)?;
+        visit(value, path)?;
     }
     match value {
         Value::Object(fields) => {
             for (name, value) in fields.iter_mut() {
-                if let Some(of) = schema.field(name) {
-                    walk(of, value, &path.child(name), look)?;
+                if let Some(child) = schema.field(name) {
+                    walk(child, value, &path.child(name), visit)?;
                 }
             }
         }
         Value::Array(items) => {
-            let Some(of) = &schema.items else {
+            let Some(child) = &schema.items else {
                 return Ok(());
             };
             for (idx, item) in items.iter_mut().enumerate() {
-                walk(of, item, &path.index(idx), look)?;
+                walk(child, item, &path.index(idx), visit)?;
             }
         }
         _ => {}
@@ -97,19 +89,19 @@ fn walk(
     Ok(())
 }
 
-/// The rules that embedded resources break.
+/// Validates `apiVersion`, `kind`, labels and annotations of embedded resources.
 pub fn validate(schema: &Structural, object: &Value) -> Vec<FieldError> {
     if !schema.any(&|schema| schema.is_embedded) {
         return Vec::new();
     }
     let (mut errors, mut object) = (Vec::new(), object.clone());
     let walked = walk(schema, &mut object, &Path::EMPTY, &mut |value, path| {
-        if errors.len() < MAX_TOLD {
+        if errors.len() < MAX_REPORTED {
             errors.extend(resource_errors(value, &path.to_string()));
         }
         Ok(())
     });
-    debug_assert!(walked.is_ok(), "this walk refuses nothing");
+    debug_assert!(walked.is_ok(), "the visitor never fails");
     errors
 }
 
@@ -128,11 +120,11 @@ fn resource_errors(resource: &Value, path: &str) -> Vec<FieldError> {
     match text("kind") {
         "" => errors.push(FieldError::required(kind, "must not be empty")),
         name => {
-            let broken = names::dns1035_label(&name.to_lowercase());
-            if !broken.is_empty() {
+            let messages = names::dns1035_label(&name.to_lowercase());
+            if !messages.is_empty() {
                 let detail = format!(
                     "may have mixed case, but should otherwise match: {}",
-                    broken.join(",")
+                    messages.join(",")
                 );
                 errors.push(FieldError::invalid(kind, name, detail));
             }

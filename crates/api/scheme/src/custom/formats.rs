@@ -14,7 +14,7 @@ use regex::Regex;
 macro_rules! pattern {
     ($name:ident, $pattern:literal) => {
         static $name: LazyLock<Regex> =
-            LazyLock::new(|| Regex::new($pattern).expect("a pattern that a test compiles"));
+            LazyLock::new(|| Regex::new($pattern).expect("the built-in pattern is valid"));
     };
 }
 
@@ -47,12 +47,12 @@ pattern!(
     r"^([+-]?(\d+(\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h))+$|^0$"
 );
 pattern!(
-    SPOKEN_DURATION,
+    VERBOSE_DURATION,
     r"(?i)^((\d+)\s*(nanos?|nanoseconds?|ns|micros?|microseconds?|us|µs|millis?|milliseconds?|ms|secs?|seconds?|s|mins?|minutes?|m|hrs?|hours?|h|days?|d|wks?|weeks?|w)\s*)+$"
 );
 
-/// Whether a text is of a format.
-pub(crate) fn fits(format: &str, text: &str) -> bool {
+/// Whether a string is valid in a format.
+pub(crate) fn is_valid(format: &str, text: &str) -> bool {
     match format.replace('-', "").as_str() {
         "bsonobjectid" => text.len() == 24 && text.bytes().all(|c| c.is_ascii_hexdigit()),
         "uri" => URI.is_match(text),
@@ -75,7 +75,7 @@ pub(crate) fn fits(format: &str, text: &str) -> bool {
         "rgbcolor" => RGB_COLOR.is_match(text),
         "byte" => STANDARD.decode(text).is_ok(),
         "date" => text.len() == 10 && text.parse::<Date>().is_ok(),
-        "duration" => DURATION.is_match(text) || SPOKEN_DURATION.is_match(text),
+        "duration" => DURATION.is_match(text) || VERBOSE_DURATION.is_match(text),
         "datetime" => is_datetime(text),
         "k8sshortname" => names::dns1123_label(text).is_empty(),
         "k8slongname" => names::dns1123_subdomain(text).is_empty(),
@@ -93,19 +93,21 @@ fn digits(text: &str) -> String {
 
 fn luhn(digits: &str) -> bool {
     let sum: u32 = (digits.bytes().rev().enumerate())
-        .map(|(at, digit)| match (at % 2, u32::from(digit - b'0')) {
-            (1, digit) if digit > 4 => digit * 2 - 9,
-            (1, digit) => digit * 2,
-            (_, digit) => digit,
-        })
+        .map(
+            |(index, digit)| match (index % 2, u32::from(digit - b'0')) {
+                (1, digit) if digit > 4 => digit * 2 - 9,
+                (1, digit) => digit * 2,
+                (_, digit) => digit,
+            },
+        )
         .sum();
     sum.is_multiple_of(10)
 }
 
 fn isbn10(text: &str) -> bool {
     let text = text.replace(['-', ' '], "");
-    let value = |(at, c): (usize, char)| match c {
-        'X' if at == 9 => Some(10),
+    let value = |(index, c): (usize, char)| match c {
+        'X' if index == 9 => Some(10),
         c => c.to_digit(10),
     };
     let digits: Option<Vec<u32>> = text.chars().enumerate().map(value).collect();
@@ -137,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_fit_what_they_name() {
+    fn each_format_accepts_valid_and_rejects_invalid_strings() {
         for (format, good, bad) in [
             ("uri", "https://a.example/b", "no uri"),
             ("email", "a@example.com", "a.example.com"),
@@ -165,9 +167,9 @@ mod tests {
             ("date-time", "2026-11-25T10:00:00Z", "2026-11-25 10:00"),
             ("bsonobjectid", "507f1f77bcf86cd799439011", "507f"),
         ] {
-            assert!(fits(format, good), "{format} {good}");
-            assert!(!fits(format, bad), "{format} {bad}");
+            assert!(is_valid(format, good), "{format} {good}");
+            assert!(!is_valid(format, bad), "{format} {bad}");
         }
-        assert!(fits("unheard-of", "anything") && fits("password", "x"));
+        assert!(is_valid("unheard-of", "anything") && is_valid("password", "x"));
     }
 }

@@ -6,10 +6,10 @@ use std::cmp::Ordering;
 use kontiki_apimachinery::size::Size;
 use serde_json::{Map, Value};
 
-/// Steps of one path, and paths within it; more are refused.
+/// Maximum number of steps in a path, and of alternatives in a union.
 const MAX_STEPS: usize = 256;
 
-/// Filters inside of filters; more are refused, because parsing and evaluating them are recursions.
+/// Maximum nesting of filters, whose parsing and evaluation are recursive.
 const MAX_FILTER_DEPTH: usize = 16;
 
 /// A parsed path.
@@ -19,7 +19,7 @@ pub struct JsonPath(Vec<Step>);
 #[derive(Debug, Clone, PartialEq)]
 enum Step {
     Field(String),
-    /// From, to, by.
+    /// Start, end and step.
     Slice(Option<i64>, Option<i64>, Option<i64>),
     Item(i64),
     Wildcard,
@@ -31,7 +31,7 @@ enum Step {
 #[derive(Debug, Clone, PartialEq)]
 enum Operand {
     Literal(Value),
-    /// From the item at hand (`@`).
+    /// A path relative to the current item (`@`).
     Path(Vec<Step>),
 }
 
@@ -45,13 +45,13 @@ enum Operator {
     GreaterOrEqual,
 }
 
-/// Why a text is no path.
+/// A JSONPath expression is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
 
 impl JsonPath {
-    /// From its text, without braces.
+    /// Parses an expression without its surrounding braces.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let mut parser = Parser {
             rest: text.trim(),
@@ -64,7 +64,7 @@ impl JsonPath {
         }
     }
 
-    /// All that it leads to, or nothing if that takes more than the budget. Each `..` or union multiplies the values found.
+    /// All matching values, or none if finding them exceeds the budget. Each `..` or union multiplies the matches.
     pub(crate) fn find<'a>(&'a self, value: &'a Value, budget: &mut Budget) -> Vec<&'a Value> {
         walk(&self.0, value, budget).unwrap_or_default()
     }
@@ -104,15 +104,22 @@ fn take<'a>(
     let n_before = out.len();
     match (step, value) {
         (Step::Field(name), value) => out.extend(value.get(name)),
-        (Step::Item(at), Value::Array(items)) => {
-            out.extend(index(*at, items.len()).and_then(|at| items.get(at)));
+        (Step::Item(position), Value::Array(items)) => {
+            out.extend(index(*position, items.len()).and_then(|position| items.get(position)));
         }
-        (Step::Slice(from, to, by), Value::Array(items)) => {
+        (Step::Slice(from, to, stride), Value::Array(items)) => {
             let len = items.len() as i64;
-            let bound = |at: i64| if at < 0 { at + len } else { at }.clamp(0, len) as usize;
+            let bound = |position: i64| {
+                if position < 0 {
+                    position + len
+                } else {
+                    position
+                }
+                .clamp(0, len) as usize
+            };
             let (from, to) = (bound(from.unwrap_or(0)), bound(to.unwrap_or(len)));
-            let by = by.unwrap_or(1).max(1) as usize;
-            out.extend(items.get(from..to).into_iter().flatten().step_by(by));
+            let stride = stride.unwrap_or(1).max(1) as usize;
+            out.extend(items.get(from..to).into_iter().flatten().step_by(stride));
         }
         (Step::Wildcard, Value::Array(items)) => out.extend(items),
         (Step::Wildcard, Value::Object(fields)) => out.extend(fields.values()),
@@ -123,7 +130,7 @@ fn take<'a>(
             for child in items.chain(fields) {
                 take(step, child, out, budget)?;
             }
-            // The children have paid for themselves.
+            // The children have been charged already.
             return budget.charge(1);
         }
         (Step::Union(steps), value) => {
@@ -131,9 +138,9 @@ fn take<'a>(
                 take(step, value, out, budget)?;
             }
         }
-        (Step::Filter(left, compared), Value::Array(items)) => {
+        (Step::Filter(left, comparison), Value::Array(items)) => {
             for item in items {
-                if holds(left, compared, item, budget)? {
+                if passes_filter(left, comparison, item, budget)? {
                     out.push(item);
                 }
             }
@@ -143,15 +150,19 @@ fn take<'a>(
     budget.charge(1 + out.len() - n_before)
 }
 
-fn index(at: i64, len: usize) -> Option<usize> {
-    let at = if at < 0 { at + len as i64 } else { at };
-    usize::try_from(at).ok()
+fn index(position: i64, len: usize) -> Option<usize> {
+    let position = if position < 0 {
+        position + len as i64
+    } else {
+        position
+    };
+    usize::try_from(position).ok()
 }
 
 /// Whether an item passes a filter. `None` if the budget is exhausted.
-fn holds<'a>(
+fn passes_filter<'a>(
     left: &'a Operand,
-    compared: &'a Option<(Operator, Operand)>,
+    comparison: &'a Option<(Operator, Operand)>,
     item: &'a Value,
     budget: &mut Budget,
 ) -> Option<bool> {
@@ -160,7 +171,7 @@ fn holds<'a>(
         Operand::Literal(value) => Some(Some(value)),
         Operand::Path(steps) => walk(steps, item, budget).map(|found| found.first().copied()),
     };
-    let Some((operator, right)) = compared else {
+    let Some((operator, right)) = comparison else {
         return Some(value(left)?.is_some());
     };
     let (Some(left), Some(right)) = (value(left)?, value(right)?) else {
@@ -184,7 +195,7 @@ fn holds<'a>(
 
 struct Parser<'a> {
     rest: &'a str,
-    /// Filters around the current position.
+    /// The number of filters that enclose the current position.
     depth: usize,
 }
 
@@ -216,7 +227,7 @@ impl<'a> Parser<'a> {
                 }
             } else if self.take("[") {
                 steps.push(self.bracket()?);
-            } else if steps.is_empty() && self.rest.starts_with(is_name) {
+            } else if steps.is_empty() && self.rest.starts_with(is_name_char) {
                 steps.push(self.field());
             } else {
                 return Ok(steps);
@@ -224,17 +235,17 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A name after a dot; a backslash takes the next character as it is.
+    /// Parses a field name after a dot. A backslash escapes the next character.
     fn field(&mut self) -> Step {
         let mut name = String::new();
         let mut chars = self.rest.char_indices();
         let mut end = self.rest.len();
-        while let Some((at, c)) = chars.next() {
+        while let Some((position, c)) = chars.next() {
             match c {
                 '\\' => name.extend(chars.next().map(|(_, c)| c)),
-                c if is_name(c) => name.push(c),
+                c if is_name_char(c) => name.push(c),
                 _ => {
-                    end = at;
+                    end = position;
                     break;
                 }
             }
@@ -292,11 +303,11 @@ impl<'a> Parser<'a> {
         let quote = self.rest.chars().next().unwrap_or_default();
         let mut text = String::new();
         let mut chars = self.rest.char_indices().skip(1);
-        while let Some((at, c)) = chars.next() {
+        while let Some((position, c)) = chars.next() {
             match c {
                 '\\' => text.extend(chars.next().map(|(_, c)| c)),
                 c if c == quote => {
-                    self.rest = &self.rest[at + c.len_utf8()..];
+                    self.rest = &self.rest[position + c.len_utf8()..];
                     return Ok(text);
                 }
                 c => text.push(c),
@@ -317,7 +328,7 @@ impl<'a> Parser<'a> {
             (">", Operator::Greater),
         ];
         let operator = operators.into_iter().find(|(text, _)| self.take(text));
-        let compared = match operator {
+        let comparison = match operator {
             Some((_, operator)) => Some((operator, self.operand()?)),
             None => None,
         };
@@ -325,7 +336,7 @@ impl<'a> Parser<'a> {
         if !self.take(")") || !self.take("]") {
             return Err(Error("unterminated filter".into()));
         }
-        Ok(Step::Filter(left, compared))
+        Ok(Step::Filter(left, comparison))
     }
 
     fn operand(&mut self) -> Result<Operand, Error> {
@@ -342,14 +353,15 @@ impl<'a> Parser<'a> {
             .unwrap_or(self.rest.len());
         let (text, rest) = self.rest.split_at(end);
         self.rest = rest;
-        let value = serde_json::from_str::<Value>(text).ok();
-        let value = value.filter(|value| !value.is_object() && !value.is_array());
-        let unreadable = || Error(format!("unrecognized character in action: {text}"));
-        value.map(Operand::Literal).ok_or_else(unreadable)
+        let value = serde_json::from_str::<Value>(text)
+            .ok()
+            .filter(|value| !value.is_object() && !value.is_array());
+        let unrecognized = || Error(format!("unrecognized character in action: {text}"));
+        value.map(Operand::Literal).ok_or_else(unrecognized)
     }
 }
 
-fn is_name(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     !matches!(
         c,
         '.' | '[' | ']' | '(' | ')' | ' ' | '=' | '!' | '<' | '>' | ',' | '{' | '}' | '@' | '?'
@@ -358,17 +370,17 @@ fn is_name(c: char) -> bool {
 
 /// `1`, `-1`, `0:2`, `::2`.
 fn slice(text: &str) -> Result<Step, Error> {
-    let wrong = || Error(format!("invalid array index {text}"));
+    let malformed = || Error(format!("invalid array index {text}"));
     let number = |text: &str| match text.trim() {
         "" => Ok(None),
-        text => text.parse::<i64>().map(Some).map_err(|_| wrong()),
+        text => text.parse::<i64>().map(Some).map_err(|_| malformed()),
     };
     let parts: Vec<Option<i64>> = text.split(':').map(number).collect::<Result<_, _>>()?;
     match parts[..] {
-        [Some(at)] => Ok(Step::Item(at)),
+        [Some(position)] => Ok(Step::Item(position)),
         [from, to] => Ok(Step::Slice(from, to, None)),
-        [from, to, by] => Ok(Step::Slice(from, to, by)),
-        _ => Err(wrong()),
+        [from, to, stride] => Ok(Step::Slice(from, to, stride)),
+        _ => Err(malformed()),
     }
 }
 
@@ -379,13 +391,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deeply_nested_filters_are_refused() {
+    fn deeply_nested_filters_are_rejected() {
         let error = JsonPath::parse(&format!(".a{}", "[?(@".repeat(100_000))).unwrap_err();
         assert_eq!(error.0, "filters are nested deeper than 16");
     }
 
     #[test]
-    fn a_path_that_multiplies_its_results_ends_with_its_budget() {
+    fn exponential_paths_stop_at_the_budget() {
         let object = (0..60).fold(json!(1), |value, _| json!([value]));
         for text in ["[0,0]".repeat(60), "..*".repeat(30)] {
             let (path, mut budget) = (JsonPath::parse(&text).unwrap(), Budget(10_000));
@@ -395,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_find_what_upstreams_find() {
+    fn results_match_upstream() {
         let object = json!({
             "metadata": {"labels": {"a.b/c": "dotted"}},
             "spec": {"replicas": 3, "ports": [{"name": "a", "n": 1}, {"name": "b", "n": 2}]},
@@ -433,8 +445,8 @@ mod tests {
                 "{path}"
             );
         }
-        for wrong in [".a[", ".a[x]", ".a[?(@.b==", ".a]", ".a['b"] {
-            assert!(JsonPath::parse(wrong).is_err(), "{wrong}");
+        for malformed in [".a[", ".a[x]", ".a[?(@.b==", ".a]", ".a['b"] {
+            assert!(JsonPath::parse(malformed).is_err(), "{malformed}");
         }
     }
 }

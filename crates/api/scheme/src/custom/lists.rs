@@ -9,33 +9,36 @@ use kontiki_apimachinery::schema::{Key, ListKind};
 use serde_json::Value;
 
 use super::structural::Structural;
-use super::validate::MAX_TOLD;
+use super::validate::MAX_REPORTED;
 
-/// The items of sets and maps that come twice.
+/// Reports duplicate items in lists of type `set` and `map`.
 pub fn validate(schema: &Structural, value: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     walk(&Path::EMPTY, schema, value, &mut errors);
     errors
 }
 
-fn walk(at: &Path<'_>, schema: &Structural, value: &Value, errors: &mut Vec<FieldError>) {
+fn walk(path: &Path<'_>, schema: &Structural, value: &Value, errors: &mut Vec<FieldError>) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
-                if let Some(of) = schema.properties.get(name.as_str()) {
-                    walk(&at.child(name), of, value, errors);
-                } else if let Some(of) = schema.additional_schema() {
-                    walk(&at.key(name), of, value, errors);
+                if let Some(child) = schema.properties.get(name.as_str()) {
+                    walk(&path.child(name), child, value, errors);
+                } else if let Some(child) = schema.additional_schema() {
+                    walk(&path.key(name), child, value, errors);
                 }
             }
         }
         Value::Array(items) => {
-            for (idx, shown) in duplicates(schema, items, MAX_TOLD - errors.len()) {
-                errors.push(FieldError::duplicate(at.index(idx).to_string(), shown));
+            for (idx, identity_value) in duplicates(schema, items, MAX_REPORTED - errors.len()) {
+                errors.push(FieldError::duplicate(
+                    path.index(idx).to_string(),
+                    identity_value,
+                ));
             }
-            if let Some(of) = &schema.items {
+            if let Some(child) = &schema.items {
                 for (idx, item) in items.iter().enumerate() {
-                    walk(&at.index(idx), of, item, errors);
+                    walk(&path.index(idx), child, item, errors);
                 }
             }
         }
@@ -54,14 +57,14 @@ fn duplicates(schema: &Structural, items: &[Value], limit: usize) -> Vec<(usize,
             let identities = (items.iter().enumerate())
                 .filter(|(_, item)| item.is_object())
                 .map(|(idx, item)| (idx, keys.iter().map(|key| key.of(item)).collect::<Vec<_>>()));
-            let shown = |item: &Value| -> Value {
+            let identity_value = |item: &Value| -> Value {
                 (keys.iter())
                     .filter_map(|key| Some((key.name.to_string(), key.of(item)?.clone())))
                     .collect()
             };
             second_occurrences(identities)
                 .take(limit)
-                .map(|idx| (idx, shown(&items[idx])))
+                .map(|idx| (idx, identity_value(&items[idx])))
                 .collect()
         }
         _ => Vec::new(),
@@ -80,7 +83,7 @@ fn second_occurrences<T: Hash + Eq>(
     })
 }
 
-/// The items of a list before an update, by their keys. Items of other lists than keyed ones have no old value.
+/// The items of a list before an update, by their keys. Only the items of keyed lists have an old value.
 #[derive(Default)]
 pub(super) struct OldItems<'a> {
     keys: &'a [Key],
@@ -88,7 +91,7 @@ pub(super) struct OldItems<'a> {
 }
 
 impl<'a> OldItems<'a> {
-    pub(super) fn of(schema: &'a Structural, old: Option<&'a Value>) -> Self {
+    pub(super) fn new(schema: &'a Structural, old: Option<&'a Value>) -> Self {
         let (Some(ListKind::Map(keys)), Some(Value::Array(items))) = (&schema.list, old) else {
             return Self::default();
         };

@@ -1,7 +1,7 @@
-//! Decides which names a definition gets, and computes its conditions (upstream's naming, establishing, non-structural-schema
-//! and API-approval controllers).
+//! Decides which names a CRD gets, and computes its conditions (upstream's naming, establishing, non-structural-schema and
+//! API-approval controllers).
 //!
-//! Pure: the controller brings the other definitions of the group, and stores what comes out.
+//! The functions are pure: the controller passes in the other CRDs of the group, and stores the result.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,13 @@ use serde_json::{Value, json};
 
 use super::CLEANUP_FINALIZER;
 
-/// The annotation that lets a group under `k8s.io` be defined.
+/// The annotation that a CRD in a protected group, such as `*.k8s.io`, must have.
+#[deprecated = "APPROVED=>APPROVAL_ANNOTATION later 85260182"]
 pub const APPROVED: &str = "api-approved.kubernetes.io";
 
-/// The status that a definition should have.
+/// The desired status of a CRD.
 #[derive(Debug, Clone, PartialEq)]
+#[deprecated = "Conditions=>CrdStatus later 85260181"]
 pub struct Conditions {
     /// `status.acceptedNames`.
     pub accepted_names: Value,
@@ -22,9 +24,9 @@ pub struct Conditions {
     pub conditions: Vec<Value>,
 }
 
-/// Names in use by other definitions of a group.
+/// The names that the other CRDs of a group use.
 #[derive(Debug, Default)]
-struct Taken<'a> {
+struct UsedNames<'a> {
     resources: BTreeSet<&'a str>,
     kinds: BTreeSet<&'a str>,
 }
@@ -36,25 +38,26 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-impl<'a> Taken<'a> {
-    fn by(others: &'a [&'a Value]) -> Self {
-        let mut taken = Self::default();
+impl<'a> UsedNames<'a> {
+    fn collect(others: &'a [&'a Value]) -> Self {
+        let mut used_names = Self::default();
         for other in others {
             let names = &other["status"]["acceptedNames"];
             let text = |name: &str| names[name].as_str().filter(|text| !text.is_empty());
-            taken.resources.extend(text("plural"));
-            taken.resources.extend(text("singular"));
-            taken.resources.extend(texts(&names["shortNames"]));
-            taken.kinds.extend(text("kind"));
-            taken.kinds.extend(text("listKind"));
+            used_names.resources.extend(text("plural"));
+            used_names.resources.extend(text("singular"));
+            used_names.resources.extend(texts(&names["shortNames"]));
+            used_names.kinds.extend(text("kind"));
+            used_names.kinds.extend(text("listKind"));
         }
-        taken
+        used_names
     }
 }
 
-/// The status of a definition among the others of its group.
+/// Computes the status of a CRD, given the other CRDs of its group.
+#[deprecated = "conditions_of=>compute_status later 85260180"]
 pub fn conditions_of(definition: &Value, others: &[&Value], now: &str) -> Conditions {
-    let (accepted_names, conflict) = accept(definition, &Taken::by(others));
+    let (accepted_names, conflict) = accept(definition, &UsedNames::collect(others));
     let before = definition["status"]["conditions"].as_array();
     let mut conditions = before.cloned().unwrap_or_default();
     let (status, reason, message) = match &conflict {
@@ -83,9 +86,12 @@ pub fn conditions_of(definition: &Value, others: &[&Value], now: &str) -> Condit
     }
 }
 
-/// The names that a definition gets: those that it requests, except where others have them. Then it keeps the name it had. Also
-/// returns reason and message of the last conflict.
-fn accept(definition: &Value, taken: &Taken<'_>) -> (Value, Option<(&'static str, String)>) {
+/// The accepted names of a CRD: those that it requests, except that a name in use by another CRD keeps its previous value. Also
+/// returns the reason and message of the last conflict.
+fn accept(
+    definition: &Value,
+    used_names: &UsedNames<'_>,
+) -> (Value, Option<(&'static str, String)>) {
     let requested = &definition["spec"]["names"];
     let mut accepted = definition["status"]["acceptedNames"].clone();
     if !accepted.is_object() {
@@ -93,24 +99,23 @@ fn accept(definition: &Value, taken: &Taken<'_>) -> (Value, Option<(&'static str
     }
     let mut conflict = None;
     for (name, reason, used) in [
-        ("plural", "PluralConflict", &taken.resources),
-        ("singular", "SingularConflict", &taken.resources),
-        ("shortNames", "ShortNamesConflict", &taken.resources),
-        ("kind", "KindConflict", &taken.kinds),
-        ("listKind", "ListKindConflict", &taken.kinds),
+        ("plural", "PluralConflict", &used_names.resources),
+        ("singular", "SingularConflict", &used_names.resources),
+        ("shortNames", "ShortNamesConflict", &used_names.resources),
+        ("kind", "KindConflict", &used_names.kinds),
+        ("listKind", "ListKindConflict", &used_names.kinds),
     ] {
         if accepted[name] == requested[name] {
             continue;
         }
-        let wanted: Vec<&str> = match &requested[name] {
+        let candidates: Vec<&str> = match &requested[name] {
             Value::String(text) => vec![text],
             list => texts(list).collect(),
         };
-        let own: Vec<&str> = texts(&accepted[name]).collect();
-        let in_use = wanted
+        let current: Vec<&str> = texts(&accepted[name]).collect();
+        let in_use: Vec<String> = candidates
             .iter()
-            .filter(|name| used.contains(*name) && !own.contains(name));
-        let in_use: Vec<String> = in_use
+            .filter(|name| used.contains(*name) && !current.contains(name))
             .map(|name| format!("\"{name}\" is already in use"))
             .collect();
         match in_use.as_slice() {
@@ -126,7 +131,7 @@ fn accept(definition: &Value, taken: &Taken<'_>) -> (Value, Option<(&'static str
 fn accept_field(accepted: &mut Value, requested: &Value, field: &str) {
     match &requested[field] {
         Value::Null => drop(accepted.as_object_mut().map(|names| names.remove(field))),
-        wanted => accepted[field] = wanted.clone(),
+        value => accepted[field] = value.clone(),
     }
 }
 
@@ -182,9 +187,13 @@ fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
             conditions.retain(|condition| condition["type"] != TYPE);
             return;
         }
-        Approval::Given(by) => ("True", "ApprovedAnnotation", format!("approved in {by}")),
-        Approval::Bypassed(why) => {
-            let message = format!("not approved: {why:?}");
+        Approval::Given(collect) => (
+            "True",
+            "ApprovedAnnotation",
+            format!("approved in {collect}"),
+        ),
+        Approval::Bypassed(reason_text) => {
+            let message = format!("not approved: {reason_text:?}");
             ("False", "UnapprovedAnnotation", message)
         }
         Approval::Invalid(text) => {
@@ -204,15 +213,15 @@ fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
     set(conditions, (TYPE, status, reason, &message), now);
 }
 
-/// What the annotation of a protected group says.
+/// The state of the approval annotation (upstream's `APIApprovalState`).
 pub enum Approval<'a> {
     Missing,
+    #[deprecated = "Given=>Approved later 85260183"]
     Given(&'a str),
     Bypassed(&'a str),
     Invalid(&'a str),
 }
 
-/// What the definition says of its approval.
 pub fn approval(definition: &Value) -> Approval<'_> {
     match Meta::of(definition).annotation(APPROVED) {
         None | Some("") => Approval::Missing,
@@ -229,10 +238,10 @@ fn is_url(text: &str) -> bool {
     })
 }
 
-/// Whether a group is the project's own.
+/// Whether a group belongs to the Kubernetes project.
 pub fn is_protected(group: &str) -> bool {
-    let under = |suffix: &str| group == suffix || group.ends_with(&format!(".{suffix}"));
-    under("k8s.io") || under("kubernetes.io")
+    let is_in = |suffix: &str| group == suffix || group.ends_with(&format!(".{suffix}"));
+    is_in("k8s.io") || is_in("kubernetes.io")
 }
 
 fn is_true(conditions: &[Value], name: &str) -> bool {
@@ -241,7 +250,7 @@ fn is_true(conditions: &[Value], name: &str) -> bool {
         .any(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
-/// Sets a condition; the time is that of the last change of its status.
+/// Sets a condition. `lastTransitionTime` only changes with the status.
 fn set(conditions: &mut Vec<Value>, condition: (&str, &str, &str, &str), now: &str) {
     let (name, status, reason, message) = condition;
     let old = conditions.iter_mut().find(|old| old["type"] == name);
@@ -270,7 +279,7 @@ mod tests {
                 "listKind": format!("{kind}List"), "shortNames": short}}})
     }
 
-    fn settled(mut definition: Value, others: &[&Value]) -> Value {
+    fn reconciled(mut definition: Value, others: &[&Value]) -> Value {
         let status = conditions_of(&definition, others, "t1");
         definition["status"] =
             json!({"acceptedNames": status.accepted_names, "conditions": status.conditions});
@@ -278,13 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn names_are_accepted_unless_another_has_them() {
-        let first = settled(definition("widgets", "Widget", &["w"]), &[]);
+    fn names_are_accepted_unless_in_use() {
+        let first = reconciled(definition("widgets", "Widget", &["w"]), &[]);
         assert_eq!(first["status"]["acceptedNames"], first["spec"]["names"]);
         let conditions = first["status"]["conditions"].as_array().unwrap();
         assert!(is_true(conditions, "NamesAccepted") && is_true(conditions, "Established"));
 
-        let second = settled(definition("wheels", "Widget", &["w", "wh"]), &[&first]);
+        let second = reconciled(definition("wheels", "Widget", &["w", "wh"]), &[&first]);
         let status = &second["status"];
         assert_eq!(status["acceptedNames"]["plural"], "wheels");
         assert!(status["acceptedNames"]["kind"] == "");
@@ -293,14 +302,14 @@ mod tests {
         assert_eq!(conditions[0]["message"], "\"WidgetList\" is already in use");
         assert_eq!(conditions[1]["reason"], "NotAccepted");
 
-        let freed = settled(second, &[]);
+        let freed = reconciled(second, &[]);
         let conditions = freed["status"]["conditions"].as_array().unwrap();
         assert!(is_true(conditions, "Established"));
         assert_eq!(conditions_of(&freed, &[], "t2").conditions, *conditions);
     }
 
     #[test]
-    fn groups_of_the_project_tell_their_approval() {
+    fn protected_groups_get_an_approval_condition() {
         let mut definition = definition("widgets", "Widget", &[]);
         definition["spec"]["group"] = json!("g.k8s.io");
         for (annotation, reason) in [

@@ -18,12 +18,12 @@ pub fn schema_name(group: &str, version: &str, kind: &str) -> String {
 }
 
 impl CustomKind {
-    /// The name of its schema.
+    /// The name of the kind's schema in OpenAPI.
     pub fn schema_name(&self) -> String {
         schema_name(&self.definition.group, &self.version, &self.definition.kind)
     }
 
-    /// Its schema as clients read it, with the fields of every object.
+    /// The published schema, including `apiVersion`, `kind` and `metadata`.
     pub fn openapi(&self) -> Value {
         let mut schema = self.published.clone();
         if !schema.is_object() {
@@ -48,15 +48,15 @@ fn add_meta(schema: &mut Value) {
     properties["metadata"] = json!({"description": METADATA, "allOf": [{"$ref": reference}]});
 }
 
-/// Says in plain words of schemas what extensions mean: embedded resources have metadata too, and what is a number or a
-/// text is either (upstream's `Unfold`).
+/// Expresses Kubernetes' extensions in plain OpenAPI (upstream's `Unfold`): embedded resources get their metadata fields, and
+/// int-or-string becomes an `anyOf`.
 fn unfold(schema: &mut Value) {
     if let Some(Value::Object(properties)) = schema.get_mut("properties") {
         properties.values_mut().for_each(unfold);
     }
-    for below in ["items", "additionalProperties"] {
-        if let Some(below @ Value::Object(_)) = schema.get_mut(below) {
-            unfold(below);
+    for nested in ["items", "additionalProperties"] {
+        if let Some(nested @ Value::Object(_)) = schema.get_mut(nested) {
+            unfold(nested);
         }
     }
     if schema.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)) {
@@ -64,19 +64,19 @@ fn unfold(schema: &mut Value) {
         require(schema, "kind");
         require(schema, "apiVersion");
     }
-    let is_either = schema.get("x-kubernetes-int-or-string") == Some(&Value::Bool(true));
-    if is_either && int_or_string_patterns(schema) == (false, false) {
-        add_either(schema);
+    let is_int_or_string = schema.get("x-kubernetes-int-or-string") == Some(&Value::Bool(true));
+    if is_int_or_string && int_or_string_patterns(schema) == (false, false) {
+        add_int_or_string(schema);
     }
 }
 
-fn add_either(schema: &mut Value) {
-    let either = json!([{"type": "integer"}, {"type": "string"}]);
+fn add_int_or_string(schema: &mut Value) {
+    let types = json!([{"type": "integer"}, {"type": "string"}]);
     if schema["anyOf"].is_null() {
-        schema["anyOf"] = either;
+        schema["anyOf"] = types;
         return;
     }
-    let mut all = vec![json!({ "anyOf": either })];
+    let mut all = vec![json!({ "anyOf": types })];
     if let Some(Value::Array(others)) = schema.get_mut("allOf") {
         all.append(others);
     }

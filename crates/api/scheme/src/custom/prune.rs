@@ -6,27 +6,27 @@ use serde_json::Value;
 
 use super::structural::{META_FIELDS, Structural};
 
-/// Removed paths kept for one object; more are dropped silently, as they tell nothing new.
-const MAX_TOLD: usize = 100;
+/// Maximum number of pruned paths reported for one object. Further fields are pruned silently.
+const MAX_REPORTED: usize = 100;
 /// The maximum size of each reported path.
-const PATH_BYTES: usize = 1024;
+const MAX_PATH_BYTES: usize = 1024;
 
-/// Removes what the schema of a resource doesn't name. Answers the removed paths in order.
+/// Removes the fields that the schema of a resource does not specify, and returns their sorted paths.
 pub fn prune(schema: &Structural, object: &mut Value) -> Vec<String> {
-    with(Pruner::default(), schema, object)
+    run(Pruner::default(), schema, object)
 }
 
-/// The same of an applied configuration, whose fields are looked up in a schema that takes an object without any
-/// properties for one with whatever fields: those go as well, but nobody complains.
+/// Like [`prune`], for an applied configuration. Server-side apply treats an object without properties as one that allows any
+/// field, so its fields are pruned but not reported.
 pub(crate) fn prune_applied(schema: &Structural, object: &mut Value) -> Vec<String> {
     let pruner = Pruner {
         is_applied: true,
         ..Pruner::default()
     };
-    with(pruner, schema, object)
+    run(pruner, schema, object)
 }
 
-fn with(mut pruner: Pruner, schema: &Structural, object: &mut Value) -> Vec<String> {
+fn run(mut pruner: Pruner, schema: &Structural, object: &mut Value) -> Vec<String> {
     pruner.prune(Some(schema), object, true, false);
     pruner.removed.sort();
     pruner.removed
@@ -40,7 +40,7 @@ struct Pruner {
 }
 
 impl Pruner {
-    fn at<T>(&mut self, step: &str, walk: impl FnOnce(&mut Self) -> T) -> T {
+    fn descend<T>(&mut self, step: &str, walk: impl FnOnce(&mut Self) -> T) -> T {
         let len = self.path.len();
         if len > 0 && !step.starts_with('[') {
             self.path.push('.');
@@ -52,9 +52,9 @@ impl Pruner {
     }
 
     fn report(&mut self, name: &str) {
-        if self.removed.len() < MAX_TOLD {
-            let mut path = self.at(name, |this| this.path.clone());
-            path.truncate(path.floor_char_boundary(PATH_BYTES));
+        if self.removed.len() < MAX_REPORTED {
+            let mut path = self.descend(name, |this| this.path.clone());
+            path.truncate(path.floor_char_boundary(MAX_PATH_BYTES));
             self.removed.push(path);
         }
     }
@@ -76,39 +76,39 @@ impl Pruner {
                     if is_resource && META_FIELDS.contains(&name.as_str()) {
                         continue;
                     }
-                    let of = schema.and_then(|schema| schema.field(name));
+                    let child = schema.and_then(|schema| schema.field(name));
                     let is_known =
-                        of.is_some() || schema.is_some_and(|schema| schema.additional.is_some());
+                        child.is_some() || schema.is_some_and(|schema| schema.additional.is_some());
                     match (is_known, keeps_all) {
-                        (true, _) if of.is_none() && keeps_all => {}
+                        (true, _) if child.is_none() && keeps_all => {}
                         (true, _) => {
-                            let is_resource = of.is_some_and(|of| of.is_embedded);
-                            self.at(name, |this| this.prune(of, value, is_resource, false));
+                            let is_resource = child.is_some_and(|child| child.is_embedded);
+                            self.descend(name, |this| this.prune(child, value, is_resource, false));
                         }
                         (false, true) => {}
                         (false, false) => unknown.push(name.clone()),
                     }
                 }
-                let is_free = |schema: &Structural| {
+                let is_schemaless = |schema: &Structural| {
                     schema.properties.is_empty() && schema.additional.is_none()
                 };
-                let is_told = !self.is_applied || !schema.is_none_or(is_free);
+                let is_reported = !self.is_applied || !schema.is_none_or(is_schemaless);
                 for name in unknown {
                     fields.remove(&name);
-                    if is_told {
+                    if is_reported {
                         self.report(&name);
                     }
                 }
             }
             Value::Array(items) => {
-                let of = schema.and_then(|schema| schema.items.as_deref());
-                if of.is_none() && keeps_all {
+                let child = schema.and_then(|schema| schema.items.as_deref());
+                if child.is_none() && keeps_all {
                     return;
                 }
-                let is_resource = of.is_some_and(|of| of.is_embedded);
+                let is_resource = child.is_some_and(|child| child.is_embedded);
                 for (idx, item) in items.iter_mut().enumerate() {
-                    self.at(&format!("[{idx}]"), |this| {
-                        this.prune(of, item, is_resource, keeps_all);
+                    self.descend(&format!("[{idx}]"), |this| {
+                        this.prune(child, item, is_resource, keeps_all);
                     });
                 }
             }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_schema_names_goes() {
+    fn unspecified_fields_are_pruned() {
         let schema = Structural::of(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "properties": {
                 "a": {"type": "string"},

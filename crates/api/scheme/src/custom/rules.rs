@@ -1,8 +1,8 @@
 //! Validation rules in CEL (`x-kubernetes-validations`): compiled once with the definition, and evaluated for each object
 //! within upstream's cost limit.
 //!
-//! A rule that names `oldSelf` is about a transition: it is asked only where there is an old value, unless the rule
-//! takes it as an optional. What has not changed is asked nothing (ratcheting).
+//! A rule that uses `oldSelf` is a transition rule: it only runs if there is an old value, unless it sets `optionalOldSelf`. Other
+//! rules are skipped for values that have not changed (ratcheting).
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,16 @@ use serde_json::Value;
 
 use super::lists::OldItems;
 use super::structural::Structural;
-use super::validate::{MAX_STEPS, MAX_TOLD, field};
+use super::validate::{MAX_REPORTED, MAX_STEPS, field};
 
-mod extents;
+mod size_bounds;
 mod types;
 
-pub use extents::{bound_of, extent_of, most_in_a_request};
+use size_bounds::size_bounds;
+pub use size_bounds::{bound_of, most_in_a_request};
 use types::type_of;
 
-/// Reasons that a rule may give.
+/// The valid values of a rule's `reason`.
 pub(crate) const REASONS: [&str; 4] = [
     "FieldValueInvalid",
     "FieldValueForbidden",
@@ -36,17 +37,17 @@ const OUT_OF_BUDGET: &str =
 #[derive(Debug)]
 pub(crate) struct Rules(Option<Node>);
 
-/// Rules of a value, and below it.
+/// The rules of one value and of the values inside it.
 #[derive(Debug)]
 struct Node {
-    of: Type,
+    ty: Type,
     /// The schema's `type`, which errors show in place of the value.
     kind: Box<str>,
     rules: Vec<Rule>,
     properties: BTreeMap<Box<str>, Node>,
     additional: Option<Box<Node>>,
     items: Option<Box<Node>>,
-    /// To find an item's counterpart in the old list.
+    /// Only has the list type, to match items with those of the old list.
     schema: Structural,
 }
 
@@ -60,76 +61,82 @@ pub(crate) struct Rule {
     reason: Box<str>,
     field_path: Box<str>,
     is_transition: bool,
-    takes_optional: bool,
+    has_optional_old_self: bool,
 }
 
 impl Rules {
     /// Compiles the rules of a schema.
-    pub(crate) fn of(schema: &Structural) -> Self {
-        Self(Node::of(schema, true))
+    pub(crate) fn compile(schema: &Structural) -> Self {
+        Self(Node::compile(schema, true))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The rules that an object breaks.
+    /// Evaluates the rules for an object.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let Some(node) = &self.0 else {
             return Vec::new();
         };
-        let mut run = Run {
+        let mut evaluation = Evaluation {
             budget: Budget::units(kontiki_cel::TOTAL_UNITS),
             errors: Vec::new(),
-            is_over: false,
+            is_exhausted: false,
             n_steps_left: MAX_STEPS,
         };
-        run.node(node, new, old, &Path::EMPTY);
-        run.errors
+        evaluation.node(node, new, old, &Path::EMPTY);
+        evaluation.errors
     }
 }
 
 impl Node {
-    fn of(schema: &Structural, is_resource: bool) -> Option<Self> {
+    fn compile(schema: &Structural, is_resource: bool) -> Option<Self> {
         if !schema.any(&|schema| schema.rules.is_some()) {
             return None;
         }
-        let of = type_of(schema, is_resource);
-        let rules = schema.rules.as_deref().and_then(Value::as_array);
-        let rules = rules.into_iter().flatten();
-        let below = |schema: &Structural| Node::of(schema, schema.is_embedded);
-        let properties = schema.properties.iter();
-        let properties = properties.filter_map(|(name, of)| Some((name.clone(), below(of)?)));
-        let own = Structural {
+        let ty = type_of(schema, is_resource);
+        let rules = schema
+            .rules
+            .as_deref()
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        let child = |schema: &Structural| Node::compile(schema, schema.is_embedded);
+        let properties = schema
+            .properties
+            .iter()
+            .filter_map(|(name, property)| Some((name.clone(), child(property)?)));
+        let list_schema = Structural {
             list: schema.list.clone(),
             ..Structural::default()
         };
         Some(Self {
-            rules: rules.map(|rule| Rule::of(rule, &of)).collect(),
+            rules: rules.map(|rule| Rule::compile(rule, &ty)).collect(),
             kind: schema.kind.clone(),
             properties: properties.collect(),
-            additional: schema.additional_schema().and_then(below).map(Box::new),
-            items: schema.items.as_deref().and_then(below).map(Box::new),
-            schema: own,
-            of,
+            additional: schema.additional_schema().and_then(child).map(Box::new),
+            items: schema.items.as_deref().and_then(child).map(Box::new),
+            schema: list_schema,
+            ty,
         })
     }
 }
 
 impl Rule {
-    /// Compiles a rule about values of a type.
-    pub(crate) fn of(rule: &Value, of: &Type) -> Self {
+    /// Compiles a rule whose `self` has the type `ty`.
+    pub(crate) fn compile(rule: &Value, ty: &Type) -> Self {
         let text = |name: &str| rule[name].as_str().unwrap_or_default();
-        let takes_optional = rule["optionalOldSelf"] == true;
-        let plain = Environment::new().with("self", of.clone());
-        let old = if takes_optional {
-            Type::optional(of.clone())
+        let has_optional_old_self = rule["optionalOldSelf"] == true;
+        let plain = Environment::new().with("self", ty.clone());
+        let old = if has_optional_old_self {
+            Type::optional(ty.clone())
         } else {
-            of.clone()
+            ty.clone()
         };
         let with_old = plain.clone().with("oldSelf", old);
-        let alone = Program::compile_to(text("rule"), &plain, &[Type::Bool]);
-        let (program, is_transition) = match alone {
+        let without_old = Program::compile_to(text("rule"), &plain, &[Type::Bool]);
+        let (program, is_transition) = match without_old {
             Ok(program) => (Ok(program), false),
             Err(_) => {
                 let program = Program::compile_to(text("rule"), &with_old, &[Type::Bool]);
@@ -153,16 +160,16 @@ impl Rule {
             reason: text("reason").into(),
             field_path: text("fieldPath").into(),
             is_transition,
-            takes_optional,
+            has_optional_old_self,
         }
     }
 
-    fn spoken(&self) -> &str {
+    fn description(&self) -> &str {
         self.message.as_deref().unwrap_or(&self.source)
     }
 
-    /// The error of a rule that does not hold.
-    fn broken(&self, node: &Node, path: &Path<'_>, detail: String) -> FieldError {
+    /// The error for a rule that evaluated to false.
+    fn violation(&self, node: &Node, path: &Path<'_>, detail: String) -> FieldError {
         let path = format!("{path}{}", self.field_path);
         let path = match path.trim_start_matches('.') {
             "" => "<nil>",
@@ -177,15 +184,15 @@ impl Rule {
     }
 }
 
-struct Run {
+struct Evaluation {
     budget: Budget,
     errors: Vec<FieldError>,
-    is_over: bool,
-    /// Rules that may still be looked at. A rule that is skipped, or is a literal, costs nothing of `budget`.
+    is_exhausted: bool,
+    /// The remaining number of rules to visit. `budget` does not bound this, because skipped and literal rules cost nothing.
     n_steps_left: usize,
 }
 
-impl Run {
+impl Evaluation {
     fn node(&mut self, node: &Node, new: &Value, old: Option<&Value>, path: &Path<'_>) {
         let is_unchanged = !node.rules.is_empty() && old == Some(new);
         for rule in &node.rules {
@@ -194,7 +201,7 @@ impl Run {
             }
             self.n_steps_left -= 1;
             if self.n_steps_left == 0 {
-                self.is_over = true;
+                self.is_exhausted = true;
                 self.errors
                     .push(node_error(node, path, OUT_OF_BUDGET.to_owned()));
             } else if rule.is_transition || !is_unchanged {
@@ -207,21 +214,21 @@ impl Run {
         match new {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    let (below, path) = match (node.properties.get(name.as_str()), &node.additional)
+                    let (child, path) = match (node.properties.get(name.as_str()), &node.additional)
                     {
-                        (Some(below), _) => (below, path.child(name)),
-                        (None, Some(below)) => (&**below, path.key(name)),
+                        (Some(child), _) => (child, path.child(name)),
+                        (None, Some(child)) => (&**child, path.key(name)),
                         (None, None) => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
-                    self.node(below, value, old, &path);
+                    self.node(child, value, old, &path);
                 }
             }
             Value::Array(items) => {
-                let Some(below) = &node.items else { return };
-                let old_items = OldItems::of(&node.schema, old);
+                let Some(child) = &node.items else { return };
+                let old_items = OldItems::new(&node.schema, old);
                 for (idx, item) in items.iter().enumerate() {
-                    self.node(below, item, old_items.find(item), &path.index(idx));
+                    self.node(child, item, old_items.find(item), &path.index(idx));
                 }
             }
             _ => {}
@@ -229,7 +236,7 @@ impl Run {
     }
 
     fn is_done(&self) -> bool {
-        self.is_over || self.errors.len() >= MAX_TOLD
+        self.is_exhausted || self.errors.len() >= MAX_REPORTED
     }
 
     fn rule(
@@ -240,21 +247,21 @@ impl Run {
         old: Option<&Value>,
         path: &Path<'_>,
     ) {
-        if rule.is_transition && old.is_none() && !rule.takes_optional {
+        if rule.is_transition && old.is_none() && !rule.has_optional_old_self {
             return;
         }
         let program = match &rule.program {
             Ok(program) => program,
-            Err(why) => {
-                let detail = format!("rule compile error: {why}");
+            Err(error) => {
+                let detail = format!("rule compile error: {error}");
                 self.errors.push(node_error(node, path, detail));
                 return;
             }
         };
-        let mut variables = Variables::new().with("self", kontiki_cel::Value::of(new, &node.of));
+        let mut variables = Variables::new().with("self", kontiki_cel::Value::of(new, &node.ty));
         if rule.is_transition {
-            let old = old.map(|old| kontiki_cel::Value::of(old, &node.of));
-            let old = if rule.takes_optional {
+            let old = old.map(|old| kontiki_cel::Value::of(old, &node.ty));
+            let old = if rule.has_optional_old_self {
                 kontiki_cel::Value::optional(old)
             } else {
                 old.unwrap_or(kontiki_cel::Value::Null)
@@ -262,13 +269,13 @@ impl Run {
             variables = variables.with("oldSelf", old);
         }
         let mut part = self.budget.part(kontiki_cel::PER_CALL_UNITS);
-        let held = program.evaluate_bool(&variables, &mut part);
+        let result = program.evaluate_bool(&variables, &mut part);
         self.budget.settle(kontiki_cel::PER_CALL_UNITS, &part);
-        match held {
+        match result {
             Ok(true) => {}
             Ok(false) => {
                 let mut part = self.budget.part(kontiki_cel::PER_CALL_UNITS);
-                let told = rule.message_program.as_ref().and_then(|program| {
+                let detail = rule.message_program.as_ref().and_then(|program| {
                     match program.evaluate(&variables, &mut part).ok()? {
                         kontiki_cel::Value::String(text) => Some(text.as_str().trim().to_owned()),
                         _ => None,
@@ -276,33 +283,33 @@ impl Run {
                 });
                 self.budget.settle(kontiki_cel::PER_CALL_UNITS, &part);
                 let usable = |text: &String| !text.is_empty() && !text.contains('\n');
-                let told = told.filter(usable).unwrap_or_else(|| {
+                let detail = detail.filter(usable).unwrap_or_else(|| {
                     let message = rule.message.as_deref().map(str::to_owned);
                     message.unwrap_or_else(|| format!("failed rule: {}", rule.source))
                 });
-                self.errors.push(rule.broken(node, path, told));
+                self.errors.push(rule.violation(node, path, detail));
             }
             Err(error) => self.failed(node, rule, &error, path),
         }
     }
 
     fn failed(&mut self, node: &Node, rule: &Rule, error: &EvalError, path: &Path<'_>) {
-        let spoken = rule.spoken();
+        let description = rule.description();
         let detail = match error {
             EvalError::CostExceeded => {
-                self.is_over = true;
-                if self.budget.left_units() == 0 {
+                self.is_exhausted = true;
+                if self.budget.remaining_units() == 0 {
                     OUT_OF_BUDGET.to_owned()
                 } else {
                     format!(
-                        "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {spoken}"
+                        "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {description}"
                     )
                 }
             }
             EvalError::Failed(message) if message.starts_with("no such overload") => format!(
-                "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {spoken}"
+                "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {description}"
             ),
-            EvalError::Failed(_) => format!("{error} evaluating rule: {spoken}"),
+            EvalError::Failed(_) => format!("{error} evaluating rule: {description}"),
         };
         self.errors.push(node_error(node, path, detail));
     }
@@ -312,7 +319,7 @@ fn node_error(node: &Node, path: &Path<'_>, detail: String) -> FieldError {
     FieldError::invalid(field(path), &*node.kind, detail)
 }
 
-/// Whether an error keeps the rules from being asked: the value is not even of its shape.
+/// Whether an error prevents the evaluation of rules, because the value does not even match its schema.
 pub(crate) fn is_blocking(error: &FieldError) -> bool {
     matches!(
         error.kind,
@@ -333,33 +340,36 @@ pub(crate) fn unchecked() -> FieldError {
     )
 }
 
-/// An expression of a definition and the most that one evaluation of it costs.
+/// The worst-case cost of one evaluation of an expression in a CRD.
+#[deprecated = "Priced=>ExpressionCost later 85260184"]
 pub struct Priced {
-    /// Where it stands.
+    /// The field path of the expression.
     pub path: String,
     /// `rule` or `messageExpression`.
+    #[deprecated = "what=>field later 85260185"]
     pub what: &'static str,
     pub cost: u64,
 }
 
-/// The errors in a schema's rules for the author of the definition, and the costs of the valid ones.
+/// Validates the rules of a schema, and appends the costs of the valid ones to `priced`.
+#[deprecated = "check=>validate_rules later 85260186"]
 pub fn check(
     schema: &Structural,
     is_resource: bool,
     path: &str,
-    priced: &mut Vec<Priced>,
+    costs: &mut Vec<Priced>,
 ) -> Vec<FieldError> {
     let rules = schema.rules.as_deref().and_then(Value::as_array);
-    let of = type_of(schema, is_resource);
-    let extent = extent_of(schema, is_resource);
+    let ty = type_of(schema, is_resource);
+    let extent = size_bounds(schema, is_resource);
     let variables = [("self", &extent), ("oldSelf", &extent)];
     let mut errors = Vec::new();
     for (idx, rule) in rules.into_iter().flatten().enumerate() {
-        if errors.len() >= MAX_TOLD {
+        if errors.len() >= MAX_REPORTED {
             break;
         }
         let path = format!("{path}.x-kubernetes-validations[{idx}]");
-        let Some(compiled) = check_rule(rule, &of, &path, &mut errors) else {
+        let Some(compiled) = check_rule(rule, &ty, &path, &mut errors) else {
             continue;
         };
         let programs = [
@@ -367,7 +377,7 @@ pub fn check(
             ("messageExpression", compiled.message_program.as_ref()),
         ];
         for (what, program) in programs {
-            priced.extend(program.map(|program| Priced {
+            costs.extend(program.map(|program| Priced {
                 path: format!("{path}.{what}"),
                 what,
                 cost: program.max_cost(&variables),
@@ -377,7 +387,7 @@ pub fn check(
     errors
 }
 
-fn check_rule(rule: &Value, of: &Type, path: &str, errors: &mut Vec<FieldError>) -> Option<Rule> {
+fn check_rule(rule: &Value, ty: &Type, path: &str, errors: &mut Vec<FieldError>) -> Option<Rule> {
     let text = |name: &str| rule[name].as_str().unwrap_or_default();
     if text("rule").trim().is_empty() {
         errors.push(FieldError::required(
@@ -407,17 +417,17 @@ fn check_rule(rule: &Value, of: &Type, path: &str, errors: &mut Vec<FieldError>)
     }
     let reason = rule["reason"].as_str();
     if let Some(reason) = reason.filter(|reason| !REASONS.contains(reason)) {
-        let mut known = REASONS;
-        known.sort_unstable();
+        let mut supported = REASONS;
+        supported.sort_unstable();
         errors.push(FieldError::not_supported(
             format!("{path}.reason"),
             reason,
-            &known,
+            &supported,
         ));
     }
-    let compiled = Rule::of(rule, of);
-    if let Err(why) = &compiled.program {
-        let detail = format!("compilation failed: {why}");
+    let compiled = Rule::compile(rule, ty);
+    if let Err(error) = &compiled.program {
+        let detail = format!("compilation failed: {error}");
         errors.push(FieldError::invalid(format!("{path}.rule"), rule, detail));
         return None;
     }
@@ -431,15 +441,16 @@ fn check_rule(rule: &Value, of: &Type, path: &str, errors: &mut Vec<FieldError>)
     }
     if !text("messageExpression").is_empty() && compiled.message_program.is_none() {
         let environment = Environment::new()
-            .with("self", of.clone())
-            .with("oldSelf", of.clone());
+            .with("self", ty.clone())
+            .with("oldSelf", ty.clone());
         let source = text("messageExpression");
-        let why = Program::compile_to(source, &environment, &[Type::String]);
-        let why = why.err().map_or_else(
-            || "must evaluate to a string".to_owned(),
-            |error| error.to_string(),
-        );
-        let detail = format!("messageExpression compilation failed: {why}");
+        let error = Program::compile_to(source, &environment, &[Type::String])
+            .err()
+            .map_or_else(
+                || "must evaluate to a string".to_owned(),
+                |error| error.to_string(),
+            );
+        let detail = format!("messageExpression compilation failed: {error}");
         errors.push(FieldError::invalid(
             format!("{path}.messageExpression"),
             rule,

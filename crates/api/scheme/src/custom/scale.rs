@@ -1,12 +1,12 @@
 //! The scale subresource of a custom kind: replicas and selector are at the paths that the definition specifies.
 
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
+use kontiki_apimachinery::meta::object_mut;
 use serde_json::{Value, json};
 
 use crate::scale;
 
-/// Where replicas and selector stand.
+/// The JSON paths of the replica counts and the selector.
 #[derive(Debug)]
 pub(crate) struct ScalePaths {
     spec: Box<str>,
@@ -15,7 +15,7 @@ pub(crate) struct ScalePaths {
 }
 
 impl ScalePaths {
-    pub(crate) fn of_version(version: &Value) -> Option<Self> {
+    pub(crate) fn from_version(version: &Value) -> Option<Self> {
         let scale = version["subresources"].get("scale")?.as_object()?;
         let text = |name: &str| scale.get(name).and_then(Value::as_str);
         Some(Self {
@@ -28,9 +28,9 @@ impl ScalePaths {
     }
 
     /// The `Scale` of an object.
-    pub(crate) fn of(&self, object: &Value) -> Result<Value, String> {
+    pub(crate) fn to_scale(&self, object: &Value) -> Result<Value, String> {
         let mut scale = scale::bare(object);
-        match at(object, &self.spec) {
+        match lookup(object, &self.spec) {
             None | Some(Value::Null) => {
                 let path = &self.spec;
                 return Err(format!("the spec replicas field {path:?} does not exist"));
@@ -38,12 +38,19 @@ impl ScalePaths {
             Some(replicas) => match replicas.as_i64() {
                 Some(0) => {}
                 Some(replicas) => scale["spec"]["replicas"] = replicas.into(),
-                None => return Err(format!("{replicas} is no number of replicas")),
+                None => {
+                    return Err(format!(
+                        "invalid spec replicas {replicas}: expected an integer"
+                    ));
+                }
             },
         }
-        let now = at(object, &self.status).and_then(Value::as_i64);
-        scale["status"]["replicas"] = now.unwrap_or(0).into();
-        let selector = self.selector.as_deref().and_then(|path| at(object, path));
+        let current = lookup(object, &self.status).and_then(Value::as_i64);
+        scale["status"]["replicas"] = current.unwrap_or(0).into();
+        let selector = self
+            .selector
+            .as_deref()
+            .and_then(|path| lookup(object, path));
         if let Some(Value::String(selector)) = selector.filter(|selector| **selector != "") {
             scale["status"]["selector"] = selector.as_str().into();
         }
@@ -52,17 +59,8 @@ impl ScalePaths {
 
     /// Writes the replicas of a `Scale` into its object, and its resource version as a precondition.
     pub(crate) fn apply(&self, object: &mut Value, scale: &Value) -> Result<(), Vec<FieldError>> {
-        let replicas = scale.pointer("/spec/replicas").and_then(Value::as_i64);
-        let replicas = replicas.unwrap_or_default();
-        if replicas < 0 {
-            let detail = "must be greater than or equal to 0";
-            return Err(vec![FieldError::invalid("spec.replicas", replicas, detail)]);
-        }
-        let version = Meta::of(scale).resource_version();
-        if !version.is_empty() {
-            metadata_mut(object).insert("resourceVersion".to_owned(), version.into());
-        }
-        let mut place = object;
+        let replicas = scale::prepare_apply(object, scale)?;
+        let mut parent = object;
         let steps: Vec<&str> = self
             .spec
             .split('.')
@@ -72,18 +70,17 @@ impl ScalePaths {
             return Ok(());
         };
         for step in parents {
-            let fields = object_mut(place).entry((*step).to_owned());
-            place = fields.or_insert_with(|| json!({}));
+            parent = object_mut(parent).entry(*step).or_insert_with(|| json!({}));
         }
-        object_mut(place).insert((*last).to_owned(), replicas.into());
+        object_mut(parent).insert((*last).to_owned(), replicas.into());
         Ok(())
     }
 
-    /// Upstream's checks of the two numbers and the selector.
+    /// Checks that both replica counts are in range.
     pub(crate) fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for path in [&self.spec, &self.status] {
-            let Some(value) = at(object, path) else {
+            let Some(value) = lookup(object, path) else {
                 continue;
             };
             let field = path.trim_start_matches('.');
@@ -103,9 +100,10 @@ impl ScalePaths {
     }
 }
 
-fn at<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
-    let mut steps = path.split('.').filter(|step| !step.is_empty());
-    steps.try_fold(object, |value, step| value.get(step))
+fn lookup<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
+    path.split('.')
+        .filter(|step| !step.is_empty())
+        .try_fold(object, |value, step| value.get(step))
 }
 
 #[cfg(test)]
@@ -113,14 +111,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_stand_where_the_definition_says() {
-        let paths = ScalePaths::of_version(&json!({"subresources": {"scale": {
+    fn scale_uses_the_paths_of_the_crd() {
+        let paths = ScalePaths::from_version(&json!({"subresources": {"scale": {
             "specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size",
             "labelSelectorPath": ".status.selector"}}}))
         .unwrap();
         let mut object = json!({"metadata": {"name": "a", "resourceVersion": "3"},
             "spec": {"size": 2}, "status": {"size": 1, "selector": "a=b"}});
-        let mut scale = paths.of(&object).unwrap();
+        let mut scale = paths.to_scale(&object).unwrap();
         assert_eq!(scale["spec"]["replicas"], 2);
         assert_eq!(scale["status"], json!({"replicas": 1, "selector": "a=b"}));
         scale["spec"]["replicas"] = json!(7);
@@ -131,7 +129,7 @@ mod tests {
             paths.validate(&object)[0].to_string(),
             "spec.size: Invalid value: -1: should be a non-negative integer"
         );
-        let none = paths.of(&json!({"spec": {}})).unwrap_err();
+        let none = paths.to_scale(&json!({"spec": {}})).unwrap_err();
         assert_eq!(
             none,
             "the spec replicas field \".spec.size\" does not exist"

@@ -1,7 +1,7 @@
 //! Structural schemas: a definition's OpenAPI schema in the form that pruning, defaulting and validation use.
 //!
-//! After upstream's `apiextensions-apiserver/pkg/apiserver/schema`. What a schema may say is checked with the definition
-//! (`kinds/custom_resource_definition/`); what breaks those rules is read here as if it were not there.
+//! Follows upstream's `apiextensions-apiserver/pkg/apiserver/schema`. Schemas are validated with their CRD (`kontiki-kinds`), so
+//! invalid keywords are ignored here.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;
@@ -14,10 +14,10 @@ use serde_json::Value;
 /// Fields that every object has, whatever its schema says.
 pub(crate) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// The shape of one value.
+/// The schema of one value.
 #[derive(Debug, Clone, Default)]
 pub struct Structural {
-    /// `object`, `array`, `string`, ...; empty where an extension says more.
+    /// `object`, `array`, `string`, ...; empty for int-or-string and for values that preserve unknown fields.
     pub(crate) kind: Box<str>,
     pub(crate) nullable: bool,
     pub(crate) default: Option<Value>,
@@ -35,23 +35,22 @@ pub struct Structural {
     pub(crate) list: Option<ListKind>,
     pub(crate) is_atomic_map: bool,
     /// Constraints on the value.
-    pub(crate) values: Option<Box<Values>>,
+    pub(crate) validation: Option<Box<ValueValidation>>,
     /// `x-kubernetes-validations`, as they are written.
     pub(crate) rules: Option<Box<Value>>,
 }
 
-/// What entries beyond the properties may be.
+/// `additionalProperties`.
 #[derive(Debug, Clone)]
 pub(crate) enum Additional {
     /// `true` or `false`.
     Any(bool),
-    /// Of this schema.
-    Of(Box<Structural>),
+    Schema(Box<Structural>),
 }
 
-/// Constraints on a value that say nothing about its shape.
+/// The keywords that constrain a value but not its structure (upstream's `ValueValidation`).
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Values {
+pub(crate) struct ValueValidation {
     pub(crate) format: Option<Box<str>>,
     pub(crate) maximum: Option<f64>,
     pub(crate) exclusive_maximum: bool,
@@ -67,7 +66,7 @@ pub(crate) struct Values {
     pub(crate) min_properties: Option<u64>,
     pub(crate) required: Vec<Box<str>>,
     /// The `enum`, in the order of the schema.
-    pub(crate) values: Vec<Value>,
+    pub(crate) enum_values: Vec<Value>,
     /// The same for lookups, with numbers as floats.
     enum_index: HashSet<Value>,
     pub(crate) all_of: Vec<Structural>,
@@ -84,7 +83,7 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    /// Whether a text matches. An invalid pattern allows everything.
+    /// Whether a string matches. An invalid pattern allows everything.
     pub(crate) fn allows(&self, text: &str) -> bool {
         let compile = || {
             pattern::compile(&self.source, pattern::MAX_PROGRAM_BYTES)
@@ -103,12 +102,13 @@ fn as_float(value: &Value) -> Option<Value> {
 
 impl Structural {
     /// Reads an `openAPIV3Schema`, or a part of one.
+    #[deprecated = "of=>from_json later 85260197"]
     pub fn of(schema: &Value) -> Self {
         let flag = |name: &str| schema[name].as_bool().unwrap_or_default();
         let properties = schema["properties"].as_object().into_iter().flatten();
         let additional = match &schema["additionalProperties"] {
             Value::Bool(allowed) => Some(Additional::Any(*allowed)),
-            of @ Value::Object(_) => Some(Additional::Of(Box::new(Self::of(of)))),
+            child @ Value::Object(_) => Some(Additional::Schema(Box::new(Self::of(child)))),
             _ => None,
         };
         let items = &schema["items"];
@@ -120,7 +120,7 @@ impl Structural {
                 .filter(|value| !value.is_null())
                 .cloned(),
             properties: properties
-                .map(|(name, of)| (name.as_str().into(), Self::of(of)))
+                .map(|(name, child)| (name.as_str().into(), Self::of(child)))
                 .collect(),
             defaulted: Vec::new(),
             has_defaults: false,
@@ -131,7 +131,7 @@ impl Structural {
             is_int_or_string: flag("x-kubernetes-int-or-string"),
             list: list_kind(schema),
             is_atomic_map: schema["x-kubernetes-map-type"] == "atomic",
-            values: Values::of(schema).map(Box::new),
+            validation: ValueValidation::from_json(schema).map(Box::new),
             rules: schema
                 .get("x-kubernetes-validations")
                 .filter(|rules| rules.as_array().is_some_and(|rules| !rules.is_empty()))
@@ -143,36 +143,37 @@ impl Structural {
 
     fn index_defaults(&mut self) {
         self.defaulted = (self.properties.iter())
-            .filter(|(_, of)| of.default.is_some())
+            .filter(|(_, child)| child.default.is_some())
             .map(|(name, _)| name.clone())
             .collect();
         let has_defaults = self.default.is_some()
             || (self.properties.values())
                 .chain(self.additional_schema())
                 .chain(self.items.as_deref())
-                .any(|of| of.has_defaults);
+                .any(|child| child.has_defaults);
         self.has_defaults = has_defaults;
     }
 
     /// Only parses the type and the constraints of the value itself, for callers that don't need nested schemas.
+    #[deprecated = "bounds_of=>from_json_shallow later 85260198"]
     pub fn bounds_of(schema: &Value) -> Self {
         let count = |name: &str| schema[name].as_u64();
-        let values = Values {
+        let values = ValueValidation {
             max_items: count("maxItems"),
             max_properties: count("maxProperties"),
-            ..Values::default()
+            ..ValueValidation::default()
         };
         Self {
             kind: schema["type"].as_str().unwrap_or_default().into(),
-            values: Some(Box::new(values)),
+            validation: Some(Box::new(values)),
             ..Self::default()
         }
     }
 
-    /// The schema of an entry beyond the properties.
+    /// The schema in `additionalProperties`, if there is one.
     pub(crate) fn additional_schema(&self) -> Option<&Self> {
         match &self.additional {
-            Some(Additional::Of(of)) => Some(of),
+            Some(Additional::Schema(child)) => Some(child),
             _ => None,
         }
     }
@@ -184,12 +185,12 @@ impl Structural {
             .or_else(|| self.additional_schema())
     }
 
-    /// Whether this and all below it are without what `has` looks for.
+    /// Whether `has` is true for this schema or any schema nested in it.
     pub(crate) fn any(&self, has: &impl Fn(&Self) -> bool) -> bool {
         has(self)
-            || self.properties.values().any(|of| of.any(has))
-            || self.additional_schema().is_some_and(|of| of.any(has))
-            || self.items.as_ref().is_some_and(|of| of.any(has))
+            || self.properties.values().any(|child| child.any(has))
+            || self.additional_schema().is_some_and(|child| child.any(has))
+            || self.items.as_ref().is_some_and(|child| child.any(has))
     }
 }
 
@@ -197,8 +198,11 @@ fn list_kind(schema: &Value) -> Option<ListKind> {
     match schema["x-kubernetes-list-type"].as_str()? {
         "set" => Some(ListKind::Set),
         "map" => {
-            let names = schema["x-kubernetes-list-map-keys"].as_array();
-            let names = names.into_iter().flatten().filter_map(Value::as_str);
+            let names = schema["x-kubernetes-list-map-keys"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str);
             let key = |name: &str| Key {
                 name: name.into(),
                 default: schema["items"]["properties"][name].get("default").cloned(),
@@ -209,14 +213,14 @@ fn list_kind(schema: &Value) -> Option<ListKind> {
     }
 }
 
-impl Values {
+impl ValueValidation {
     /// Whether the `enum` lists a value.
     pub(crate) fn is_in_enum(&self, value: &Value) -> bool {
         self.enum_index
             .contains(as_float(value).as_ref().unwrap_or(value))
     }
 
-    fn of(schema: &Value) -> Option<Self> {
+    fn from_json(schema: &Value) -> Option<Self> {
         let number = |name: &str| schema[name].as_f64();
         let count = |name: &str| schema[name].as_u64();
         let flag = |name: &str| schema[name].as_bool().unwrap_or_default();
@@ -242,7 +246,7 @@ impl Values {
             max_properties: count("maxProperties"),
             min_properties: count("minProperties"),
             required: required.map(Into::into).collect(),
-            values: all("enum").to_vec(),
+            enum_values: all("enum").to_vec(),
             enum_index: (all("enum").iter())
                 .map(|value| as_float(value).unwrap_or_else(|| value.clone()))
                 .collect(),
@@ -272,7 +276,7 @@ impl Values {
             && numbers.iter().all(Option::is_none)
             && counts.iter().all(Option::is_none)
             && self.required.is_empty()
-            && self.values.is_empty()
+            && self.enum_values.is_empty()
             && self.not.is_none()
             && [&self.all_of, &self.any_of, &self.one_of]
                 .iter()

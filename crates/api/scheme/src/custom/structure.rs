@@ -12,20 +12,20 @@ enum Level {
     Field,
 }
 
-/// What keeps a schema from being structural, in order of the texts.
+/// The reasons why a schema is not structural, sorted by their messages.
 pub fn validate(path: &str, schema: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    invariants(path, schema, Level::Root, &mut errors);
-    complete(path, schema, schema, &mut errors);
+    validate_invariants(path, schema, Level::Root, &mut errors);
+    validate_completeness(path, schema, schema, &mut errors);
     errors.sort_by_cached_key(ToString::to_string);
     errors
 }
 
-fn flag(schema: &Value, word: &str) -> bool {
-    schema[word] == true
+fn flag(schema: &Value, keyword: &str) -> bool {
+    schema[keyword] == true
 }
 
-fn invariants(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
+fn validate_invariants(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
     if errors.len() >= MAX_ERRORS {
         return;
     }
@@ -33,22 +33,22 @@ fn invariants(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldEr
     let is_embedded = flag(schema, "x-kubernetes-embedded-resource");
     let preserves = flag(schema, "x-kubernetes-preserve-unknown-fields");
     let int_or_string = flag(schema, "x-kubernetes-int-or-string");
-    let child = |word: &str| format!("{path}.{word}");
+    let child = |keyword: &str| format!("{path}.{keyword}");
     if kind == "array" && !schema["items"].is_object() {
         errors.push(FieldError::required(child("items"), "must be specified"));
     }
-    below(path, schema, level, errors);
-    for (word, given) in [
+    validate_children(path, schema, level, errors);
+    for (keyword, is_set) in [
         ("x-kubernetes-preserve-unknown-fields", preserves),
         ("x-kubernetes-embedded-resource", is_embedded),
     ] {
-        if int_or_string && given {
+        if int_or_string && is_set {
             let detail = "must be false if x-kubernetes-int-or-string is true";
-            errors.push(FieldError::invalid(child(word), true, detail));
+            errors.push(FieldError::invalid(child(keyword), true, detail));
         }
     }
     let (any_of, all_of) = int_or_string_patterns(schema);
-    values(path, schema, (any_of, all_of), errors);
+    validate_value_rules(path, schema, (any_of, all_of), errors);
     if is_embedded && kind != "object" {
         let detail = "must be object if x-kubernetes-embedded-resource is true";
         errors.push(match kind {
@@ -83,98 +83,113 @@ fn invariants(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldEr
     }
 }
 
-fn below(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
-    if let Some(of @ Value::Object(_)) = schema.get("items") {
-        invariants(&format!("{path}.items"), of, Level::Item, errors);
+fn validate_children(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
+    if let Some(child_schema @ Value::Object(_)) = schema.get("items") {
+        validate_invariants(&format!("{path}.items"), child_schema, Level::Item, errors);
     }
-    for (name, of) in schema["properties"].as_object().into_iter().flatten() {
-        invariants(
+    for (name, child_schema) in schema["properties"].as_object().into_iter().flatten() {
+        validate_invariants(
             &format!("{path}.properties[{name}]"),
-            of,
+            child_schema,
             Level::Field,
             errors,
         );
     }
     let additional = &schema["additionalProperties"];
-    let at = format!("{path}.additionalProperties");
+    let child_path = format!("{path}.additionalProperties");
     if additional.is_object() || *additional == true {
         if level == Level::Root {
             errors.push(FieldError::forbidden(
-                at.clone(),
+                child_path.clone(),
                 "must not be used at the root",
             ));
         }
         if additional.is_object() {
-            invariants(&at, additional, Level::Field, errors);
+            validate_invariants(&child_path, additional, Level::Field, errors);
         }
     }
 }
 
-/// Kind and version are texts, and of the metadata of the root only the name can be restricted.
+/// `kind` and `apiVersion` must be strings. The root's metadata may only restrict `name` and `generateName`.
 fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
-    for word in ["kind", "apiVersion"] {
-        if let Some(of) = schema["properties"]
-            .get(word)
-            .filter(|of| text(of, "type") != "string")
+    for keyword in ["kind", "apiVersion"] {
+        if let Some(child_schema) = schema["properties"]
+            .get(keyword)
+            .filter(|child_schema| text(child_schema, "type") != "string")
         {
-            let at = format!("{path}.properties[{word}].type");
-            errors.push(FieldError::invalid(at, text(of, "type"), "must be string"));
+            let child_path = format!("{path}.properties[{keyword}].type");
+            errors.push(FieldError::invalid(
+                child_path,
+                text(child_schema, "type"),
+                "must be string",
+            ));
         }
     }
-    let Some(of) = schema["properties"].get("metadata") else {
+    let Some(child_schema) = schema["properties"].get("metadata") else {
         return;
     };
-    let at = format!("{path}.properties[metadata]");
-    if text(of, "type") != "object" {
-        let at = format!("{at}.type");
-        errors.push(FieldError::invalid(at, text(of, "type"), "must be object"));
+    let child_path = format!("{path}.properties[metadata]");
+    if text(child_schema, "type") != "object" {
+        let child_path = format!("{child_path}.type");
+        errors.push(FieldError::invalid(
+            child_path,
+            text(child_schema, "type"),
+            "must be object",
+        ));
     }
     if level != Level::Root {
         return;
     }
     let names_only = |properties: &Value| {
-        let all = properties.as_object();
-        all.is_none_or(|all| {
+        properties.as_object().is_none_or(|all| {
             all.keys()
                 .all(|name| name == "name" || name == "generateName")
         })
     };
-    let fields = of.as_object().into_iter().flatten();
-    let is_bare = fields.into_iter().all(|(word, value)| match word.as_str() {
-        "type" | "default" | "description" | "title" => true,
-        "properties" => names_only(value),
-        _ => value.is_null(),
-    });
+    let is_bare = child_schema
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(keyword, value)| match keyword.as_str() {
+            "type" | "default" | "description" | "title" => true,
+            "properties" => names_only(value),
+            _ => value.is_null(),
+        });
     if !is_bare {
         let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-        errors.push(FieldError::forbidden(at, detail));
+        errors.push(FieldError::forbidden(child_path, detail));
     }
 }
 
-/// Whether `anyOf`, or the first of `allOf`, is the known pair of types.
+/// Whether `anyOf`, and whether the `anyOf` of the first `allOf`, is the integer-or-string pair that upstream allows.
 pub(crate) fn int_or_string_patterns(schema: &Value) -> (bool, bool) {
     let pair = json!([{"type": "integer"}, {"type": "string"}]);
     (schema["anyOf"] == pair, schema["allOf"][0]["anyOf"] == pair)
 }
 
-/// Junctors: their schemas judge values and say nothing of shapes.
-fn values(
+/// Validates `anyOf`, `allOf`, `oneOf`, `not` and `pattern`. Their schemas may constrain values but not structure.
+fn validate_value_rules(
     path: &str,
     schema: &Value,
     (skips_any_of, skips_all_of): (bool, bool),
     errors: &mut Vec<FieldError>,
 ) {
-    for word in ["anyOf", "allOf", "oneOf"] {
-        if word == "anyOf" && skips_any_of {
+    for keyword in ["anyOf", "allOf", "oneOf"] {
+        if keyword == "anyOf" && skips_any_of {
             continue;
         }
-        for (idx, of) in schema[word].as_array().into_iter().flatten().enumerate() {
-            let skips = word == "allOf" && idx == 0 && skips_all_of;
-            nested(&format!("{path}.{word}[{idx}]"), of, skips, errors);
+        for (idx, child_schema) in schema[keyword].as_array().into_iter().flatten().enumerate() {
+            let skips = keyword == "allOf" && idx == 0 && skips_all_of;
+            validate_nested(
+                &format!("{path}.{keyword}[{idx}]"),
+                child_schema,
+                skips,
+                errors,
+            );
         }
     }
-    if let Some(of @ Value::Object(_)) = schema.get("not") {
-        nested(&format!("{path}.not"), of, false, errors);
+    if let Some(child_schema @ Value::Object(_)) = schema.get("not") {
+        validate_nested(&format!("{path}.not"), child_schema, false, errors);
     }
     let pattern = text(schema, "pattern");
     if !pattern.is_empty()
@@ -189,23 +204,23 @@ fn values(
     }
 }
 
-fn nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut Vec<FieldError>) {
+fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut Vec<FieldError>) {
     if errors.len() >= MAX_ERRORS {
         return;
     }
-    values(path, schema, (skips_any_of, false), errors);
-    if let Some(of @ Value::Object(_)) = schema.get("items") {
-        nested(&format!("{path}.items"), of, false, errors);
+    validate_value_rules(path, schema, (skips_any_of, false), errors);
+    if let Some(child_schema @ Value::Object(_)) = schema.get("items") {
+        validate_nested(&format!("{path}.items"), child_schema, false, errors);
     }
-    for (name, of) in schema["properties"].as_object().into_iter().flatten() {
-        let at = format!("{path}.properties[{name}]");
-        nested(&at, of, false, errors);
+    for (name, child_schema) in schema["properties"].as_object().into_iter().flatten() {
+        let child_path = format!("{path}.properties[{name}]");
+        validate_nested(&child_path, child_schema, false, errors);
         if name == "metadata" {
             let detail = "must not be specified in a nested context";
-            errors.push(FieldError::forbidden(at, detail));
+            errors.push(FieldError::forbidden(child_path, detail));
         }
     }
-    for (word, how) in [
+    for (keyword, detail) in [
         ("type", "must be empty to be structural"),
         ("additionalProperties", "must be undefined to be structural"),
         ("default", "must be undefined to be structural"),
@@ -239,123 +254,170 @@ fn nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut Vec<Field
         ),
         ("x-kubernetes-validations", "must be empty to be structural"),
     ] {
-        let given = match &schema[word] {
+        let is_set = match &schema[keyword] {
             Value::Null | Value::Bool(false) => false,
             Value::String(text) => !text.is_empty(),
             Value::Array(items) => !items.is_empty(),
             _ => true,
         };
-        if given {
-            errors.push(FieldError::forbidden(format!("{path}.{word}"), how));
+        if is_set {
+            errors.push(FieldError::forbidden(format!("{path}.{keyword}"), detail));
         }
     }
 }
 
 /// Everything that is validated within `allOf` and similar keywords must also be specified outside of them.
-fn complete(path: &str, schema: &Value, shape: &Value, errors: &mut Vec<FieldError>) {
-    for word in ["anyOf", "allOf", "oneOf"] {
-        for (idx, of) in schema[word].as_array().into_iter().flatten().enumerate() {
-            known(&format!("{path}.{word}[{idx}]"), path, of, shape, errors);
+fn validate_completeness(path: &str, schema: &Value, shape: &Value, errors: &mut Vec<FieldError>) {
+    for keyword in ["anyOf", "allOf", "oneOf"] {
+        for (idx, child_schema) in schema[keyword].as_array().into_iter().flatten().enumerate() {
+            require_specified(
+                &format!("{path}.{keyword}[{idx}]"),
+                path,
+                child_schema,
+                shape,
+                errors,
+            );
         }
     }
-    if let Some(of @ Value::Object(_)) = schema.get("not") {
-        known(&format!("{path}.not"), path, of, shape, errors);
+    if let Some(child_schema @ Value::Object(_)) = schema.get("not") {
+        require_specified(&format!("{path}.not"), path, child_schema, shape, errors);
     }
-    for (name, of) in schema["properties"].as_object().into_iter().flatten() {
-        complete(&format!("{path}.properties[{name}]"), of, of, errors);
+    for (name, child_schema) in schema["properties"].as_object().into_iter().flatten() {
+        validate_completeness(
+            &format!("{path}.properties[{name}]"),
+            child_schema,
+            child_schema,
+            errors,
+        );
     }
-    for word in ["items", "additionalProperties"] {
-        if let Some(of @ Value::Object(_)) = schema.get(word) {
-            complete(&format!("{path}.{word}"), of, of, errors);
-        }
-    }
-}
-
-fn known(at: &str, shape_at: &str, of: &Value, shape: &Value, errors: &mut Vec<FieldError>) {
-    complete_nested(at, shape_at, of, shape, errors);
-    for (name, of) in of["properties"].as_object().into_iter().flatten() {
-        if errors.len() >= MAX_ERRORS {
-            return;
-        }
-        let below = format!("{shape_at}.properties[{name}]");
-        match shape["properties"].get(name) {
-            Some(shape) => {
-                let at = format!("{at}.properties[{name}]");
-                known(&at, &below, of, shape, errors);
-            }
-            None => {
-                let detail = format!("because it is defined in {at}.properties[{name}]");
-                errors.push(FieldError::required(below, detail));
-            }
-        }
-    }
-    if let Some(of @ Value::Object(_)) = of.get("items") {
-        let below = format!("{shape_at}.items");
-        match shape.get("items") {
-            Some(shape @ Value::Object(_)) => {
-                known(&format!("{at}.items"), &below, of, shape, errors);
-            }
-            _ => {
-                let detail = format!("because it is defined in {at}.items");
-                errors.push(FieldError::required(below, detail));
-            }
+    for keyword in ["items", "additionalProperties"] {
+        if let Some(child_schema @ Value::Object(_)) = schema.get(keyword) {
+            validate_completeness(
+                &format!("{path}.{keyword}"),
+                child_schema,
+                child_schema,
+                errors,
+            );
         }
     }
 }
 
-fn complete_nested(
-    at: &str,
-    shape_at: &str,
-    of: &Value,
+fn require_specified(
+    child_path: &str,
+    shape_path: &str,
+    child_schema: &Value,
     shape: &Value,
     errors: &mut Vec<FieldError>,
 ) {
-    for word in ["anyOf", "allOf", "oneOf"] {
-        for (idx, of) in of[word].as_array().into_iter().flatten().enumerate() {
-            known(&format!("{at}.{word}[{idx}]"), shape_at, of, shape, errors);
+    require_alternatives_specified(child_path, shape_path, child_schema, shape, errors);
+    for (name, child_schema) in child_schema["properties"].as_object().into_iter().flatten() {
+        if errors.len() >= MAX_ERRORS {
+            return;
+        }
+        let validate_children = format!("{shape_path}.properties[{name}]");
+        match shape["properties"].get(name) {
+            Some(shape) => {
+                let child_path = format!("{child_path}.properties[{name}]");
+                require_specified(&child_path, &validate_children, child_schema, shape, errors);
+            }
+            None => {
+                let detail = format!("because it is defined in {child_path}.properties[{name}]");
+                errors.push(FieldError::required(validate_children, detail));
+            }
         }
     }
-    if let Some(of @ Value::Object(_)) = of.get("not") {
-        known(&format!("{at}.not"), shape_at, of, shape, errors);
+    if let Some(child_schema @ Value::Object(_)) = child_schema.get("items") {
+        let validate_children = format!("{shape_path}.items");
+        match shape.get("items") {
+            Some(shape @ Value::Object(_)) => {
+                require_specified(
+                    &format!("{child_path}.items"),
+                    &validate_children,
+                    child_schema,
+                    shape,
+                    errors,
+                );
+            }
+            _ => {
+                let detail = format!("because it is defined in {child_path}.items");
+                errors.push(FieldError::required(validate_children, detail));
+            }
+        }
     }
 }
 
-/// What keeps the schemas of a stored definition from being structural, in words.
+fn require_alternatives_specified(
+    child_path: &str,
+    shape_path: &str,
+    child_schema: &Value,
+    shape: &Value,
+    errors: &mut Vec<FieldError>,
+) {
+    for keyword in ["anyOf", "allOf", "oneOf"] {
+        for (idx, child_schema) in child_schema[keyword]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .enumerate()
+        {
+            require_specified(
+                &format!("{child_path}.{keyword}[{idx}]"),
+                shape_path,
+                child_schema,
+                shape,
+                errors,
+            );
+        }
+    }
+    if let Some(child_schema @ Value::Object(_)) = child_schema.get("not") {
+        require_specified(
+            &format!("{child_path}.not"),
+            shape_path,
+            child_schema,
+            shape,
+            errors,
+        );
+    }
+}
+
+/// The messages for the `NonStructuralSchema` condition of a stored CRD.
 pub(crate) fn violations(definition: &Value) -> Vec<String> {
-    let errors = schemas(definition);
-    let errors = errors.flat_map(|(path, of)| validate(&path, of));
-    errors.map(|error| error.to_string()).collect()
+    schemas(definition)
+        .flat_map(|(path, schema)| validate(&path, schema))
+        .map(|error| error.to_string())
+        .collect()
 }
 
 pub fn versions_of(definition: &Value) -> &[Value] {
-    let list = definition["spec"]["versions"].as_array();
-    list.map_or(&[], Vec::as_slice)
+    definition["spec"]["versions"]
+        .as_array()
+        .map_or(&[], Vec::as_slice)
 }
 
 /// The versions with distinct values of a field, and the field's path. If it is the same in all versions, upstream reports it
 /// once, at the top level.
+#[deprecated = "each_distinct=>distinct_versions later 85260202"]
 pub fn each_distinct<'a>(
     definition: &'a Value,
     field: &'static str,
-    on_top: &str,
+    top_level_field: &str,
 ) -> impl Iterator<Item = (String, &'a Value)> {
-    let places: Vec<(String, &Value)> = match versions_of(definition) {
+    let entries: Vec<(String, &Value)> = match versions_of(definition) {
         [first, others @ ..] if others.iter().all(|other| other[field] == first[field]) => {
-            vec![(format!("spec.{on_top}"), first)]
+            vec![(format!("spec.{top_level_field}"), first)]
         }
         versions => (versions.iter().enumerate())
             .map(|(idx, version)| (format!("spec.versions[{idx}].{field}"), version))
             .collect(),
     };
-    places.into_iter()
+    entries.into_iter()
 }
 
-/// The schemas of a definition and where they stand.
+/// The schemas of a CRD, with their field paths.
 pub fn schemas(definition: &Value) -> impl Iterator<Item = (String, &Value)> {
-    let schemas = each_distinct(definition, "schema", "validation");
-    schemas.filter_map(|(place, version)| {
+    each_distinct(definition, "schema", "validation").filter_map(|(path, version)| {
         let schema = version["schema"].get("openAPIV3Schema")?;
-        Some((format!("{place}.openAPIV3Schema"), schema))
+        Some((format!("{path}.openAPIV3Schema"), schema))
     })
 }
 

@@ -1,8 +1,8 @@
 //! Validates an object against its schema, with the messages of upstream's validator (`kube-openapi/pkg/validation`), such as
 //! `spec.replicas in body should be less than or equal to 10`.
 //!
-//! On an update, what has not changed breaks no rule (upstream's validation ratcheting). Not here: CEL (`rules`), lists
-//! as sets and maps (`lists`).
+//! On update, unchanged values are not validated (upstream's validation ratcheting). Not here: CEL rules (`rules`), and the
+//! uniqueness of list items (`lists`).
 
 use kontiki_apimachinery::field_error::{FieldError, go_quote};
 use kontiki_apimachinery::field_path::Path;
@@ -11,18 +11,19 @@ use serde_json::Value;
 
 use super::formats;
 use super::lists::OldItems;
-use super::structural::{Additional, Structural, Values};
+use super::structural::{Additional, Structural, ValueValidation};
 
 /// The maximum number of errors reported for an object.
-pub(super) const MAX_TOLD: usize = 100;
+pub(super) const MAX_REPORTED: usize = 100;
 /// Steps of one validation: values checked against a schema. Alternatives (`anyOf` and the like) multiply them, since each one
 /// is tried on each value. The largest object without alternatives takes less than a fifth of this.
 pub const MAX_STEPS: usize = 10_000_000;
 /// Bytes of a string that count as one step.
 const BYTES_PER_STEP: usize = 16;
 
-/// The rules that an object breaks. `old` is what it was before an update. The steps taken are subtracted from `n_steps_left`.
-pub fn validate(
+/// Validates a new or updated value, and subtracts the steps taken from `n_steps_left`.
+#[deprecated = "validate_by=>validate_value later 85260174"]
+pub fn validate_by(
     schema: &Structural,
     new: &Value,
     old: Option<&Value>,
@@ -48,7 +49,7 @@ pub fn validate(
 
 struct Validator {
     errors: Vec<FieldError>,
-    /// While an alternative is tried: whether the value has fitted so far. No errors are built then.
+    /// While an alternative is being tried: whether the value has matched so far. No errors are built during a trial.
     trial: Option<bool>,
     n_steps_left: usize,
 }
@@ -56,90 +57,89 @@ struct Validator {
 impl Validator {
     fn report(&mut self, error: impl FnOnce() -> FieldError) {
         match &mut self.trial {
-            Some(fits) => *fits = false,
-            None if self.errors.len() < MAX_TOLD => self.errors.push(error()),
+            Some(is_valid) => *is_valid = false,
+            None if self.errors.len() < MAX_REPORTED => self.errors.push(error()),
             None => {}
         }
     }
 
     /// Whether further checks cannot change the result.
     fn is_done(&self) -> bool {
-        self.n_steps_left == 0 || self.trial == Some(false) || self.errors.len() >= MAX_TOLD
+        self.n_steps_left == 0 || self.trial == Some(false) || self.errors.len() >= MAX_REPORTED
     }
 
     fn charge(&mut self, n_steps: usize) {
         self.n_steps_left = self.n_steps_left.saturating_sub(n_steps);
     }
 
-    fn value(&mut self, at: &Path<'_>, schema: &Structural, new: &Value, old: Option<&Value>) {
+    fn value(&mut self, path: &Path<'_>, schema: &Structural, new: &Value, old: Option<&Value>) {
         self.charge(1);
         if self.is_done() || old == Some(new) {
             return;
         }
-        self.check_type(at, schema, new);
-        if let Some(values) = schema.values.as_deref() {
-            self.check_values(at, values, new);
+        self.check_type(path, schema, new);
+        if let Some(values) = schema.validation.as_deref() {
+            self.check_values(path, values, new);
         }
-        self.check_children(at, schema, new, old);
+        self.check_children(path, schema, new, old);
     }
 
-    /// Whether a value fits an alternative. Unchanged parts count here as well: else they would fit alternatives that they
-    /// never did.
-    fn fits(&mut self, at: &Path<'_>, schema: &Structural, new: &Value) -> bool {
+    /// Whether a value matches an alternative. Ratcheting is off here, because unchanged parts would match every alternative.
+    fn is_valid(&mut self, path: &Path<'_>, schema: &Structural, new: &Value) -> bool {
         let outer = self.trial.replace(true);
-        self.value(at, schema, new, None);
+        self.value(path, schema, new, None);
         std::mem::replace(&mut self.trial, outer) == Some(true)
     }
 
-    fn check_type(&mut self, at: &Path<'_>, schema: &Structural, value: &Value) {
-        let wanted = match &*schema.kind {
+    fn check_type(&mut self, path: &Path<'_>, schema: &Structural, value: &Value) {
+        let expected = match &*schema.kind {
             "" if schema.is_int_or_string => "integer,string",
             "" => return,
-            wanted => wanted,
+            expected => expected,
         };
-        let given = type_of(value);
-        let fits = match wanted {
+        let actual = type_of(value);
+        let is_valid = match expected {
             _ if value.is_null() => schema.nullable,
-            "integer,string" => matches!(given, "integer" | "string"),
-            "number" => matches!(given, "integer" | "number"),
-            wanted => given == wanted,
+            "integer,string" => matches!(actual, "integer" | "string"),
+            "number" => matches!(actual, "integer" | "number"),
+            expected => actual == expected,
         };
-        if !fits {
+        if !is_valid {
             self.report(|| {
-                let detail = format!("{at} in body must be of type {wanted}: \"{given}\"");
-                FieldError::type_invalid(field(at), given, detail)
+                let detail = format!("{path} in body must be of type {expected}: \"{actual}\"");
+                FieldError::type_invalid(field(path), actual, detail)
             });
         }
     }
 
-    fn check_values(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
-        self.check_junctors(at, values, new);
+    fn check_values(&mut self, path: &Path<'_>, values: &ValueValidation, new: &Value) {
+        self.check_junctors(path, values, new);
         match new {
-            Value::String(text) => self.check_text(at, values, text),
+            Value::String(text) => self.check_text(path, values, text),
             Value::Number(number) => {
-                self.check_number(at, values, number.as_f64().unwrap_or_default(), new);
+                self.check_number(path, values, number.as_f64().unwrap_or_default(), new);
             }
             Value::Array(items) => {
                 let bounds = (values.min_items, values.max_items);
-                self.check_count(at, bounds, items.len(), "items");
+                self.check_count(path, bounds, items.len(), "items");
             }
             Value::Object(fields) => {
                 self.charge(values.required.len());
                 for name in &values.required {
                     if !fields.contains_key(&**name) {
-                        self.report(|| FieldError::required(at.child(name).to_string(), ""));
+                        self.report(|| FieldError::required(path.child(name).to_string(), ""));
                     }
                 }
                 let bounds = (values.min_properties, values.max_properties);
-                self.check_count(at, bounds, fields.len(), "properties");
+                self.check_count(path, bounds, fields.len(), "properties");
             }
             Value::Null | Value::Bool(_) => {}
         }
-        self.check_enum(at, values, new);
+        self.check_enum(path, values, new);
     }
 
-    fn check_enum(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
-        if values.values.is_empty() {
+    fn check_enum(&mut self, path: &Path<'_>, values: &ValueValidation, new: &Value) {
+        if values.enum_values.is_empty() {
             return;
         }
         if new.is_array() || new.is_object() {
@@ -149,68 +149,88 @@ impl Validator {
             return;
         }
         self.report(|| {
-            let known = values.values.iter().map(|value| match value {
-                Value::String(text) => text.clone(),
-                value => value.to_string(),
-            });
-            let known: Vec<String> = known.collect();
-            let known: Vec<&str> = known.iter().map(String::as_str).collect();
-            FieldError::not_supported(field(at), new, &known)
+            let names: Vec<String> = values
+                .enum_values
+                .iter()
+                .map(|value| match value {
+                    Value::String(text) => text.clone(),
+                    value => value.to_string(),
+                })
+                .collect();
+            let supported: Vec<&str> = names.iter().map(String::as_str).collect();
+            FieldError::not_supported(field(path), new, &supported)
         });
     }
 
-    fn check_text(&mut self, at: &Path<'_>, values: &Values, text: &str) {
+    fn check_text(&mut self, path: &Path<'_>, values: &ValueValidation, text: &str) {
         self.charge(text.len() / BYTES_PER_STEP);
         let length = || text.chars().count() as u64;
         if let Some(max) = values.max_length.filter(|max| length() > *max) {
-            self.report(|| FieldError::too_long(field(at), max as usize));
+            self.report(|| FieldError::too_long(field(path), max as usize));
         }
         if let Some(min) = values.min_length.filter(|min| length() < *min) {
             self.report(|| {
-                let detail = format!("{at} in body should be at least {min} chars long");
-                FieldError::invalid(field(at), text, detail)
+                let detail = format!("{path} in body should be at least {min} chars long");
+                FieldError::invalid(field(path), text, detail)
             });
         }
-        if let Some(pattern) = values.pattern.as_ref().filter(|it| !it.allows(text)) {
+        if let Some(pattern) = values
+            .pattern
+            .as_ref()
+            .filter(|pattern| !pattern.allows(text))
+        {
             self.report(|| {
-                let detail = format!("{at} in body should match '{}'", pattern.source);
-                FieldError::invalid(field(at), text, detail)
+                let detail = format!("{path} in body should match '{}'", pattern.source);
+                FieldError::invalid(field(path), text, detail)
             });
         }
         if let Some(format) = values.format.as_deref()
-            && !formats::fits(format, text)
+            && !formats::is_valid(format, text)
         {
             self.report(|| {
-                let detail = format!("{at} in body must be of type {format}: {}", go_quote(text));
-                FieldError::type_invalid(field(at), text, detail)
+                let detail = format!(
+                    "{path} in body must be of type {format}: {}",
+                    go_quote(text)
+                );
+                FieldError::type_invalid(field(path), text, detail)
             });
         }
     }
 
-    fn check_number(&mut self, at: &Path<'_>, values: &Values, number: f64, value: &Value) {
-        let mut broken = |rule: &str, bound: f64| {
+    fn check_number(
+        &mut self,
+        path: &Path<'_>,
+        values: &ValueValidation,
+        number: f64,
+        value: &Value,
+    ) {
+        let mut report_bound = |rule: &str, bound: f64| {
             self.report(|| {
-                let detail = format!("{at} in body should be {rule} {}", spelled(bound));
-                FieldError::invalid(field(at), value, detail)
+                let detail = format!("{path} in body should be {rule} {}", format_float(bound));
+                FieldError::invalid(field(path), value, detail)
             });
         };
-        if let Some(of) = values.multiple_of
-            && of != 0.0
-            && (number / of).fract() != 0.0
+        if let Some(divisor) = values.multiple_of
+            && divisor != 0.0
+            && (number / divisor).fract() != 0.0
         {
-            broken("a multiple of", of);
+            report_bound("a multiple of", divisor);
         }
         match values.maximum {
-            Some(max) if values.exclusive_maximum && number >= max => broken("less than", max),
+            Some(max) if values.exclusive_maximum && number >= max => {
+                report_bound("less than", max)
+            }
             Some(max) if !values.exclusive_maximum && number > max => {
-                broken("less than or equal to", max);
+                report_bound("less than or equal to", max);
             }
             _ => {}
         }
         match values.minimum {
-            Some(min) if values.exclusive_minimum && number <= min => broken("greater than", min),
+            Some(min) if values.exclusive_minimum && number <= min => {
+                report_bound("greater than", min)
+            }
             Some(min) if !values.exclusive_minimum && number < min => {
-                broken("greater than or equal to", min);
+                report_bound("greater than or equal to", min);
             }
             _ => {}
         }
@@ -219,66 +239,84 @@ impl Validator {
     /// Checks the number of items or properties against its minimum and maximum.
     fn check_count(
         &mut self,
-        at: &Path<'_>,
+        path: &Path<'_>,
         (min, max): (Option<u64>, Option<u64>),
         count: usize,
         noun: &str,
     ) {
         if let Some(min) = min.filter(|min| (count as u64) < *min) {
             self.report(|| {
-                let detail = format!("{at} in body should have at least {min} {noun}");
-                FieldError::invalid(field(at), count, detail)
+                let detail = format!("{path} in body should have at least {min} {noun}");
+                FieldError::invalid(field(path), count, detail)
             });
         }
         if let Some(max) = max.filter(|max| count as u64 > *max) {
-            self.report(|| FieldError::too_many(field(at), count, max as usize));
+            self.report(|| FieldError::too_many(field(path), count, max as usize));
         }
     }
 
-    fn check_junctors(&mut self, at: &Path<'_>, values: &Values, new: &Value) {
-        if !values.any_of.is_empty() && !values.any_of.iter().any(|of| self.fits(at, of, new)) {
+    fn check_junctors(&mut self, path: &Path<'_>, values: &ValueValidation, new: &Value) {
+        if !values.any_of.is_empty()
+            && !values
+                .any_of
+                .iter()
+                .any(|child_schema| self.is_valid(path, child_schema, new))
+        {
             let rule = "must validate at least one schema (anyOf)";
-            self.report_junctor(at, &values.any_of[..1], new, rule);
+            self.report_junctor(path, &values.any_of[..1], new, rule);
         }
-        let n_valid = self.count_fitting(at, &values.one_of, new);
+        let n_valid = self.count_matching(path, &values.one_of, new);
         if !values.one_of.is_empty() && n_valid != 1 {
             let (explained, found) = match n_valid {
                 0 => (&values.one_of[..1], "Found none valid".to_owned()),
                 _ => (&[][..], format!("Found {n_valid} valid alternatives")),
             };
             let rule = format!("must validate one and only one schema (oneOf). {found}");
-            self.report_junctor(at, explained, new, &rule);
+            self.report_junctor(path, explained, new, &rule);
         }
-        let n_valid = self.count_fitting(at, &values.all_of, new);
+        let n_valid = self.count_matching(path, &values.all_of, new);
         if n_valid < values.all_of.len() {
             let none = if n_valid == 0 { ". None validated" } else { "" };
             let rule = format!("must validate all the schemas (allOf){none}");
-            self.report_junctor(at, &values.all_of, new, &rule);
+            self.report_junctor(path, &values.all_of, new, &rule);
         }
-        if values.not.as_ref().is_some_and(|of| self.fits(at, of, new)) {
-            self.report_junctor(at, &[], new, "must not validate the schema (not)");
+        if values
+            .not
+            .as_ref()
+            .is_some_and(|child_schema| self.is_valid(path, child_schema, new))
+        {
+            self.report_junctor(path, &[], new, "must not validate the schema (not)");
         }
     }
 
-    fn count_fitting(&mut self, at: &Path<'_>, schemas: &[Structural], new: &Value) -> usize {
-        schemas.iter().filter(|of| self.fits(at, of, new)).count()
+    fn count_matching(&mut self, path: &Path<'_>, schemas: &[Structural], new: &Value) -> usize {
+        schemas
+            .iter()
+            .filter(|child_schema| self.is_valid(path, child_schema, new))
+            .count()
     }
 
     /// Reports why a value does not fit the `explained` alternatives, and then the rule that this breaks.
-    fn report_junctor(&mut self, at: &Path<'_>, explained: &[Structural], new: &Value, rule: &str) {
+    fn report_junctor(
+        &mut self,
+        path: &Path<'_>,
+        explained: &[Structural],
+        new: &Value,
+        rule: &str,
+    ) {
         if self.trial.is_none() {
             for schema in explained {
-                self.value(at, schema, new, None);
+                self.value(path, schema, new, None);
             }
         }
-        // Upstream tells these without a place.
-        let detail = || format!("{} {rule}", go_quote(&at.to_string()));
+        // Upstream reports these without a field path.
+        let detail = || format!("{} {rule}", go_quote(&path.to_string()));
         self.report(|| FieldError::invalid("<nil>", "", detail()));
     }
 
     fn check_children(
         &mut self,
-        at: &Path<'_>,
+        path: &Path<'_>,
         schema: &Structural,
         new: &Value,
         old: Option<&Value>,
@@ -289,25 +327,27 @@ impl Validator {
                     if self.is_done() {
                         return;
                     }
-                    let (child, old) = (at.child(name), old.and_then(|old| old.get(name)));
+                    let (child, old) = (path.child(name), old.and_then(|old| old.get(name)));
                     match (schema.field(name), &schema.additional) {
-                        (Some(of), _) => self.value(&child, of, value, old),
+                        (Some(child_schema), _) => self.value(&child, child_schema, value, old),
                         (None, Some(Additional::Any(false))) => self.report(|| {
                             let detail = format!("{child} in body is a forbidden property");
-                            FieldError::invalid(field(at), "", detail)
+                            FieldError::invalid(field(path), "", detail)
                         }),
                         _ => self.charge(1),
                     }
                 }
             }
             Value::Array(items) => {
-                let Some(of) = &schema.items else { return };
-                let old_items = OldItems::of(schema, old);
+                let Some(child_schema) = &schema.items else {
+                    return;
+                };
+                let old_items = OldItems::new(schema, old);
                 for (idx, item) in items.iter().enumerate() {
                     if self.is_done() {
                         return;
                     }
-                    self.value(&at.index(idx), of, item, old_items.find(item));
+                    self.value(&path.index(idx), child_schema, item, old_items.find(item));
                 }
             }
             _ => {}
@@ -315,16 +355,16 @@ impl Validator {
     }
 }
 
-/// A path as a field error spells it.
-pub(super) fn field(at: &Path<'_>) -> String {
-    if at.is_empty() {
+/// Formats a path for a field error; the root is `<nil>`.
+pub(super) fn field(path: &Path<'_>) -> String {
+    if path.is_empty() {
         "<nil>".to_owned()
     } else {
-        at.to_string()
+        path.to_string()
     }
 }
 
-/// The JSON type as messages name it.
+/// The name of a value's JSON type in error messages.
 pub(crate) fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -342,7 +382,7 @@ fn is_integer(number: &serde_json::Number) -> bool {
 }
 
 /// A number as Go's `%v` prints a float.
-fn spelled(number: f64) -> String {
+fn format_float(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e21 {
         format!("{number:.0}")
     } else {
@@ -357,7 +397,7 @@ mod tests {
     use super::*;
 
     fn validate(schema: &Structural, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        super::validate(schema, new, old, &mut { MAX_STEPS })
+        validate_by(schema, new, old, &mut { MAX_STEPS })
     }
 
     #[test]
@@ -366,11 +406,11 @@ mod tests {
         let schema = Structural::of(&json!({"type": "array", "items": item}));
         let list = json!(vec![1; 100]);
         let mut n_steps_left = 20_000;
-        assert_eq!(super::validate(&schema, &list, None, &mut n_steps_left), []);
-        let errors = super::validate(&schema, &list, None, &mut n_steps_left);
+        assert_eq!(validate_by(&schema, &list, None, &mut n_steps_left), []);
+        let errors = validate_by(&schema, &list, None, &mut n_steps_left);
         assert!(errors[0].detail.contains("steps"), "{errors:?}");
         // An unchanged value takes one step, so an expensive object can still lose its finalizers.
-        assert_eq!(super::validate(&schema, &list, Some(&list), &mut 2), []);
+        assert_eq!(validate_by(&schema, &list, Some(&list), &mut 2), []);
     }
 
     #[test]
@@ -383,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_fits_the_alternative_that_a_create_does() {
+    fn ratcheting_does_not_affect_one_of() {
         let mode = |name: &str| json!({"properties": {"mode": {"enum": [name]}}});
         let schema = Structural::of(&json!({
             "type": "object", "oneOf": [mode("a"), mode("b")],

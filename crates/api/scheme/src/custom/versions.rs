@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-/// Greater is better: general availability first, then the greater number.
+/// Compares versions by priority, the preferred one being greater: first by stability, then by number.
 pub fn compare(a: &str, b: &str) -> Ordering {
     match (rank(a), rank(b)) {
         (Some(a), Some(b)) => a.cmp(&b),
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_stand_best_first() {
+    fn versions_sort_by_priority() {
         let mut versions = vec![
             "foo1",
             "v1alpha1",

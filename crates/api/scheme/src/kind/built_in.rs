@@ -1,6 +1,6 @@
-//! A built-in kind: a static with data and functions, one for each file in `kinds/`.
+//! The description of a built-in kind: a static with data and hooks. `kontiki-kinds` has one for each kind.
 //!
-//! Not here: what all kinds do alike (`kind.rs`), and kinds that users define (`custom`).
+//! Not here: behavior that all kinds share (`kind`), and custom kinds (`custom`).
 
 use std::borrow::Cow;
 
@@ -16,46 +16,47 @@ use serde_json::Value;
 use super::{Column, Conversion, Kind, Review, Subresource};
 use crate::admission::{Admission, Denied};
 
-/// Admission of an object: `(new, old, the request and the other objects)`.
+/// An admission hook: `(new, old, context)`.
 pub type Admit = fn(&mut Value, Option<&Value>, &Admission<'_>) -> Result<(), Denied>;
 
-/// What is wrong with an object, and what to warn of.
-pub type Examination = (Vec<FieldError>, Vec<String>);
+/// Validation errors and warnings.
+pub type ErrorsAndWarnings = (Vec<FieldError>, Vec<String>);
 
-/// What a kind does of its own. `Hooks::NONE` does nothing.
+/// The behavior that is specific to a kind, like upstream's REST strategies. `Hooks::NONE` does nothing.
 #[derive(Clone, Copy)]
 pub struct Hooks {
     /// Fills in defaults.
     pub default: fn(&mut Value),
-    /// Admission that looks beyond the object `(new, old)`: at the request and at other objects. Of a create before
-    /// `prepare_create`, of an update before `prepare_update` and the preparations of subresources.
+    /// Admission that may read the request and other objects. Runs before all `prepare_*` hooks.
     pub admit: Admit,
     /// Whether the object may be deleted.
     pub admit_delete: fn(&Value) -> Result<(), Denied>,
-    /// Before a create, after the common steps: fields that a user may not set.
+    /// Before a create, after the common steps: drops fields that a client may not set.
     pub prepare_create: fn(&mut Value),
-    /// Before an update `(new, old)`, after the common steps: fields that keep their old value.
+    /// Before an update `(new, old)`, after the common steps: restores fields that keep their old value.
     pub prepare_update: fn(&mut Value, &Value),
     /// Before an update of the status subresource `(new, old)`, after the common steps.
     pub prepare_status: fn(&mut Value, &Value),
     /// Before an update of the approval subresource `(new, old)`, after the steps common with the status.
     pub prepare_approval: fn(&mut Value, &Value),
-    /// Before an update of a part of the spec `(part, kept, sent)`: takes over into the kept object what of the sent one
-    /// belongs to the part.
+    /// Before an update of a part of the spec `(part, kept, sent)`: copies the part's fields from `sent` to `kept`.
+    #[deprecated = "prepare_part=>prepare_subresource later 85260146"]
     pub prepare_part: fn(Subresource, &mut Value, &mut Value),
-    /// What a deletion that has begun makes of the object, besides its time: `(object, now)`.
+    /// Changes an object when it is first marked for deletion: `(object, now)`.
     pub prepare_delete: fn(&mut Value, &str),
-    /// Rules beyond metadata: `(new, old)`; `old` is `None` for a create.
+    /// Validates everything except metadata: `(new, old)`, where `old` is `None` for a create.
     pub validate: fn(&Value, Option<&Value>) -> Vec<FieldError>,
-    /// Of a new object what `validate` says, and warnings: where one costly look at it serves both.
-    pub examine: Option<fn(&Value) -> Examination>,
-    /// Rules of a status update beyond metadata: `(new, old)`.
+    /// Replaces `validate` for new objects and also returns warnings, for kinds where one expensive pass produces both.
+    #[deprecated = "examine=>validate_create later 85260145"]
+    pub examine: Option<fn(&Value) -> ErrorsAndWarnings>,
+    /// Validates a status update, except for metadata: `(new, old)`.
     pub validate_status: fn(&Value, &Value) -> Vec<FieldError>,
-    /// Rules of an approval beyond metadata: `(new, old)`.
+    /// Validates an approval, except for metadata: `(new, old)`.
     pub validate_approval: fn(&Value, &Value) -> Vec<FieldError>,
-    /// Rules of an update of a part of the spec `(part, new, old)` beyond metadata.
+    /// Validates an update of a part of the spec, except for metadata: `(part, new, old)`.
+    #[deprecated = "validate_part=>validate_subresource later 85260147"]
     pub validate_part: fn(Subresource, &Value, &Value) -> Vec<FieldError>,
-    /// Warnings for the client, of an update or of a create before it is prepared `(new, old)`.
+    /// Warnings for the client: `(new, old)`. For a create, this runs before `prepare_create`.
     pub warnings: fn(&Value, Option<&Value>) -> Vec<String>,
     /// Removes confidential values of the object from validation errors, which end up in audit logs.
     pub redact_errors: for<'a> fn(&Value, &'a [FieldError]) -> Cow<'a, [FieldError]>,
@@ -66,7 +67,7 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    /// Hooks that do nothing; rows of name and age.
+    /// Hooks that do nothing. Table rows have the name and the age.
     pub const NONE: Self = Self {
         default: |_| (),
         admit: |_, _, _| Ok(()),
@@ -94,40 +95,37 @@ impl Hooks {
     };
 }
 
-/// One kind in one version, known when the server is built. A file in `kinds/` makes it with `..BuiltIn::of::<TheType>()`.
+/// One version of a built-in kind. Start from `..BuiltIn::new::<TheType>()`.
 #[derive(Clone, Copy)]
 pub struct BuiltIn {
     /// API group, empty for the core group.
     pub group: &'static str,
-    /// Version.
     pub version: &'static str,
     /// Kind, such as `Deployment`.
     pub kind: &'static str,
     /// URL segment, such as `deployments`.
     pub plural: &'static str,
-    /// As people type it, such as `deployment`.
+    /// The lowercase singular name, such as `deployment`.
     pub singular: &'static str,
     /// Such as `deploy`.
     pub short_names: &'static [&'static str],
     /// Such as `all`.
     pub categories: &'static [&'static str],
-    /// Whether objects live in a namespace.
     pub namespaced: bool,
-    /// Resources below an object.
     pub subresources: &'static [Subresource],
-    /// Columns of the Table answer.
+    /// The columns of Table responses.
     pub columns: &'static [Column],
     /// Selectable fields beyond `metadata.name` and `metadata.namespace`.
     pub selectable: &'static [&'static str],
-    /// Rule of `metadata.name`.
     pub name_rule: NameRule,
     /// Whether `metadata.generation` counts changes outside of metadata and status.
+    #[deprecated = "counts_generation=>has_generation later 85260148"]
     pub counts_generation: bool,
     /// Whether a delete waits for a grace period (pods).
     pub graceful_delete: bool,
-    /// Whether a delete that names no policy leaves the dependents (upstream's `DefaultGarbageCollectionPolicy`).
+    /// Whether a delete without a propagation policy orphans dependents (upstream's `DefaultGarbageCollectionPolicy`).
     pub orphans_dependents: bool,
-    /// Whether a delete answers with the object instead of a `Status` (upstream's `ReturnDeletedObject`).
+    /// Whether a delete returns the object instead of a `Status` (upstream's `ReturnDeletedObject`).
     pub returns_deleted: bool,
     /// Whether a PUT on an absent name creates (upstream's `AllowCreateOnUpdate`).
     pub create_on_update: bool,
@@ -135,33 +133,35 @@ pub struct BuiltIn {
     pub unconditional_update: bool,
     /// Whether a create may carry a status (nodes).
     pub status_on_create: bool,
-    /// The fields that a write of the status resets, and which therefore get no owner by it (upstream's `GetResetFields`).
+    /// The fields that a status update resets, and therefore does not come to own (upstream's `GetResetFields`).
     pub status_resets: &'static [&'static [&'static str]],
-    /// What a write of the status may say about metadata.
+    /// The metadata that a status update may change.
     pub status_metadata: StatusMetadata,
     /// Set for a version that is served but not stored. All of its hooks but `default` then see the stored version;
     /// `row` and `fields` are the stored kind's.
     pub conversion: Option<Conversion>,
     /// Set for a stored version: the versions that are converted from it.
     pub other_versions: &'static [&'static Kind],
-    /// Its objects are created to be answered or done at once, and never stored.
+    /// Set if objects are answered or executed immediately, and never stored.
     pub review: Option<Review>,
-    /// Its objects are looked up when they are read: nobody writes them and nothing is stored.
+    /// Whether objects are computed when they are read, and never written or stored.
+    #[deprecated = "observed=>is_virtual later 85260149"]
     pub observed: bool,
     /// The warning for deletions without a propagation policy.
     pub deletion_warning: Option<&'static str>,
     /// The deprecation warning, if the kind is deprecated.
     pub deprecation: Option<&'static str>,
-    /// What the kind does of its own.
     pub hooks: Hooks,
-    /// Root of its schema.
+    /// Generates the JSON schema.
     pub definition: fn(&mut SchemaGenerator) -> schemars::Schema,
-    /// Reads an object as those do who work with its type.
+    /// Checks that an object decodes into its Rust type.
+    #[deprecated = "read=>try_decode later 85260150"]
     pub read: fn(&Value) -> Result<(), serde_json::Error>,
 }
 
 impl BuiltIn {
-    /// The names and the schema of a k8s-openapi type, all else at its most common.
+    /// Takes the names and the schema from a k8s-openapi type. All other fields get their most common value.
+    #[deprecated = "of=>new later 85260151"]
     pub const fn of<T: Resource + JsonSchema + DeserializeOwned>() -> Self {
         Self {
             group: T::GROUP,

@@ -1,29 +1,27 @@
 //! Conversion between the stored version of a built-in kind and its other served versions.
 //!
-//! Not here: which version a request uses (apiserver), and the conversions themselves (`kinds/`).
+//! Not here: which version a request uses (the API server), and the conversion functions (`kontiki-kinds`).
 
 use kontiki_apimachinery::meta;
 use serde_json::Value;
 
 use super::Kind;
 
-/// How a served version is made of the version that is stored, and the way back.
+/// Converts between a served version and the storage version.
 ///
 /// Both functions leave `apiVersion` and `kind` alone; `Kind::from_stored` and `Kind::to_stored` write those.
 #[derive(Clone, Copy)]
 pub struct Conversion {
     /// The stored version, whose validation applies to all versions.
     pub stored: &'static Kind,
-    /// From the stored version.
     pub from_stored: fn(&mut Value),
-    /// To the stored version.
     pub to_stored: fn(&mut Value),
-    /// What this version calls the stored version's selectable fields: (its name, the stored name).
+    /// Maps selectable fields: (name in this version, name in the storage version).
     pub fields: &'static [(&'static str, &'static str)],
 }
 
 impl Kind {
-    /// The version of this kind that is stored: mostly itself.
+    /// The storage version of this kind, which is usually the kind itself.
     pub fn stored(&self) -> &Self {
         match (self, self.conversion()) {
             (_, Some(conversion)) => conversion.stored,
@@ -32,7 +30,7 @@ impl Kind {
         }
     }
 
-    /// Whether answers show stored objects as they are.
+    /// Whether this is the storage version.
     pub fn is_stored(&self) -> bool {
         match self {
             Self::BuiltIn(_) => self.conversion().is_none(),
@@ -40,27 +38,29 @@ impl Kind {
         }
     }
 
-    /// Whether a stored object of that revision is shown as it is. A user's kind may have another definition by now:
-    /// then objects are read along the present one.
+    /// Whether an object stored at `revision` can be served as it is. If a CRD has changed since then, the object must be pruned
+    /// and defaulted by the current schema.
+    #[deprecated = "shows_as_stored=>can_serve_as_stored later 85260156"]
     pub fn shows_as_stored(&self, revision: u64) -> bool {
         match self {
             Self::BuiltIn(_) => self.is_stored(),
-            Self::Custom(kind) => kind.shows_as_stored(revision),
+            Self::Custom(kind) => kind.can_serve_as_stored(revision),
         }
     }
 
-    /// Makes an object, on which all the work is done, what is stored. Objects of built-in kinds are worked on in the
-    /// stored form (`to_stored`), those of users' kinds in the version of the request.
+    /// The last step before an object is stored. It only converts custom resources, which are processed in the version of the
+    /// request. Built-in objects are processed in the storage version (see [`Self::to_stored`]).
+    #[deprecated = "to_storage=>prepare_storage later 85260157"]
     pub fn to_storage(&self, object: &mut Value) {
         if let Self::Custom(kind) = self {
-            kind.write(object);
+            kind.convert_to_storage(object);
         }
     }
 
-    /// Makes a stored object one of this version.
+    /// Converts a stored object to this version.
     pub fn from_stored(&self, object: &mut Value) {
         if let Self::Custom(kind) = self {
-            return kind.read(object);
+            return kind.convert_from_storage(object);
         }
         let Some(conversion) = self.conversion() else {
             return;
@@ -69,7 +69,7 @@ impl Kind {
         self.write_type(object);
     }
 
-    /// Makes an object of this version one to store, with the stored version's defaults.
+    /// Converts a built-in object from this version to the storage version, and applies that version's defaults.
     pub fn to_stored(&self, object: &mut Value) {
         let Some(conversion) = self.conversion() else {
             return;
@@ -79,7 +79,7 @@ impl Kind {
         conversion.stored.default(object);
     }
 
-    /// This kind in another of its versions, served or not; none when it has no such version.
+    /// Another version of this kind, served or not.
     pub fn in_version(&self, api_version: &str) -> Option<Self> {
         match self {
             Self::BuiltIn(_) => {
@@ -93,20 +93,21 @@ impl Kind {
         }
     }
 
-    /// An object of any version in this one, as far as that takes no webhook. Nothing gets a default.
-    pub(crate) fn converted(&self, object: &Value) -> Value {
+    /// Converts an object of any version to this one, without webhooks and without defaulting.
+    pub(crate) fn convert(&self, object: &Value) -> Value {
         let mut object = object.clone();
         match self {
             Self::BuiltIn(_) => {
-                let of = object["apiVersion"].as_str();
-                let of = of.and_then(|version| self.in_version(version));
-                if let Some(conversion) = of.as_ref().and_then(Self::conversion) {
+                let source = object["apiVersion"]
+                    .as_str()
+                    .and_then(|version| self.in_version(version));
+                if let Some(conversion) = source.as_ref().and_then(Self::conversion) {
                     (conversion.to_stored)(&mut object);
                     conversion.stored.write_type(&mut object);
                 }
                 self.from_stored(&mut object);
             }
-            Self::Custom(kind) => kind.rename(&mut object),
+            Self::Custom(kind) => kind.convert_in_place(&mut object),
         }
         object
     }
@@ -119,10 +120,8 @@ impl Kind {
 
     /// The stored name of a selectable field.
     pub fn stored_field<'a>(&'a self, field: &'a str) -> &'a str {
-        let known = self
-            .conversion()
-            .map_or(&[][..], |conversion| conversion.fields);
-        known
+        self.conversion()
+            .map_or(&[][..], |conversion| conversion.fields)
             .iter()
             .find(|(name, _)| *name == field)
             .map_or(field, |(_, stored)| stored)

@@ -11,15 +11,15 @@ use super::entries::Entries;
 use super::fieldset::FieldSet;
 use super::managed::{self, Managed, Managers};
 use super::merge::merge;
-use super::reset::{nothing, system_metadata};
+use super::reset::{empty_set, system_metadata};
 use super::walk::{self, Comparison};
 use super::writer::Writer;
 
-/// `kubectl`'s record of what it applied on the client's side.
+/// The annotation in which client-side `kubectl apply` records its configuration.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 impl Writer<'_> {
-    /// Server-side apply of `config` to `live`. Answers the merged object with its managed fields.
+    /// Applies `config` to `live`, and returns the merged object with its managed fields.
     pub fn apply(
         &self,
         live: Option<&Value>,
@@ -31,8 +31,8 @@ impl Writer<'_> {
             Some(Value::Array(entries)) => entries,
             _ => Vec::new(),
         };
-        // Nodes and controllers write some amounts and empty lists as Go would not, and the result is written as it would:
-        // what differs by that alone is taken from nobody.
+        // Agents and controllers write some quantities and empty lists differently from Go, while the result is canonical.
+        // Such a difference must not take a field from its manager.
         self.kind.renew(&mut live_tree);
         let mut managers = managed::decode(stored).ok_or_else(malformed)?;
         if managers.is_empty() && live.is_some() {
@@ -50,7 +50,7 @@ impl Writer<'_> {
         Ok(new)
     }
 
-    /// An object that was not tracked so far has one manager for all that it is.
+    /// Assigns all fields of an untracked object to the manager `before-first-apply`.
     fn before_first_apply(&self, live: &Value) -> Result<Managers, Status> {
         let before = Writer {
             manager: "before-first-apply",
@@ -58,7 +58,7 @@ impl Writer<'_> {
         };
         let mut entries = Entries::default();
         let all = walk::compare(self.shape(), None, live, self.reset());
-        before.note(all, &mut entries);
+        before.record(all, &mut entries);
         managed::decode(entries.finish()).ok_or_else(malformed)
     }
 
@@ -77,20 +77,20 @@ impl Writer<'_> {
             Some(last) if !last.fields.is_empty() => self.prune(merged, &managers, last),
             _ => merged,
         };
-        // A zero that was applied has done its work: it is owned, but no more there than one that was never set.
+        // An applied zero value has reset its field by now. It stays owned, but is dropped like any other zero value.
         self.kind.check(&mut new).map_err(Status::internal)?;
         let mut changes: BTreeMap<String, Option<Comparison>> = BTreeMap::new();
         for managed in managers.values() {
-            let of = &managed.api_version;
-            if !changes.contains_key(of) {
-                changes.insert(of.clone(), self.changes_in(of, Some(live), &new));
+            let version = &managed.api_version;
+            if !changes.contains_key(version) {
+                changes.insert(version.clone(), self.changes_in(version, Some(live), &new));
             }
         }
         let changes_for = |managed: &Managed| changes[&managed.api_version].as_ref();
-        // Who knows a version that is no more owns nothing.
+        // Managers that use a removed version lose their fields.
         managers.retain(|_, managed| changes_for(managed).is_some());
         let applied = &managers[&key].fields;
-        // Values that a zero took the place of, which are gone now; by version.
+        // The fields that an applied zero value has removed, by version.
         let emptied: BTreeMap<&String, FieldSet> = (changes.iter())
             .filter_map(|(version, changes)| {
                 Some((
@@ -131,7 +131,7 @@ impl Writer<'_> {
         Ok(Ok((new, managers)))
     }
 
-    /// Conflicts of `kubectl apply --server-side` with what client-side apply set are no conflicts.
+    /// Whether `kubectl apply --server-side` only conflicts with fields that client-side apply has set, which is allowed.
     fn is_allowed_by_last_applied(&self, live: &Value, conflicts: &Conflicts) -> bool {
         let last = &live["metadata"]["annotations"][LAST_APPLIED];
         let (true, Some(text)) = (self.manager == "kubectl", last.as_str()) else {
@@ -140,15 +140,15 @@ impl Writer<'_> {
         let Ok(mut last) = serde_json::from_str::<Value>(text) else {
             return false;
         };
-        // As it was stored then: without zeros, with amounts in their canonical form.
-        let is_read = last["apiVersion"] == self.kind.api_version();
-        if !is_read
+        // Normalize the configuration like the stored object: without zero values, and with canonical quantities.
+        let is_same_version = last["apiVersion"] == self.kind.api_version();
+        if !is_same_version
             || self.kind.check(&mut last).is_err()
             || self.kind.check_defaults(&last).is_err()
         {
             return false;
         }
-        let changes = walk::compare(self.shape(), Some(&last), live, nothing());
+        let changes = walk::compare(self.shape(), Some(&last), live, empty_set());
         let mut allowed = walk::field_set(self.shape(), &last);
         allowed.remove_all(&changes.changed);
         allowed.remove_all(&changes.removed);
@@ -157,7 +157,7 @@ impl Writer<'_> {
             .is_empty()
     }
 
-    /// Keeps the client-side record in step for `kubectl`, so that both ways of applying mix.
+    /// Updates the last-applied annotation for `kubectl`, so that client-side and server-side apply can be mixed.
     fn sync_last_applied(&self, new: &mut Value, config: &Value) {
         let Some(last) = new
             .pointer_mut("/metadata/annotations")

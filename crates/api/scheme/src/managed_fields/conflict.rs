@@ -42,7 +42,7 @@ pub(crate) fn to_status(conflicts: &Conflicts) -> Status {
         ),
         _ => format!(
             "Apply failed with {} conflicts: {}",
-            conflicts.values().map(FieldSet::n_paths).sum::<usize>(),
+            conflicts.values().map(FieldSet::path_count).sum::<usize>(),
             lines.join("\n")
         ),
     };

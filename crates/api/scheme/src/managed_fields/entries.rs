@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::fieldset::FieldSet;
-use super::managed::{self, Managed, ManagerKey, UPDATE_MANAGERS};
+use super::managed::{self, MAX_UPDATE_MANAGERS, Managed, ManagerKey};
 use super::walk::Comparison;
 
 /// The entries of one object.
@@ -14,12 +14,12 @@ use super::walk::Comparison;
 pub(crate) struct Entries(Vec<Value>);
 
 impl Entries {
-    /// Entries that the store has: well-formed.
+    /// Entries from the store, which are known to be well-formed.
     pub(crate) fn stored(entries: Vec<Value>) -> Self {
         Self(entries)
     }
 
-    /// Entries that a client sent, one for each manager; none when one is malformed.
+    /// Entries from a client, deduplicated by manager. Returns `None` if one is malformed.
     pub(crate) fn sent(entries: Vec<Value>) -> Option<Self> {
         managed::decode(entries).map(|managers| Self(managed::encode(managers)))
     }
@@ -28,27 +28,31 @@ impl Entries {
         self.0.is_empty()
     }
 
-    /// The versions that entries are in, but for one.
-    pub(crate) fn versions_but(&self, known: &str) -> BTreeSet<String> {
-        let versions = self.0.iter().filter_map(|entry| version_of(entry));
-        let others = versions.filter(|version| *version != known);
-        others.map(str::to_owned).collect()
+    /// The API versions that entries use, other than `excluded`.
+    pub(crate) fn versions_except(&self, excluded: &str) -> BTreeSet<String> {
+        self.0
+            .iter()
+            .filter_map(version_of)
+            .filter(|version| *version != excluded)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Drops the entries of these versions.
     pub(crate) fn forget(&mut self, versions: &BTreeSet<String>) {
-        (self.0).retain(|entry| version_of(entry).is_none_or(|it| !versions.contains(it)));
+        self.0
+            .retain(|entry| version_of(entry).is_none_or(|version| !versions.contains(version)));
     }
 
-    /// Takes what has changed from all managers of a version; who owns nothing then is gone.
+    /// Removes the changed fields from all managers of a version, and drops managers that then own nothing.
     pub(crate) fn release(&mut self, version: &str, changes: &Comparison) {
         let Comparison { removed, changed } = changes;
         self.0.retain_mut(|entry| {
             if version_of(entry) != Some(version) {
                 return true;
             }
-            let is_touched = |tree: &Value| removed.meets(tree) || changed.meets(tree);
-            let Some(tree) = entry.get_mut("fieldsV1").filter(|tree| is_touched(tree)) else {
+            let is_affected = |tree: &Value| removed.intersects(tree) || changed.intersects(tree);
+            let Some(tree) = entry.get_mut("fieldsV1").filter(|tree| is_affected(tree)) else {
                 return true;
             };
             let Some(mut owned) = FieldSet::from_json(tree.take()) else {
@@ -56,16 +60,15 @@ impl Entries {
             };
             owned.remove_all(removed);
             owned.remove_all(changed);
-            let is_left = !owned.is_empty();
+            let is_kept = !owned.is_empty();
             *tree = owned.into_json();
-            is_left
+            is_kept
         });
     }
 
     /// Adds fields to a manager.
     pub(crate) fn grant(&mut self, key: ManagerKey, mut managed: Managed) {
-        let mut own = self.0.iter_mut().filter(|entry| is_of(entry, &key));
-        let Some(entry) = own.next() else {
+        let Some(entry) = self.0.iter_mut().find(|entry| belongs_to(entry, &key)) else {
             self.0.push(managed::encode_entry(key, managed));
             return;
         };
@@ -78,7 +81,7 @@ impl Entries {
     /// The list to store.
     pub(crate) fn finish(self) -> Vec<Value> {
         let updates = self.0.iter().filter(|entry| entry["operation"] == "Update");
-        if updates.count() <= UPDATE_MANAGERS {
+        if updates.count() <= MAX_UPDATE_MANAGERS {
             return self.0;
         }
         let mut managers = managed::decode(self.0).unwrap_or_default();
@@ -91,7 +94,7 @@ fn version_of(entry: &Value) -> Option<&str> {
     entry["apiVersion"].as_str()
 }
 
-fn is_of(entry: &Value, key: &ManagerKey) -> bool {
+fn belongs_to(entry: &Value, key: &ManagerKey) -> bool {
     let text = |field: &str| entry[field].as_str().unwrap_or_default();
     let is_apply = text("operation") == "Apply";
     is_apply == key.is_apply

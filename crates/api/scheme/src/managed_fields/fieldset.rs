@@ -1,8 +1,8 @@
 //! Sets of field paths, in memory as they are in `managedFields[].fieldsV1`: a trie of `f:name`, `k:{"key":..}`,
 //! `v:value`, `i:index` elements, where `.` says that the path itself belongs to the set.
 //!
-//! The algebra is structured-merge-diff's `fieldpath.Set`: plain operations look at single paths, `subtract_below`
-//! takes whole subtrees.
+//! The operations are those of structured-merge-diff's `fieldpath.Set`. They work on single paths, except for `subtract_below`,
+//! which removes whole subtrees.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ use kontiki_apimachinery::field_error::{MAX_PATH_BYTES, truncated};
 use serde::{Serialize, Serializer as _};
 use serde_json::{Map, Value};
 
-/// Room for most keys of items, such as `k:{"containerPort":8080,"protocol":"TCP"}`.
+/// Initial capacity that fits most keys, such as `k:{"containerPort":8080,"protocol":"TCP"}`.
 const KEY_BYTES: usize = 48;
 
-/// One step of a path, spelled as in fieldsV1.
+/// One element of a path, in the notation of fieldsV1.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Element(String);
 
@@ -29,14 +29,14 @@ impl Element {
         Self(text)
     }
 
-    /// An item of a list that is keyed by some of its fields, which come in the order of their names.
+    /// An item of a keyed list. `fields` must be sorted by name.
     pub(crate) fn key<K: Serialize, V: Serialize>(
         fields: impl IntoIterator<Item = (K, V)>,
     ) -> Self {
         let mut text = Vec::with_capacity(KEY_BYTES);
         text.extend_from_slice(b"k:");
         let written = serde_json::Serializer::new(&mut text).collect_map(fields);
-        written.expect("names and values of JSON are JSON");
+        written.expect("JSON names and values always serialize");
         Self(String::from_utf8(text).expect("JSON is UTF-8"))
     }
 
@@ -106,7 +106,7 @@ pub(crate) struct FieldSet {
     children: BTreeMap<Element, Node>,
 }
 
-/// What a set says of one path, and of those below it.
+/// A node of the trie: one path and the paths below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Node {
     /// The path itself belongs to the set.
@@ -136,15 +136,15 @@ impl Node {
 }
 
 impl FieldSet {
-    /// The set of some paths of field names.
-    pub(crate) fn of_fields(paths: &[&[&str]]) -> Self {
+    /// Builds a set from paths that consist of field names.
+    pub(crate) fn from_paths(paths: &[&[&str]]) -> Self {
         let mut set = Self::default();
         for path in paths {
-            let mut at = &mut set;
+            let mut level = &mut set;
             for (idx, name) in path.iter().enumerate() {
-                let node = at.children.entry(Element::field(name)).or_default();
+                let node = level.children.entry(Element::field(name)).or_default();
                 node.member |= idx + 1 == path.len();
-                at = &mut node.below;
+                level = &mut node.below;
             }
         }
         set
@@ -154,7 +154,7 @@ impl FieldSet {
         self.children.is_empty()
     }
 
-    /// Adds what is known of a place that this set has nothing of yet.
+    /// Adds a child that the set does not have yet.
     pub(crate) fn put(&mut self, element: Element, node: Node) {
         debug_assert!(!self.children.contains_key(&element), "{element} twice");
         if !node.is_empty() {
@@ -162,7 +162,7 @@ impl FieldSet {
         }
     }
 
-    /// Takes a place out, with all below it.
+    /// Removes and returns a child with everything below it.
     pub(crate) fn take(&mut self, element: &Element) -> Node {
         self.children.remove(element).unwrap_or_default()
     }
@@ -179,7 +179,6 @@ impl FieldSet {
         }
     }
 
-    /// What the set says of an element.
     pub(crate) fn get(&self, element: &Element) -> Option<&Node> {
         self.children.get(element)
     }
@@ -204,30 +203,30 @@ impl FieldSet {
         }
         for (element, node) in other.children {
             match self.children.entry(element) {
-                Entry::Vacant(place) => drop(place.insert(node)),
-                Entry::Occupied(mut place) => {
-                    let mine = place.get_mut();
-                    mine.member |= node.member;
-                    mine.below.add_all(node.below);
+                Entry::Vacant(slot) => drop(slot.insert(node)),
+                Entry::Occupied(slot) => {
+                    let own_node = slot.into_mut();
+                    own_node.member |= node.member;
+                    own_node.below.add_all(node.below);
                 }
             }
         }
     }
 
-    /// Takes out all paths of another set.
+    /// Removes all paths of another set.
     pub(crate) fn remove_all(&mut self, other: &Self) {
         if self.children.len() < other.children.len() {
-            return self.children.retain(|element, mine| {
-                if let Some(theirs) = other.children.get(element) {
-                    mine.remove_all(theirs);
+            return self.children.retain(|element, own_node| {
+                if let Some(other_node) = other.children.get(element) {
+                    own_node.remove_all(other_node);
                 }
-                !mine.is_empty()
+                !own_node.is_empty()
             });
         }
-        for (element, theirs) in &other.children {
-            if let Some(mine) = self.children.get_mut(element) {
-                mine.remove_all(theirs);
-                if mine.is_empty() {
+        for (element, other_node) in &other.children {
+            if let Some(own_node) = self.children.get_mut(element) {
+                own_node.remove_all(other_node);
+                if own_node.is_empty() {
                     self.children.remove(element);
                 }
             }
@@ -252,10 +251,10 @@ impl FieldSet {
         }
         let mut out = Self::default();
         for (element, node) in &self.children {
-            if let Some(theirs) = other.children.get(element) {
+            if let Some(other_node) = other.children.get(element) {
                 let both = Node {
-                    member: node.member && theirs.member,
-                    below: node.below.intersection(&theirs.below),
+                    member: node.member && other_node.member,
+                    below: node.below.intersection(&other_node.below),
                 };
                 out.put(element.clone(), both);
             }
@@ -276,15 +275,15 @@ impl FieldSet {
         out
     }
 
-    /// Like `difference`, but a member of `other` takes everything below it along.
+    /// Like `difference`, but a member of `other` also removes everything below it.
     pub(crate) fn subtract_below(&self, other: &Self) -> Self {
         let mut out = Self::default();
         for (element, node) in &self.children {
             let kept = match other.children.get(element) {
-                Some(theirs) if theirs.member => continue,
-                Some(theirs) => Node {
+                Some(other_node) if other_node.member => continue,
+                Some(other_node) => Node {
                     member: node.member,
-                    below: node.below.subtract_below(&theirs.below),
+                    below: node.below.subtract_below(&other_node.below),
                 },
                 None => node.clone(),
             };
@@ -294,27 +293,30 @@ impl FieldSet {
     }
 
     /// Whether any path of this set is in a `fieldsV1` tree, without decoding the tree.
-    pub(crate) fn meets(&self, tree: &Value) -> bool {
+    pub(crate) fn intersects(&self, tree: &Value) -> bool {
         let Some(tree) = tree.as_object() else {
             return false;
         };
-        let overlap = |node: &Node, theirs: &Value| {
+        let overlap = |node: &Node, other_node: &Value| {
             let is_member =
                 |fields: &Map<String, Value>| fields.is_empty() || fields.contains_key(".");
-            (node.member && theirs.as_object().is_some_and(is_member)) || node.below.meets(theirs)
+            (node.member && other_node.as_object().is_some_and(is_member))
+                || node.below.intersects(other_node)
         };
         if self.children.len() <= tree.len() {
-            (self.children.iter())
-                .any(|(element, node)| tree.get(&element.0).is_some_and(|it| overlap(node, it)))
+            (self.children.iter()).any(|(element, node)| {
+                tree.get(&element.0)
+                    .is_some_and(|subtree| overlap(node, subtree))
+            })
         } else {
-            tree.iter().any(|(name, theirs)| {
-                (self.children.get(name.as_str())).is_some_and(|node| overlap(node, theirs))
+            tree.iter().any(|(name, other_node)| {
+                (self.children.get(name.as_str())).is_some_and(|node| overlap(node, other_node))
             })
         }
     }
 
-    /// This set, with additional members: the elements for which `is_named` returns true, given the element and its place `at`;
-    /// `descend` moves the place along.
+    /// Returns this set with additional members: the inner nodes for which `is_named` is true. `at` is the caller's position, such
+    /// as in a schema, and `descend` advances it by one element.
     pub(crate) fn with_named_members<T: Copy>(
         &self,
         at: T,
@@ -334,14 +336,14 @@ impl FieldSet {
     }
 
     /// The number of member paths.
-    pub(crate) fn n_paths(&self) -> usize {
-        let nodes = self.children.values();
-        nodes
-            .map(|node| usize::from(node.member) + node.below.n_paths())
+    pub(crate) fn path_count(&self) -> usize {
+        self.children
+            .values()
+            .map(|node| usize::from(node.member) + node.below.path_count())
             .sum()
     }
 
-    /// The first `limit` member paths as error messages spell them: `.spec.containers[name="app"].image`. Long ones are cut.
+    /// The first `limit` member paths, formatted for errors: `.spec.containers[name="app"].image`. Long ones are truncated.
     pub(crate) fn paths(&self, limit: usize) -> Vec<String> {
         let mut out = Vec::new();
         self.collect_paths("", limit, &mut out);
@@ -377,7 +379,7 @@ impl FieldSet {
         self.children.into_iter().map(field).collect()
     }
 
-    /// Reads a fieldsV1 tree; none when it is malformed.
+    /// Decodes a fieldsV1 tree. Returns `None` if it is malformed.
     pub(crate) fn from_json(tree: Value) -> Option<Self> {
         let Value::Object(fields) = tree else {
             return None;
@@ -424,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn the_algebra_is_of_single_paths() {
+    fn set_operations_work_on_single_paths() {
         let a = set(json!({"f:a": {".": {}, "f:b": {}, "f:c": {}}}));
         let b = set(json!({"f:a": {"f:b": {}}, "f:d": {}}));
         assert_eq!(
@@ -445,11 +447,11 @@ mod tests {
     }
 
     #[test]
-    fn a_set_meets_a_tree_only_in_members() {
+    fn only_members_intersect_a_tree() {
         let tree = json!({"f:a": {"f:b": {}}, "f:c": {".": {}, "f:d": {}}});
-        let meets = |path: &[&str]| FieldSet::of_fields(&[path]).meets(&tree);
-        assert!(meets(&["a", "b"]) && meets(&["c"]) && meets(&["c", "d"]));
-        assert!(!meets(&["a"]), "no member itself");
-        assert!(!meets(&["a", "b", "x"]) && !meets(&["x"]));
+        let intersects = |path: &[&str]| FieldSet::from_paths(&[path]).intersects(&tree);
+        assert!(intersects(&["a", "b"]) && intersects(&["c"]) && intersects(&["c", "d"]));
+        assert!(!intersects(&["a"]), "an inner node is not a member");
+        assert!(!intersects(&["a", "b", "x"]) && !intersects(&["x"]));
     }
 }

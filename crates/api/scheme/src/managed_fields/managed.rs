@@ -8,10 +8,10 @@ use serde_json::{Map, Value};
 
 use super::fieldset::FieldSet;
 
-/// Entries of updates beyond this many are merged, oldest first.
-pub(crate) const UPDATE_MANAGERS: usize = 10;
+/// Maximum number of `Update` entries. Beyond this, the oldest ones are merged.
+pub(crate) const MAX_UPDATE_MANAGERS: usize = 10;
 
-/// What tells two entries apart. Appliers keep theirs across API versions, so it is empty for them.
+/// The identity of an entry. An applier keeps its entry across API versions, so its `api_version` is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ManagerKey {
     pub(crate) manager: String,
@@ -33,7 +33,7 @@ impl fmt::Display for ManagerKey {
     }
 }
 
-/// What a manager manages.
+/// The fields that a manager owns, with the version and the time of its last change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Managed {
     pub(crate) fields: FieldSet,
@@ -44,7 +44,7 @@ pub(crate) struct Managed {
 /// All managers of an object.
 pub(crate) type Managers = BTreeMap<ManagerKey, Managed>;
 
-/// Reads the entries; none when one is malformed.
+/// Decodes the entries. Returns `None` if one is malformed.
 pub(crate) fn decode(entries: Vec<Value>) -> Option<Managers> {
     entries.into_iter().map(decode_entry).collect()
 }
@@ -83,7 +83,7 @@ fn decode_entry(mut entry: Value) -> Option<(ManagerKey, Managed)> {
     Some((key, managed))
 }
 
-/// Writes the entries, in any order.
+/// Encodes the entries, without sorting them.
 pub(crate) fn encode(managers: Managers) -> Vec<Value> {
     let entry = |(key, managed)| encode_entry(key, managed);
     managers.into_iter().map(entry).collect()
@@ -137,7 +137,7 @@ pub(crate) fn sort(entries: &mut [Value]) {
     entries.sort_by(|a, b| rank(a).cmp(&rank(b)));
 }
 
-/// The entries of an object, none when it is not tracked.
+/// The entries of an object, or `None` if it is not tracked.
 pub(crate) fn entries_of(object: &Value) -> Option<&Vec<Value>> {
     object.get("metadata")?.get("managedFields")?.as_array()
 }
@@ -160,19 +160,19 @@ pub(crate) fn put(object: &mut Value, mut entries: Vec<Value>) {
     metadata_mut(object).insert("managedFields".into(), Value::Array(entries));
 }
 
-/// Merges the oldest entries of updates into `ancient-changes` until few enough are left.
+/// Merges the oldest `Update` entries into `ancient-changes` until at most `MAX_UPDATE_MANAGERS` are left.
 pub(crate) fn cap(managers: &mut Managers) {
     let mut updaters: Vec<ManagerKey> = managers
         .keys()
         .filter(|key| !key.is_apply)
         .cloned()
         .collect();
-    if updaters.len() <= UPDATE_MANAGERS {
+    if updaters.len() <= MAX_UPDATE_MANAGERS {
         return;
     }
     updaters.sort_by_key(|key| (managers[key].time.clone(), key.clone()));
-    // One to drop for each above the cap, and one more that the first bucket needs.
-    let n_merged = updaters.len() - UPDATE_MANAGERS + 1;
+    // Merge one entry for each above the limit, plus one to make room for the bucket itself.
+    let n_merged = updaters.len() - MAX_UPDATE_MANAGERS + 1;
     for key in updaters.into_iter().take(n_merged) {
         let Some(mut old) = managers.remove(&key) else {
             continue;
@@ -190,12 +190,13 @@ pub(crate) fn cap(managers: &mut Managers) {
     }
 }
 
-/// Whether two objects are equal but for the times in their entries: such a write is no write.
+/// Whether two objects only differ in the timestamps of their managed fields. Such a write is a no-op.
+#[deprecated = "equal_but_times=>equal_ignoring_timestamps later 85260209"]
 pub fn equal_but_times(a: &Value, b: &Value) -> bool {
-    equal_but(a, b, "metadata", |a, b| {
-        equal_but(a, b, "managedFields", |a, b| match (a, b) {
+    equal_except(a, b, "metadata", |a, b| {
+        equal_except(a, b, "managedFields", |a, b| match (a, b) {
             (Value::Array(a), Value::Array(b)) => {
-                let equal = |(a, b)| equal_but(a, b, "time", |_, _| true);
+                let equal = |(a, b)| equal_except(a, b, "time", |_, _| true);
                 a.len() == b.len() && a.iter().zip(b).all(equal)
             }
             (a, b) => a == b,
@@ -203,8 +204,8 @@ pub fn equal_but_times(a: &Value, b: &Value) -> bool {
     })
 }
 
-/// Whether two values are equal, one field being compared in its own way; absent, it is null.
-fn equal_but(
+/// Whether two values are equal, using `compare` for one field. An absent field is passed as null.
+fn equal_except(
     a: &Value,
     b: &Value,
     field: &str,

@@ -42,15 +42,15 @@ fn merge_at(
     Ok((!out.is_empty()).then_some(Value::Object(out)))
 }
 
-/// The state of one list merge; names after upstream's `visitListItems`.
+/// The state of one list merge, after upstream's `visitListItems`.
 struct ListMerge<'a> {
     shape: Shape<'a>,
     live: Vec<(Element, &'a Value)>,
     config: Vec<(Element, &'a Value)>,
-    /// Live items by key; none where a key is there twice, for such items are not merged.
+    /// Live items by key; `None` for a duplicate key, because such items are not merged.
     live_by_key: BTreeMap<Element, Option<&'a Value>>,
     config_keys: BTreeSet<Element>,
-    /// Keys on both sides, in the configuration's order, that are still to come.
+    /// The unprocessed keys that both lists have, in the order of the configuration.
     shared: VecDeque<Element>,
     merged: BTreeSet<Element>,
     out: Vec<Value>,
@@ -72,8 +72,9 @@ fn merge_items(
         live_by_key.insert(key.clone(), (!is_duplicate).then_some(*item));
     }
     let config_keys: BTreeSet<Element> = config.iter().map(|(key, _)| key.clone()).collect();
-    let shared = config.iter().map(|(key, _)| key);
-    let shared = shared
+    let shared = config
+        .iter()
+        .map(|(key, _)| key)
         .filter(|key| live_by_key.contains_key(*key))
         .cloned()
         .collect();
@@ -93,43 +94,43 @@ fn merge_items(
 
 impl ListMerge<'_> {
     fn run(mut self) -> Result<Option<Value>, Status> {
-        let (mut l, mut r) = (0, 0);
-        while l < self.live.len() || r < self.config.len() {
+        let (mut live_index, mut config_index) = (0, 0);
+        while live_index < self.live.len() || config_index < self.config.len() {
             if let (Some((live_key, _)), Some((config_key, _))) =
-                (self.live.get(l), self.config.get(r))
+                (self.live.get(live_index), self.config.get(config_index))
             {
                 if live_key == config_key {
-                    self.take_config(r)?;
-                    l += 1;
-                    r += 1;
+                    self.take_config(config_index)?;
+                    live_index += 1;
+                    config_index += 1;
                     continue;
                 }
-                let waits = self.shared.front().is_some_and(|next| next != live_key);
-                if self.config_keys.contains(live_key) && waits {
-                    l += 1;
+                let is_out_of_order = self.shared.front().is_some_and(|next| next != live_key);
+                if self.config_keys.contains(live_key) && is_out_of_order {
+                    live_index += 1;
                     continue;
                 }
             }
-            if let Some((key, item)) = self.live.get(l) {
+            if let Some((key, item)) = self.live.get(live_index) {
                 if !self.config_keys.contains(key) {
                     let merged = merge_at(self.shape.item(), Some(item), None)?;
                     self.out.extend(merged);
-                    l += 1;
+                    live_index += 1;
                     continue;
                 } else if self.merged.contains(key) {
-                    l += 1;
+                    live_index += 1;
                 }
             }
-            if r < self.config.len() {
-                self.take_config(r)?;
-                r += 1;
+            if config_index < self.config.len() {
+                self.take_config(config_index)?;
+                config_index += 1;
             }
         }
         Ok((!self.out.is_empty()).then_some(Value::Array(self.out)))
     }
 
-    fn take_config(&mut self, at: usize) -> Result<(), Status> {
-        let (key, item) = self.config[at].clone();
+    fn take_config(&mut self, index: usize) -> Result<(), Status> {
+        let (key, item) = self.config[index].clone();
         let live = self.live_by_key.get(&key).copied().flatten();
         let merged = merge_at(self.shape.item(), live, Some(item))?;
         self.out.extend(merged);

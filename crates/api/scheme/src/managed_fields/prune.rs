@@ -17,11 +17,11 @@ impl Writer<'_> {
     /// Removes fields from the merged object that the applier no longer applies. `managers` contains the new configuration,
     /// `last` the previous one.
     pub(crate) fn prune(&self, merged: Value, managers: &Managers, last: &Managed) -> Value {
-        let Some(home) = self.place(&last.api_version) else {
+        let Some(last_view) = self.view(&last.api_version) else {
             return merged;
         };
-        let last_set = home.named(&last.fields);
-        let whole = home.shown(&merged);
+        let last_set = last_view.with_parents(&last.fields);
+        let converted = last_view.convert_to(&merged);
         let mut owned: BTreeMap<&str, FieldSet> = BTreeMap::new();
         for managed in managers.values() {
             let all = owned.entry(&managed.api_version).or_default();
@@ -30,45 +30,48 @@ impl Writer<'_> {
         // Removes the whole previous configuration, and then restores the fields that others own and those that never belonged
         // to this manager. The current version is processed first, because conversions may need the fields that its managers
         // own.
-        let mut pruned = home.without(&whole, &last_set);
+        let mut pruned = last_view.remove_fields(&converted, &last_set);
         let first = owned.remove_entry(&*last.api_version);
         for (version, owned) in first.into_iter().chain(owned) {
-            if let Some(there) = self.place(version) {
-                let kept = there.set_of(&there.shown(&pruned));
-                let kept = kept.union(&there.named(&owned));
-                let whole = there.shown(&merged);
-                pruned = there.without(&whole, &there.set_of(&whole).difference(&kept));
+            if let Some(other_view) = self.view(version) {
+                let kept = other_view.fields_of(&other_view.convert_to(&pruned));
+                let kept = kept.union(&other_view.with_parents(&owned));
+                let converted = other_view.convert_to(&merged);
+                pruned = other_view.remove_fields(
+                    &converted,
+                    &other_view.fields_of(&converted).difference(&kept),
+                );
             }
         }
-        let kept = home.set_of(&home.shown(&pruned));
-        let dropped = home.set_of(&whole).difference(&kept);
-        let pruned = home.without(&whole, &dropped.intersection(&last_set));
-        self.shown(&pruned, self.kind).into_owned()
+        let kept = last_view.fields_of(&last_view.convert_to(&pruned));
+        let dropped = last_view.fields_of(&converted).difference(&kept);
+        let pruned = last_view.remove_fields(&converted, &dropped.intersection(&last_set));
+        self.convert_to(&pruned, self.kind).into_owned()
     }
 
-    fn place(&self, api_version: &str) -> Option<Place<'_>> {
+    fn view(&self, api_version: &str) -> Option<VersionView<'_>> {
         let kind = self.kind.in_version(api_version)?;
-        Some(Place { writer: self, kind })
+        Some(VersionView { writer: self, kind })
     }
 }
 
-/// One version.
-struct Place<'w> {
+/// Operations on objects and field sets in one API version.
+struct VersionView<'w> {
     writer: &'w Writer<'w>,
     kind: Kind,
 }
 
-impl Place<'_> {
+impl VersionView<'_> {
     fn shape(&self) -> Shape<'_> {
         Shape::of(self.kind.schema())
     }
 
-    fn shown<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
-        self.writer.shown(object, &self.kind)
+    fn convert_to<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
+        self.writer.convert_to(object, &self.kind)
     }
 
-    /// A set of `.a.b` also owns `.a` where `a` is a struct's field.
-    fn named(&self, set: &FieldSet) -> FieldSet {
+    /// Adds the parents that are struct fields: a set with `.a.b` also owns `.a`.
+    fn with_parents(&self, set: &FieldSet) -> FieldSet {
         set.with_named_members(
             self.shape(),
             |shape, element| element.field_name().is_some_and(|name| shape.names(name)),
@@ -76,11 +79,11 @@ impl Place<'_> {
         )
     }
 
-    fn set_of(&self, object: &Value) -> FieldSet {
-        self.named(&walk::field_set(self.shape(), object))
+    fn fields_of(&self, object: &Value) -> FieldSet {
+        self.with_parents(&walk::field_set(self.shape(), object))
     }
 
-    fn without(&self, object: &Value, set: &FieldSet) -> Value {
+    fn remove_fields(&self, object: &Value, set: &FieldSet) -> Value {
         walk::remove(self.shape(), object, set).unwrap_or_else(|| json!({}))
     }
 }

@@ -7,10 +7,10 @@ use super::fieldset::FieldSet;
 use crate::kind::{Kind, Subresource};
 
 static NOTHING: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
-static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[&["status"]]));
+static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::from_paths(&[&["status"]]));
 /// System fields of a new object. Its metadata already exists, so nobody owns that as a whole.
 static NEW: LazyLock<FieldSet> = LazyLock::new(|| {
-    FieldSet::of_fields(&[
+    FieldSet::from_paths(&[
         &["apiVersion"],
         &["kind"],
         &["metadata", "name"],
@@ -26,20 +26,19 @@ static NEW: LazyLock<FieldSet> = LazyLock::new(|| {
 });
 static NEW_WITH_STATUS: LazyLock<FieldSet> = LazyLock::new(|| NEW.union(&STATUS));
 static SYSTEM_METADATA: LazyLock<FieldSet> =
-    LazyLock::new(|| NEW.union(&FieldSet::of_fields(&[&["metadata"]])));
+    LazyLock::new(|| NEW.union(&FieldSet::from_paths(&[&["metadata"]])));
 
-/// The empty set.
-pub(crate) fn nothing() -> &'static FieldSet {
+pub(crate) fn empty_set() -> &'static FieldSet {
     &NOTHING
 }
 
-/// What no manager ever owns.
+/// The fields that no manager ever owns.
 pub(crate) fn system_metadata() -> &'static FieldSet {
     &SYSTEM_METADATA
 }
 
-/// What a create leaves without an owner: the system's metadata, and the status where there is one.
-pub(crate) fn fields_of_new(kind: &Kind) -> &'static FieldSet {
+/// The fields that get no owner on create: system metadata, and the status if it is a subresource.
+pub(crate) fn unowned_on_create(kind: &Kind) -> &'static FieldSet {
     if kind.has_status() {
         &NEW_WITH_STATUS
     } else {
@@ -48,9 +47,9 @@ pub(crate) fn fields_of_new(kind: &Kind) -> &'static FieldSet {
 }
 
 /// The fields that a write of an object or subresource resets, and which therefore get no owner.
-pub(crate) fn fields_of(kind: &Kind, subresource: Option<Subresource>) -> &FieldSet {
+pub(crate) fn reset_fields(kind: &Kind, subresource: Option<Subresource>) -> &FieldSet {
     match subresource {
-        Some(Subresource::Status | Subresource::Approval) => kind.reset_by_status(),
+        Some(Subresource::Status | Subresource::Approval) => kind.status_reset_fields(),
         None | Some(Subresource::Finalize) if kind.has_status() => &STATUS,
         _ => &NOTHING,
     }

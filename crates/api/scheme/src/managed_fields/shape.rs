@@ -6,33 +6,34 @@ use serde_json::Value;
 
 use super::fieldset::Element;
 
-/// A place in a schema. Nothing is known of places that the schema doesn't name: they are leaves.
+/// A position in a schema. Positions that the schema does not specify are leaves.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape<'a> {
     schema: Option<&'a Schema>,
-    /// The field that led here makes its value one.
+    /// Whether the parent's field declares this value atomic.
     is_atomic: bool,
-    /// An object that was just made has the field that led here: structs by value, and what Go writes even when empty.
-    pub(crate) is_born: bool,
+    /// Whether the parent's zero value already has this field: a struct stored by value, or a field without `omitempty`.
+    pub(crate) is_in_zero_value: bool,
 }
 
 impl<'a> Shape<'a> {
     /// The root of a kind's schema.
+    #[deprecated = "of=>new later 85260218"]
     pub fn of(schema: &'a Schema) -> Self {
         Self {
             schema: Some(schema.known()),
             is_atomic: false,
-            is_born: false,
+            is_in_zero_value: false,
         }
     }
 
     const UNKNOWN: Self = Self {
         schema: None,
         is_atomic: false,
-        is_born: false,
+        is_in_zero_value: false,
     };
 
-    /// Whether `value` is one value here: a scalar, or a list or map that merges as a whole.
+    /// Whether `value` is a leaf here: a scalar, or an atomic list or map.
     pub(crate) fn is_leaf_for(self, value: &Value) -> bool {
         let granular = match (self.schema, value) {
             (Some(Schema::Object(object)), Value::Object(_) | Value::Null) => !object.atomic,
@@ -52,7 +53,7 @@ impl<'a> Shape<'a> {
                 Some(field) => Self {
                     schema: Some(field.schema.known()),
                     is_atomic: field.atomic,
-                    is_born: field.by_value || field.required,
+                    is_in_zero_value: field.by_value || field.required,
                 },
                 None => object.rest.as_ref().map_or(Self::UNKNOWN, Self::of),
             },
@@ -63,6 +64,7 @@ impl<'a> Shape<'a> {
     }
 
     /// Whether this is a struct with that field.
+    #[deprecated = "names=>has_field later 85260219"]
     pub fn names(self, name: &str) -> bool {
         matches!(self.schema, Some(Schema::Object(object)) if object.fields.contains_key(name))
     }
@@ -74,7 +76,7 @@ impl<'a> Shape<'a> {
             .map_or(Self::UNKNOWN, |list| Self::of(&list.item))
     }
 
-    /// What a path element leads to.
+    /// The position that a path element leads to.
     pub(crate) fn child(self, element: &Element) -> Self {
         match element.field_name() {
             Some(name) => self.field(name),
@@ -88,10 +90,10 @@ impl<'a> Shape<'a> {
         let list = self.schema.and_then(Schema::list);
         match list.map(|list| &list.kind) {
             Some(ListKind::Map(keys)) => {
-                let fields = keys
+                let mut fields: Vec<(&str, &Value)> = keys
                     .iter()
-                    .filter_map(|key| Some((&*key.name, key.of(item)?)));
-                let mut fields: Vec<(&str, &Value)> = fields.collect();
+                    .filter_map(|key| Some((&*key.name, key.of(item)?)))
+                    .collect();
                 fields.sort_unstable_by_key(|(name, _)| *name);
                 Element::key(fields)
             }
@@ -99,19 +101,19 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// Whether a strategic merge replaces the map or struct here. None of our kinds' has such a map.
+    /// Whether a strategic merge patch replaces the value here as a whole, which it only does for raw JSON.
     pub fn patch_replaces(self) -> bool {
         matches!(self.schema, Some(Schema::Any))
     }
 
-    /// Whether a strategic merge joins the list here.
+    /// Whether a strategic merge patch merges the list here.
     pub fn patch_merges(self) -> bool {
         self.schema
             .and_then(Schema::list)
             .is_some_and(|list| list.merge.is_some())
     }
 
-    /// The field by which a strategic merge tells items apart; none for scalars.
+    /// The field that identifies items in a strategic merge patch; `None` for lists of scalars.
     pub fn patch_merge_key(self) -> Option<&'a str> {
         match self.schema.and_then(Schema::list)?.merge? {
             Merge::Key(key) => Some(key),

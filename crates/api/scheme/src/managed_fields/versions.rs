@@ -6,32 +6,33 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::reset::fields_of;
+use super::reset::reset_fields;
 use super::shape::Shape;
 use super::walk::{self, Comparison};
 use super::writer::Writer;
 use crate::kind::Kind;
 
 /// Converts objects whose kind has no built-in conversion, with the answers of a webhook.
+#[deprecated = "Convert=>Converter later 85260220"]
 pub trait Convert: fmt::Debug + Sync {
     /// The object in the version of `to`.
     fn convert(&self, object: &Value, to: &Kind) -> Value;
 }
 
 impl Writer<'_> {
-    /// An object, whichever version it is in, in that of `kind`.
-    pub(crate) fn shown<'v>(&self, object: &'v Value, kind: &Kind) -> Cow<'v, Value> {
+    /// Converts an object of any version to that of `kind`.
+    pub(crate) fn convert_to<'v>(&self, object: &'v Value, kind: &Kind) -> Cow<'v, Value> {
         let version = object.get("apiVersion").and_then(Value::as_str);
         match self.converter {
             _ if version.is_none_or(|version| version == kind.api_version()) => {
                 Cow::Borrowed(object)
             }
             Some(converter) => Cow::Owned(converter.convert(object, kind)),
-            None => Cow::Owned(kind.converted(object)),
+            None => Cow::Owned(kind.convert(object)),
         }
     }
 
-    /// In what two objects differ in some version; none when the kind has no such version any more.
+    /// Compares two objects in the given version. Returns `None` if the kind no longer has that version.
     pub(crate) fn changes_in(
         &self,
         api_version: &str,
@@ -39,9 +40,9 @@ impl Writer<'_> {
         new: &Value,
     ) -> Option<Comparison> {
         let kind = self.kind.in_version(api_version)?;
-        let live = live.map(|live| self.shown(live, &kind));
-        let new = self.shown(new, &kind);
-        let ignored = fields_of(&kind, self.subresource);
+        let live = live.map(|live| self.convert_to(live, &kind));
+        let new = self.convert_to(new, &kind);
+        let ignored = reset_fields(&kind, self.subresource);
         let shape = Shape::of(kind.schema());
         Some(walk::compare(shape, live.as_deref(), &new, ignored))
     }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::fieldset::{Element, FieldSet, Node};
 use super::shape::Shape;
 
-/// In what two trees differ.
+/// The differences between an old and a new tree.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Comparison {
     /// Paths that are only in the old one.
@@ -19,12 +19,11 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    /// Whether they are the same.
     pub(crate) fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.changed.is_empty()
     }
 
-    /// Takes a place out, with all below it.
+    /// Removes and returns the differences at and below one element.
     pub(crate) fn split_off(&mut self, element: &Element) -> Self {
         let mut part = Self::default();
         (part.removed).put(element.clone(), self.removed.take(element));
@@ -33,7 +32,7 @@ impl Comparison {
     }
 }
 
-/// The same of one place and below it.
+/// The differences at and below one path.
 #[derive(Default)]
 struct Difference {
     removed: Node,
@@ -89,7 +88,7 @@ fn collect(shape: Shape<'_>, value: &Value) -> Node {
     set
 }
 
-/// In what `new` differs from `old`, or from an object that was just made, but for what lies in or below `ignored`.
+/// Compares `new` with `old`, or with the zero value if there is none. Skips paths at or below `ignored`.
 pub(crate) fn compare(
     shape: Shape<'_>,
     old: Option<&Value>,
@@ -99,7 +98,7 @@ pub(crate) fn compare(
     if old.is_none() {
         let changed = FieldSet::from_json(created(shape, new, Some(ignored)).into());
         return Comparison {
-            changed: changed.expect("what is created is fieldsV1"),
+            changed: changed.expect("`created` returns valid fieldsV1"),
             ..Comparison::default()
         };
     }
@@ -108,9 +107,8 @@ pub(crate) fn compare(
     Comparison { removed, changed }
 }
 
-/// What an object sets that was not there before, as fieldsV1, but for what lies in or below `ignored`. It is compared with
-/// what Go makes, which is not bare: structs by value are there already, and fields that are always written are null or
-/// zero.
+/// The fields that a new object sets, as fieldsV1, skipping paths at or below `ignored`. The baseline is Go's zero value, which
+/// is not empty: it has the structs that are stored by value, and null or zero for fields without `omitempty`.
 pub(crate) fn created(
     shape: Shape<'_>,
     new: &Value,
@@ -125,7 +123,7 @@ pub(crate) fn created(
         }
         let field = shape.field(name);
         let set = match value {
-            _ if !field.is_born => set_with(field, value),
+            _ if !field.is_in_zero_value => added_fields(field, value),
             Value::Object(_) if !field.is_leaf_for(value) => {
                 let set = created(field, value, ignored.map(|node| &node.below));
                 if set.is_empty() {
@@ -135,7 +133,7 @@ pub(crate) fn created(
             }
             value if is_zero(value) => continue,
             value => {
-                let mut set = set_with(field, value);
+                let mut set = added_fields(field, value);
                 set.remove(".");
                 set
             }
@@ -145,25 +143,25 @@ pub(crate) fn created(
     out
 }
 
-/// What comes with a value: itself, and all below it. Of a leaf nothing more is said.
-fn set_with(shape: Shape<'_>, value: &Value) -> Map<String, Value> {
+/// The fieldsV1 of an added value: itself and everything below it. For a leaf, that is the empty object.
+fn added_fields(shape: Shape<'_>, value: &Value) -> Map<String, Value> {
     let mut out = Map::new();
     if is_leaf(shape, None, Some(value)) {
         return out;
     }
     out.insert(".".into(), Map::new().into());
     for (name, value) in value.as_object().into_iter().flatten() {
-        let set = set_with(shape.field(name), value);
+        let set = added_fields(shape.field(name), value);
         out.insert(Element::field(name).into(), set.into());
     }
     for item in value.as_array().into_iter().flatten() {
         match out.entry(shape.element(item)) {
-            Entry::Vacant(place) => {
-                place.insert(set_with(shape.item(), item).into());
+            Entry::Vacant(slot) => {
+                slot.insert(added_fields(shape.item(), item).into());
             }
-            // Items that share a key are one value.
-            Entry::Occupied(mut place) => {
-                place.insert(Map::new().into());
+            // Items that share a key are treated as a single value.
+            Entry::Occupied(mut slot) => {
+                slot.insert(Map::new().into());
             }
         }
     }
@@ -297,7 +295,7 @@ fn grouped<'a>(shape: Shape<'_>, items: &'a [Value]) -> BTreeMap<Element, Vec<&'
     groups
 }
 
-/// The tree without the paths of `set`; what becomes empty by that is gone too.
+/// The tree without the paths of `set`. Values that become empty are removed too.
 pub(crate) fn remove(shape: Shape<'_>, value: &Value, set: &FieldSet) -> Option<Value> {
     if !value.is_object() && !value.is_array() {
         return Some(value.clone());

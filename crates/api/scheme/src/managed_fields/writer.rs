@@ -1,4 +1,4 @@
-//! Records who has written: all fields that a write changes belong to the writer afterwards, and to nobody else.
+//! Records ownership on updates: the fields that a write changes belong to its manager afterwards, and to no other.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,15 @@ use serde_json::Value;
 use super::entries::Entries;
 use super::fieldset::{Element, FieldSet};
 use super::managed::{self, Managed, ManagerKey};
-use super::reset::{fields_of, fields_of_new, nothing, system_metadata};
+use super::reset::{empty_set, reset_fields, system_metadata, unowned_on_create};
 use super::shape::Shape;
 use super::versions::Convert;
 use super::walk::{self, Comparison};
 use crate::kind::{Kind, Subresource};
 
-/// Who writes, what and when.
+/// Tracks field ownership for one write: its kind, subresource, manager and time.
 #[derive(Debug, Clone, Copy)]
+#[deprecated = "Writer=>FieldManager later 85260214"]
 pub struct Writer<'a> {
     pub(crate) kind: &'a Kind,
     pub(crate) subresource: Option<Subresource>,
@@ -40,7 +41,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The same, with other versions made by `converter`: the kind itself can't.
+    /// Uses `converter` for other versions, for kinds with a conversion webhook.
+    #[deprecated = "with=>with_converter later 85260215"]
     pub fn with(self, converter: &'a dyn Convert) -> Self {
         Self {
             converter: Some(converter),
@@ -48,7 +50,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The same, writing a part of it.
+    /// Sets the subresource that is written.
+    #[deprecated = "to=>with_subresource later 85260216"]
     pub fn to(self, subresource: Option<Subresource>) -> Self {
         Self {
             subresource,
@@ -56,12 +59,11 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// The kind of what is written.
     pub fn kind(&self) -> &'a Kind {
         self.kind
     }
 
-    /// When it is written, RFC 3339.
+    /// The time of the write, in RFC 3339.
     pub fn time(&self) -> &'a str {
         self.time
     }
@@ -72,7 +74,7 @@ impl<'a> Writer<'a> {
 
     /// Fields that this type of write resets, and therefore never owns.
     pub(crate) fn reset(&self) -> &'a FieldSet {
-        fields_of(self.kind, self.subresource)
+        reset_fields(self.kind, self.subresource)
     }
 
     pub(crate) fn key(&self, is_apply: bool) -> ManagerKey {
@@ -97,7 +99,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Notes in `new` who owns what after a create (no `live`), an update or a patch.
+    /// Updates the managed fields of `new` for a create (without `live`), an update or a patch.
     pub fn update(&self, live: Option<&Value>, new: &mut Value) {
         let Some(mut entries) = self.entries(live, new) else {
             return;
@@ -107,42 +109,42 @@ impl<'a> Writer<'a> {
         }
         let changes = walk::compare(self.shape(), live, new, self.reset());
         if !changes.is_empty() {
-            self.release_elsewhere(live, new, &mut entries);
+            self.release_in_other_versions(live, new, &mut entries);
         }
-        self.note(changes, &mut entries);
+        self.record(changes, &mut entries);
         managed::put(new, entries.finish());
     }
 
     /// A new object has a single owner of all its fields, whose entry is written while walking over the object.
     fn create(&self, new: &mut Value) {
-        let own = walk::created(self.shape(), new, Some(fields_of_new(self.kind)));
-        if !own.is_empty() {
+        let owned = walk::created(self.shape(), new, Some(unowned_on_create(self.kind)));
+        if !owned.is_empty() {
             let (api_version, time) = (self.kind.api_version().to_owned(), self.time.to_owned());
-            let entry = managed::entry(self.key(false), api_version, Some(time), own.into());
+            let entry = managed::entry(self.key(false), api_version, Some(time), owned.into());
             managed::put(new, vec![entry]);
         }
     }
 
-    /// Notes a write of more than one part, as if the writer had written the status to its subresource and all else
-    /// to the object.
+    /// Records a write that covers both the object and its status, as if they had been written separately.
+    #[deprecated = "update_parts=>update_with_status later 85260217"]
     pub fn update_parts(&self, live: &Value, new: &mut Value) {
         if let Some(mut entries) = self.entries(Some(live), new) {
-            let mut changes = walk::compare(self.shape(), Some(live), new, nothing());
+            let mut changes = walk::compare(self.shape(), Some(live), new, empty_set());
             if self.kind.has_status() {
                 let status = changes.split_off(&Element::field("status"));
                 let writer = self.to(Some(Subresource::Status));
-                writer.release_elsewhere(Some(live), new, &mut entries);
-                writer.note(status, &mut entries);
+                writer.release_in_other_versions(Some(live), new, &mut entries);
+                writer.record(status, &mut entries);
             }
             let writer = self.to(None);
-            writer.release_elsewhere(Some(live), new, &mut entries);
-            writer.note(changes, &mut entries);
+            writer.release_in_other_versions(Some(live), new, &mut entries);
+            writer.record(changes, &mut entries);
             managed::put(new, entries.finish());
         }
     }
 
-    /// Takes the entries to start from out of `new`. None when there is nothing to note: an object that was never
-    /// tracked stays so until it is first applied to.
+    /// Takes the initial entries out of `new`. Returns `None` for an untracked object, which stays untracked until its first
+    /// apply.
     fn entries(&self, live: Option<&Value>, new: &mut Value) -> Option<Entries> {
         let sent = managed::take(new);
         let stored = live.and_then(managed::entries_of);
@@ -161,10 +163,10 @@ impl<'a> Writer<'a> {
         (!entries.is_empty() || live.is_none()).then_some(entries)
     }
 
-    /// Takes what differs from those who know the object in another version.
-    fn release_elsewhere(&self, live: Option<&Value>, new: &Value, entries: &mut Entries) {
+    /// Removes the changed fields from the managers that use other API versions.
+    fn release_in_other_versions(&self, live: Option<&Value>, new: &Value, entries: &mut Entries) {
         let mut unknown = BTreeSet::new();
-        for version in entries.versions_but(self.kind.api_version()) {
+        for version in entries.versions_except(self.kind.api_version()) {
             match self.changes_in(&version, live, new) {
                 Some(changes) => entries.release(&version, &changes),
                 None => _ = unknown.insert(version),
@@ -173,18 +175,18 @@ impl<'a> Writer<'a> {
         entries.forget(&unknown);
     }
 
-    /// Gives the writer what differs, and takes it from the others who know the object as he does.
-    pub(crate) fn note(&self, changes: Comparison, entries: &mut Entries) {
+    /// Gives the changed fields to this manager, and removes them from the others that use the same API version.
+    pub(crate) fn record(&self, changes: Comparison, entries: &mut Entries) {
         entries.release(self.kind.api_version(), &changes);
-        let mut own = changes.changed;
-        own.remove_all(system_metadata());
-        if !own.is_empty() {
-            entries.grant(self.key(false), self.managed(own));
+        let mut owned = changes.changed;
+        owned.remove_all(system_metadata());
+        if !owned.is_empty() {
+            entries.grant(self.key(false), self.managed(owned));
         }
     }
 }
 
-/// An empty list, or one empty entry, asks for a fresh start.
+/// Whether a client asks to reset the managed fields, with an empty list or a single empty entry.
 fn is_reset(entries: &[Value]) -> bool {
     match entries {
         [] => true,

@@ -21,14 +21,14 @@ fn errors(rule: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
         ),
         []
     );
-    let rules = Rules::of(&schema);
+    let rules = Rules::compile(&schema);
     let object = |spec: &Value| json!({"spec": spec});
     let errors = rules.validate(&object(new), old.map(object).as_ref());
     errors.iter().map(ToString::to_string).collect()
 }
 
 #[test]
-fn rules_tell_what_upstreams_tell() {
+fn rule_errors_match_upstream() {
     let (low, high) = (json!({"min": 1, "max": 2}), json!({"min": 3, "max": 2}));
     let rule = json!({"rule": "self.min <= self.max"});
     assert_eq!(errors(&rule, &low, None), [""; 0]);
@@ -58,7 +58,7 @@ fn rules_tell_what_upstreams_tell() {
 }
 
 #[test]
-fn transitions_are_asked_where_there_is_an_old_value() {
+fn transition_rules_only_run_with_an_old_value() {
     let (one, two) = (json!({"min": 1}), json!({"min": 2}));
     let rule = json!({"rule": "self.min == oldSelf.min", "message": "min is immutable"});
     assert_eq!(errors(&rule, &two, None), [""; 0]);
@@ -73,7 +73,7 @@ fn transitions_are_asked_where_there_is_an_old_value() {
 }
 
 #[test]
-fn what_has_not_changed_is_asked_nothing() {
+fn unchanged_values_are_ratcheted() {
     let bad = json!({"min": 3, "max": 2});
     let rule = json!({"rule": "self.min <= self.max"});
     assert_eq!(errors(&rule, &bad, Some(&bad)), [""; 0]);
@@ -82,7 +82,7 @@ fn what_has_not_changed_is_asked_nothing() {
 }
 
 #[test]
-fn authors_read_what_is_wrong_with_a_rule() {
+fn invalid_rules_are_reported_for_the_crd() {
     let schema = |rule: Value| {
         Structural::of(
             &json!({"type": "object", "x-kubernetes-validations": [rule],

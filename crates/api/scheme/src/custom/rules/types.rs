@@ -3,22 +3,24 @@
 use kontiki_apimachinery::schema::ListKind;
 use kontiki_cel::{ListSemantics, Type};
 
-use crate::custom::structural::{Additional, Structural};
+use crate::custom::structural::{Additional, META_FIELDS, Structural};
 
-/// The type of a value; a resource has the fields of every object too.
+/// The CEL type of a value. `is_resource` adds `apiVersion`, `kind` and `metadata`.
 pub(super) fn type_of(schema: &Structural, is_resource: bool) -> Type {
     if schema.is_int_or_string {
         return Type::Dyn;
     }
     match &*schema.kind {
         "array" => {
-            let item = schema.items.as_deref();
-            let item = item.map_or(Type::Dyn, |of| type_of(of, of.is_embedded));
+            let item = schema
+                .items
+                .as_deref()
+                .map_or(Type::Dyn, |items| type_of(items, items.is_embedded));
             Type::list_of(item, semantics(schema))
         }
         "object" => match &schema.additional {
-            Some(Additional::Of(of)) if schema.properties.is_empty() => {
-                Type::map(Type::String, type_of(of, of.is_embedded))
+            Some(Additional::Schema(child)) if schema.properties.is_empty() => {
+                Type::map(Type::String, type_of(child, child.is_embedded))
             }
             Some(Additional::Any(true)) if schema.properties.is_empty() => {
                 Type::map(Type::String, Type::Dyn)
@@ -32,7 +34,7 @@ pub(super) fn type_of(schema: &Structural, is_resource: bool) -> Type {
         "number" => Type::Double,
         "boolean" => Type::Bool,
         "string" => match schema
-            .values
+            .validation
             .as_ref()
             .and_then(|values| values.format.as_deref())
         {
@@ -46,10 +48,11 @@ pub(super) fn type_of(schema: &Structural, is_resource: bool) -> Type {
 }
 
 fn object(schema: &Structural, is_resource: bool) -> Type {
-    let own = schema.properties.iter();
-    let own = own.filter(|(name, _)| !(is_resource && is_meta(name)));
-    let mut fields: Vec<(String, Type)> = own
-        .map(|(name, of)| (name.to_string(), type_of(of, of.is_embedded)))
+    let mut fields: Vec<(String, Type)> = schema
+        .properties
+        .iter()
+        .filter(|(name, _)| !(is_resource && META_FIELDS.contains(&&***name)))
+        .map(|(name, child)| (name.to_string(), type_of(child, child.is_embedded)))
         .collect();
     if is_resource {
         let metadata = ["name", "generateName"].map(|name| (name.to_owned(), Type::String));
@@ -58,10 +61,6 @@ fn object(schema: &Structural, is_resource: bool) -> Type {
         fields.push(("metadata".to_owned(), Type::object("object", metadata)));
     }
     Type::object("object", fields)
-}
-
-fn is_meta(name: &str) -> bool {
-    super::super::structural::META_FIELDS.contains(&name)
 }
 
 fn semantics(schema: &Structural) -> ListSemantics {

@@ -36,7 +36,6 @@ impl Kind {
         }
     }
 
-    /// Version.
     pub fn version(&self) -> &str {
         match self {
             Self::BuiltIn(kind) => kind.version,
@@ -60,7 +59,7 @@ impl Kind {
         }
     }
 
-    /// As people type it, such as `deployment`.
+    /// The lowercase singular name, such as `deployment`.
     pub fn singular(&self) -> &str {
         match self {
             Self::BuiltIn(kind) => kind.singular,
@@ -84,7 +83,6 @@ impl Kind {
         }
     }
 
-    /// Whether objects live in a namespace.
     pub fn namespaced(&self) -> bool {
         match self {
             Self::BuiltIn(kind) => kind.namespaced,
@@ -92,7 +90,6 @@ impl Kind {
         }
     }
 
-    /// Resources below an object.
     pub fn subresources(&self) -> &[Subresource] {
         match self {
             Self::BuiltIn(kind) => kind.subresources,
@@ -100,7 +97,7 @@ impl Kind {
         }
     }
 
-    /// The `columnDefinitions` of the Table answer.
+    /// The `columnDefinitions` of Table responses.
     pub fn columns(&self) -> Value {
         match self {
             Self::BuiltIn(kind) => kind.columns.iter().map(Column::definition).collect(),
@@ -108,11 +105,11 @@ impl Kind {
         }
     }
 
-    /// How many there are.
+    #[deprecated = "n_columns=>column_count later 85260154"]
     pub fn n_columns(&self) -> usize {
         match self {
             Self::BuiltIn(kind) => kind.columns.len(),
-            Self::Custom(kind) => kind.n_columns(),
+            Self::Custom(kind) => kind.column_count(),
         }
     }
 
@@ -124,13 +121,13 @@ impl Kind {
         }
     }
 
-    /// Rule of `metadata.name`.
     pub fn name_rule(&self) -> NameRule {
         self.built_in()
             .map_or(meta::names::subdomain, |kind| kind.name_rule)
     }
 
     /// Whether `metadata.generation` counts changes outside of metadata and status.
+    #[deprecated = "counts_generation=>has_generation later 85260152"]
     pub fn counts_generation(&self) -> bool {
         self.built_in().is_none_or(|kind| kind.counts_generation)
     }
@@ -140,12 +137,12 @@ impl Kind {
         self.built_in().is_some_and(|kind| kind.graceful_delete)
     }
 
-    /// Whether a delete that names no policy leaves the dependents.
+    /// Whether a delete without a propagation policy orphans dependents.
     pub fn orphans_dependents(&self) -> bool {
         self.built_in().is_some_and(|kind| kind.orphans_dependents)
     }
 
-    /// Whether a delete answers with the object instead of a `Status`.
+    /// Whether a delete returns the object instead of a `Status`.
     pub fn returns_deleted(&self) -> bool {
         self.built_in().is_some_and(|kind| kind.returns_deleted)
     }
@@ -166,12 +163,13 @@ impl Kind {
         self.built_in().is_some_and(|kind| kind.status_on_create)
     }
 
-    /// Its objects are created to be answered or done at once, and never stored.
+    /// Set if objects are answered or executed immediately, and never stored.
     pub fn review(&self) -> Option<Review> {
         self.built_in()?.review
     }
 
-    /// Its objects are looked up when they are read, and never stored.
+    /// Whether objects are computed when they are read, and never stored.
+    #[deprecated = "is_observed=>is_virtual later 85260153"]
     pub fn is_observed(&self) -> bool {
         self.built_in().is_some_and(|kind| kind.observed)
     }
@@ -195,15 +193,13 @@ impl Kind {
     /// Whether its objects can be written as protobuf; looked up at first use.
     pub fn has_protobuf(&self) -> bool {
         match self {
-            Self::BuiltIn(kind) => {
-                let known = &Cache::of(kind).has_protobuf;
-                *known.get_or_init(|| protobuf::knows(self.api_version(), kind.kind))
-            }
+            Self::BuiltIn(kind) => *Cache::of(kind)
+                .has_protobuf
+                .get_or_init(|| protobuf::knows(self.api_version(), kind.kind)),
             Self::Custom(_) => false,
         }
     }
 
-    /// Group, version and kind.
     pub fn gvk(&self) -> Gvk<'_> {
         Gvk {
             group: self.group(),
@@ -223,26 +219,24 @@ impl Kind {
     /// Its schema, compiled at first use.
     pub fn schema(&self) -> &Schema {
         match self {
-            Self::BuiltIn(kind) => {
-                let made = &Cache::of(kind).schema;
-                made.get_or_init(|| schema::compile(kind.definition))
-            }
+            Self::BuiltIn(kind) => Cache::of(kind)
+                .schema
+                .get_or_init(|| schema::compile(kind.definition)),
             Self::Custom(kind) => &kind.schema,
         }
     }
 
-    /// What a write of the status leaves as it was, made at first use.
-    pub(crate) fn reset_by_status(&self) -> &FieldSet {
+    /// The fields that a status update resets, computed at first use.
+    pub(crate) fn status_reset_fields(&self) -> &FieldSet {
         match self {
-            Self::BuiltIn(kind) => {
-                let made = &Cache::of(kind).status_resets;
-                made.get_or_init(|| FieldSet::of_fields(kind.status_resets))
-            }
+            Self::BuiltIn(kind) => Cache::of(kind)
+                .status_resets
+                .get_or_init(|| FieldSet::from_paths(kind.status_resets)),
             Self::Custom(kind) => &kind.status_resets,
         }
     }
 
-    /// Where users define it, the definition.
+    /// The CRD of a custom kind.
     pub fn definition(&self) -> Option<&Definition> {
         match self {
             Self::BuiltIn(_) => None,

@@ -8,14 +8,14 @@ use kontiki_apimachinery::schema::{Field, List, ListKind, Object, Schema, compil
 
 use super::structural::{Additional, Structural};
 
-/// The shape of a resource: its own schema, and the metadata that every object has.
-pub(crate) fn of_resource(schema: &Structural, kind: &str, definition: &str) -> Schema {
+/// The schema of a resource: its own fields plus `apiVersion`, `kind` and `metadata`.
+pub(crate) fn resource_schema(schema: &Structural, kind: &str, definition: &str) -> Schema {
     let mut fields = fields(schema);
     add_meta(&mut fields);
     object(schema, kind, definition, fields)
 }
 
-/// The shape of `metadata`.
+/// The schema of `metadata`.
 pub(crate) fn metadata() -> Schema {
     static METADATA: LazyLock<Schema> =
         LazyLock::new(|| compile(|generator| generator.subschema_for::<ObjectMeta>()));
@@ -29,7 +29,7 @@ fn add_meta(fields: &mut BTreeMap<Box<str>, Field>) {
         ("metadata", metadata()),
     ] {
         let field = Field {
-            // An object has metadata before anybody sets any.
+            // Go stores metadata by value, so every object has it.
             by_value: name == "metadata",
             ..field(schema, false)
         };
@@ -37,7 +37,7 @@ fn add_meta(fields: &mut BTreeMap<Box<str>, Field>) {
     }
 }
 
-fn field(schema: Schema, atomic: bool) -> Field {
+pub(super) fn field(schema: Schema, atomic: bool) -> Field {
     Field {
         schema,
         required: false,
@@ -49,9 +49,10 @@ fn field(schema: Schema, atomic: bool) -> Field {
 }
 
 fn fields(schema: &Structural) -> BTreeMap<Box<str>, Field> {
-    let fields = schema.properties.iter();
-    fields
-        .map(|(name, of)| (name.clone(), field(shape(of), of.is_atomic_map)))
+    schema
+        .properties
+        .iter()
+        .map(|(name, child)| (name.clone(), field(shape(child), child.is_atomic_map)))
         .collect()
 }
 
@@ -62,7 +63,7 @@ fn object(
     fields: BTreeMap<Box<str>, Field>,
 ) -> Schema {
     let rest = match &schema.additional {
-        Some(Additional::Of(of)) => Some(shape(of)),
+        Some(Additional::Schema(child)) => Some(shape(child)),
         Some(Additional::Any(true)) => Some(Schema::Deduced),
         _ => schema.preserves_unknown.then_some(Schema::Deduced),
     };
@@ -87,7 +88,7 @@ fn shape(schema: &Structural) -> Schema {
             object(schema, "", "", fields)
         }
         "object" if schema.properties.is_empty() => match &schema.additional {
-            Some(Additional::Of(of)) => Schema::Map(Arc::new(shape(of))),
+            Some(Additional::Schema(child)) => Schema::Map(Arc::new(shape(child))),
             Some(Additional::Any(true)) => Schema::Map(Arc::new(Schema::Deduced)),
             _ if schema.preserves_unknown => Schema::Deduced,
             _ => object(schema, "", "", BTreeMap::new()),

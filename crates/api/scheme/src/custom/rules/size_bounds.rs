@@ -3,31 +3,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_cel::{Below, Extent, escaped};
+use kontiki_cel::{ChildBounds, SizeBounds, escaped};
 
 use crate::custom::structural::{META_FIELDS, Structural};
 
-/// Largest request that upstream counts with.
+/// The maximum request size that upstream's estimates assume.
 const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 /// `""`, `[]`, `{}`.
 const EMPTY_BYTES: u64 = 2;
 const DURATION_BYTES: (u64, u64) = (3, 32);
 const DATE_BYTES: u64 = 12;
-const MOMENT_BYTES: (u64, u64) = (21, 32);
+const DATE_TIME_BYTES: (u64, u64) = (21, 32);
 
-/// The extent of a value of a schema; a resource has the fields of every object too.
-pub fn extent_of(schema: &Structural, is_resource: bool) -> Extent {
-    measured(schema, is_resource).extent
+/// The size bounds of a value. `is_resource` adds `apiVersion`, `kind` and `metadata`.
+pub(super) fn size_bounds(schema: &Structural, is_resource: bool) -> SizeBounds {
+    measure(schema, is_resource).extent
 }
 
-/// Values of a schema that one request may hold, when nothing bounds them.
+/// The maximum number of values of this schema that fit into one request (upstream's `MaxCardinality`).
+#[deprecated = "most_in_a_request=>max_cardinality later 85260191"]
 pub fn most_in_a_request(schema: &Structural, is_resource: bool) -> u64 {
-    REQUEST_BYTES / (measured(schema, is_resource).min_bytes + 1)
+    REQUEST_BYTES / (measure(schema, is_resource).min_bytes + 1)
 }
 
-/// The bound of a list's elements or a map's entries; 1 of anything else.
+/// `maxItems` of a list or `maxProperties` of a map, if it is set; 1 for other types.
+#[deprecated = "bound_of=>max_elements later 85260190"]
 pub fn bound_of(schema: &Structural) -> Option<u64> {
-    let values = schema.values.as_ref();
+    let values = schema.validation.as_ref();
     match &*schema.kind {
         "array" => values.and_then(|values| values.max_items),
         "object" => values.and_then(|values| values.max_properties),
@@ -35,39 +37,41 @@ pub fn bound_of(schema: &Structural) -> Option<u64> {
     }
 }
 
-struct Measured {
-    extent: Extent,
-    /// The shortest JSON of such a value.
+struct Measurement {
+    extent: SizeBounds,
+    /// The length of the shortest JSON for such a value.
     min_bytes: u64,
 }
 
-fn leaf(max: u64, min_bytes: u64) -> Measured {
-    let extent = Extent {
+fn leaf(max: u64, min_bytes: u64) -> Measurement {
+    let extent = SizeBounds {
         max,
-        below: Below::Nothing,
+        below: ChildBounds::Nothing,
     };
-    Measured { extent, min_bytes }
+    Measurement { extent, min_bytes }
 }
 
-fn measured(schema: &Structural, is_resource: bool) -> Measured {
+fn measure(schema: &Structural, is_resource: bool) -> Measurement {
     if schema.is_int_or_string {
         return leaf(REQUEST_BYTES - EMPTY_BYTES, 1);
     }
     match &*schema.kind {
         "array" => {
-            let item = schema.items.as_deref();
-            let item = item.map_or(leaf(0, 1), |of| measured(of, of.is_embedded));
-            let max = bound_of(schema);
-            let max = max.unwrap_or((REQUEST_BYTES - EMPTY_BYTES) / (item.min_bytes + 1));
-            within(max, Below::Items(Box::new(item.extent)))
+            let item = schema
+                .items
+                .as_deref()
+                .map_or(leaf(0, 1), |items| measure(items, items.is_embedded));
+            let max =
+                bound_of(schema).unwrap_or((REQUEST_BYTES - EMPTY_BYTES) / (item.min_bytes + 1));
+            container(max, ChildBounds::Items(Box::new(item.extent)))
         }
         "object" => match schema.additional_schema() {
-            Some(of) if schema.properties.is_empty() => {
-                let value = measured(of, of.is_embedded);
-                // A key of no letters, a colon and a comma.
+            Some(child) if schema.properties.is_empty() => {
+                let value = measure(child, child.is_embedded);
+                // Upstream's minimum for the quoted key, the colon and the comma.
                 let entry = value.min_bytes + 6;
                 let max = bound_of(schema).unwrap_or((REQUEST_BYTES - EMPTY_BYTES) / entry);
-                within(max, Below::Values(Box::new(value.extent)))
+                container(max, ChildBounds::Values(Box::new(value.extent)))
             }
             _ => object(schema, is_resource),
         },
@@ -78,24 +82,28 @@ fn measured(schema: &Structural, is_resource: bool) -> Measured {
     }
 }
 
-fn within(max: u64, below: Below) -> Measured {
-    Measured {
-        extent: Extent { max, below },
+fn container(max: u64, below: ChildBounds) -> Measurement {
+    Measurement {
+        extent: SizeBounds { max, below },
         min_bytes: EMPTY_BYTES,
     }
 }
 
-fn object(schema: &Structural, is_resource: bool) -> Measured {
-    let required: BTreeSet<_> = schema.values.iter().flat_map(|it| &it.required).collect();
+fn object(schema: &Structural, is_resource: bool) -> Measurement {
+    let required: BTreeSet<_> = schema
+        .validation
+        .iter()
+        .flat_map(|values| &values.required)
+        .collect();
     let mut min_bytes = EMPTY_BYTES;
     let mut fields = BTreeMap::new();
-    for (name, of) in &schema.properties {
+    for (name, child) in &schema.properties {
         if is_resource && META_FIELDS.contains(&&**name) {
             continue;
         }
-        let field = measured(of, of.is_embedded);
-        // A default is filled in by the server.
-        if required.contains(name) && of.default.is_none() {
+        let field = measure(child, child.is_embedded);
+        // A field with a default need not be in the request.
+        if required.contains(name) && child.default.is_none() {
             min_bytes += name.len() as u64 + field.min_bytes + 4;
         }
         fields.extend(escaped(name).map(|name| (name, field.extent)));
@@ -103,31 +111,34 @@ fn object(schema: &Structural, is_resource: bool) -> Measured {
     if is_resource {
         let any = || leaf(REQUEST_BYTES - EMPTY_BYTES, EMPTY_BYTES).extent;
         let metadata = ["name", "generateName"].map(|name| (name.to_owned(), any()));
-        let metadata = Below::Fields(metadata.into());
+        let metadata = ChildBounds::Fields(metadata.into());
         fields.insert("apiVersion".to_owned(), any());
         fields.insert("kind".to_owned(), any());
-        fields.insert("metadata".to_owned(), within(0, metadata).extent);
+        fields.insert("metadata".to_owned(), container(0, metadata).extent);
     }
-    Measured {
+    Measurement {
         min_bytes,
-        ..within(0, Below::Fields(fields))
+        ..container(0, ChildBounds::Fields(fields))
     }
 }
 
-fn text(schema: &Structural) -> Measured {
-    let values = schema.values.as_deref();
+fn text(schema: &Structural) -> Measurement {
+    let values = schema.validation.as_deref();
     let max = values.and_then(|values| values.max_length);
     let any = REQUEST_BYTES - EMPTY_BYTES;
     match values.and_then(|values| values.format.as_deref()) {
         Some("byte") => leaf(max.unwrap_or(any), EMPTY_BYTES),
         Some("duration") => leaf(DURATION_BYTES.1, DURATION_BYTES.0),
         Some("date") => leaf(DATE_BYTES, DATE_BYTES),
-        Some("date-time") => leaf(MOMENT_BYTES.1, MOMENT_BYTES.0),
+        Some("date-time") => leaf(DATE_TIME_BYTES.1, DATE_TIME_BYTES.0),
         _ => {
-            let choices = values.map_or(&[][..], |values| &values.values);
-            let choices = choices.iter().filter_map(|choice| choice.as_str());
-            let longest = choices.map(|choice| choice.len() as u64).max();
-            // A bound counts characters, of four bytes at most.
+            let choices = values.map_or(&[][..], |values| &values.enum_values);
+            let longest = choices
+                .iter()
+                .filter_map(|choice| choice.as_str())
+                .map(|choice| choice.len() as u64)
+                .max();
+            // `maxLength` counts characters, which take up to four bytes each.
             let max = max.map(|max| max.saturating_mul(4)).or(longest);
             leaf(max.unwrap_or(any), EMPTY_BYTES)
         }
@@ -141,11 +152,11 @@ mod tests {
     use super::*;
 
     fn max(schema: serde_json::Value) -> u64 {
-        extent_of(&Structural::of(&schema), false).max
+        size_bounds(&Structural::of(&schema), false).max
     }
 
     #[test]
-    fn bounds_are_the_schemas_else_the_requests() {
+    fn bounds_come_from_the_schema_or_the_request_size() {
         assert_eq!(max(json!({"type": "string", "maxLength": 10})), 40);
         assert_eq!(max(json!({"type": "string", "enum": ["a", "abc"]})), 3);
         assert_eq!(max(json!({"type": "string"})), 3_145_726);

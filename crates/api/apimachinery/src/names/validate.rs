@@ -1,0 +1,136 @@
+//! Validators that report errors for a field path.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::{dns1123_subdomain, path_segment, qualified_name, regex_error};
+use crate::field_path::{Errors, Path};
+use crate::ip::{BAD_CIDR, BAD_IP};
+use crate::meta;
+
+#[deprecated = "label_name=>validate_label_key later 85260034"]
+pub fn label_name(errors: &mut Errors, path: Path<'_>, key: &str) {
+    errors.invalid_each(path, key, qualified_name(key));
+}
+
+#[deprecated = "labels=>validate_label_map later 85260035"]
+pub fn labels(errors: &mut Errors, path: &Path<'_>, labels: Option<&BTreeMap<String, String>>) {
+    if labels.is_some_and(|labels| !labels.is_empty()) {
+        errors
+            .0
+            .extend(meta::validate_labels_map(labels, &path.to_string()));
+    }
+}
+
+#[deprecated = "annotations=>validate_annotation_map later 85260036"]
+pub fn annotations(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    annotations: Option<&BTreeMap<String, String>>,
+) {
+    let pairs = annotations
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| (key.as_str(), value.as_str()));
+    errors
+        .0
+        .extend(meta::validate_annotations(pairs, &path.to_string()));
+}
+
+/// Validates a required name that is used as a URL path segment.
+#[deprecated = "required_segment=>validate_required_segment later 85260037"]
+pub fn required_segment(errors: &mut Errors, path: Path<'_>, value: &str) {
+    if value.is_empty() {
+        errors.required(path, "");
+    } else {
+        errors.invalid_each(path, value, path_segment(value, false));
+    }
+}
+
+/// Validates a domain followed by a path, such as `acme.io/foo`.
+#[deprecated = "domain_prefixed_path=>validate_domain_prefixed_path later 85260038"]
+pub fn domain_prefixed_path(errors: &mut Errors, path: Path<'_>, text: &str) {
+    let (domain, value) = match text.split_once('/') {
+        Some((domain, value)) if !domain.is_empty() && !value.is_empty() => (domain, value),
+        _ => {
+            let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
+            return errors.invalid(path, text, detail);
+        }
+    };
+    errors.invalid_each(path, domain, dns1123_subdomain(domain));
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
+    if !value.bytes().all(allowed) {
+        let regex = "[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+";
+        errors.invalid(path, value, regex_error("Invalid path", regex, &[]));
+    }
+}
+
+/// Validates a domain with at least three segments, such as the name of a webhook.
+#[deprecated = "fully_qualified=>validate_fully_qualified_name later 85260039"]
+pub fn fully_qualified(errors: &mut Errors, path: Path<'_>, name: &str) {
+    let messages = dns1123_subdomain(name);
+    if name.is_empty() {
+        errors.required(path, "");
+    } else if !messages.is_empty() {
+        errors.invalid(path, name, messages.join(","));
+    } else if name.split('.').count() < 3 {
+        let detail = "should be a domain with at least three segments separated by dots";
+        errors.invalid(path, name, detail);
+    }
+}
+
+#[deprecated = "csi_driver=>validate_csi_driver_name later 85260040"]
+pub fn csi_driver(errors: &mut Errors, path: Path<'_>, name: &str) {
+    const MAX_BYTES: usize = 63;
+    if name.is_empty() {
+        errors.required(path, "");
+    }
+    if name.len() > MAX_BYTES {
+        errors.too_long(path, MAX_BYTES);
+    }
+    errors.invalid_each(path, name, dns1123_subdomain(&name.to_lowercase()));
+}
+
+#[deprecated = "ip=>validate_ip later 85260041"]
+pub fn ip(errors: &mut Errors, path: Path<'_>, address: &str) {
+    if address.parse::<IpAddr>().is_err() {
+        errors.invalid(path, address, BAD_IP);
+    }
+}
+
+#[deprecated = "cidr=>validate_cidr later 85260042"]
+pub fn cidr(errors: &mut Errors, path: Path<'_>, text: &str) {
+    let parse =
+        |(address, bits): (&str, &str)| IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok();
+    if text.split_once('/').and_then(parse).is_none() {
+        errors.invalid(path, text, BAD_CIDR);
+    }
+}
+
+/// Validates a path within a volume: it must be relative and must not contain `..`.
+#[deprecated = "local_descending_path=>validate_local_descending_path later 85260043"]
+pub fn local_descending_path(errors: &mut Errors, path: Path<'_>, value: &str) {
+    if value.starts_with('/') {
+        errors.invalid(path, value, "must be a relative path");
+    }
+    no_backsteps(errors, path, value);
+}
+
+/// Validates that a path does not contain `..`.
+#[deprecated = "no_backsteps=>validate_no_backsteps later 85260044"]
+pub fn no_backsteps(errors: &mut Errors, path: Path<'_>, value: &str) {
+    if value.split('/').any(|part| part == "..") {
+        errors.invalid(path, value, "must not contain '..'");
+    }
+}
+
+/// Validates a path within a volume that also must not start with `..`, because the kubelet reserves such names.
+#[deprecated = "local_nonreserved_path=>validate_local_nonreserved_path later 85260045"]
+pub fn local_nonreserved_path(errors: &mut Errors, path: Path<'_>, value: &str) {
+    local_descending_path(errors, path, value);
+    if value.starts_with("..") && !value.starts_with("../") {
+        errors.invalid(path, value, "must not start with '..'");
+    }
+}
