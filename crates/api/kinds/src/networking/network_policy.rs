@@ -139,14 +139,14 @@ fn ports(errors: &mut Errors, at: &Path<'_>, ports: &[NetworkPolicyPort]) {
         let (port_at, end_at) = (at.child("port"), at.child("endPort"));
         match (&port.port, port.end_port) {
             (Some(IntOrString::Int(number)), end) => {
-                for message in names::port_number((*number).into()) {
+                for message in names::port_number(*number) {
                     errors.invalid(port_at, *number, message);
                 }
                 let Some(end) = end else { continue };
                 if end < *number {
                     errors.invalid(end_at, end, "must be greater than or equal to `port`");
                 }
-                for message in names::port_number(end.into()) {
+                for message in names::port_number(end) {
                     errors.invalid(end_at, end, message);
                 }
             }

@@ -110,7 +110,7 @@ fn service(errors: &mut Errors, at: &Path<'_>, service: &ServiceReference) {
         errors.required(at.child("namespace"), "service namespace is required");
     }
     let port = service.port.unwrap_or_default();
-    let messages = names::port_number(port.into());
+    let messages = names::port_number(port);
     if !messages.is_empty() {
         let detail = format!("port is not valid: {}", messages.join(","));
         errors.invalid(at.child("port"), port, detail);

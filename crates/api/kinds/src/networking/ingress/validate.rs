@@ -164,7 +164,7 @@ fn service(errors: &mut Errors, at: &Path<'_>, service: &IngressServiceBackend) 
     match (port.name.given(), port.number.unwrap_or_default()) {
         ("", 0) => errors.required(*at, "port name or number is required"),
         ("", number) => {
-            for message in names::port_number(number.into()) {
+            for message in names::port_number(number) {
                 errors.invalid(at.child("service.port.number"), number, message);
             }
         }
