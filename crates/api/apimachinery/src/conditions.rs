@@ -6,8 +6,7 @@ use serde_json::Value;
 
 use crate::field_path::{Errors, Path};
 use crate::json::{list, text};
-use crate::meta::names::regex_error;
-use crate::names::label_name;
+use crate::names::{label_name, regex_error};
 use crate::time;
 
 const MAX_REASON_BYTES: usize = 1 << 10;

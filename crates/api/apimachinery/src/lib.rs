@@ -1,6 +1,6 @@
 //! The building blocks of the Kubernetes API, named after upstream's `k8s.io/apimachinery`.
 //!
-//! - Values: [`quantity`], [`time`], [`ip`], [`semver`], [`pattern`], [`selector`].
+//! - Values: [`quantity`], [`time`], [`ip`], [`semver`], [`pattern`], [`selector`], [`label_selector`].
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
 //! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`].
 //! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`], [`request_info`].
@@ -12,6 +12,7 @@ pub mod field_error;
 pub mod field_path;
 pub mod ip;
 pub mod json;
+pub mod label_selector;
 pub mod meta;
 pub mod names;
 pub mod network_policy;

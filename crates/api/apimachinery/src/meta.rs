@@ -13,7 +13,6 @@ pub use validate::{
 };
 
 pub use crate::json::into_object as object_mut;
-pub use crate::names;
 
 /// Annotation with the SHA-256 of the CA certificates after a rotation. On the Service `default/kubernetes` it identifies the CAs
 /// to trust, and on a Node the CAs that the node currently uses.

@@ -7,7 +7,6 @@ use crate::meta::{FOREGROUND, ORPHAN};
 
 mod validate;
 
-pub use config_map_key as config_key;
 pub use validate::*;
 
 /// Validates `metadata.name`: `(name, is_prefix)`, where a prefix is a `generateName`.

@@ -10,7 +10,6 @@ use serde_json::Value;
 mod field;
 mod label;
 mod lexer;
-pub mod typed;
 
 pub use field::{FieldSelector, FieldTerm};
 pub use label::{LabelSelector, Operator, Requirement, validate};

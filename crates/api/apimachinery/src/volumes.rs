@@ -15,8 +15,7 @@ use sha2::{Digest as _, Sha256};
 use crate::pod::resources;
 use crate::quantity::Quantity;
 use crate::scheduling::node_terms_match;
-use crate::selector::typed;
-use crate::time;
+use crate::{label_selector, time};
 
 /// Provisioner and driver name of the local directories that agents manage.
 pub const LOCAL_PATH: &str = "local-path.kontiki.io";
@@ -236,7 +235,7 @@ pub fn best<'a>(
         let labels = volume.metadata.labels.as_ref();
         let matches = available
             && !delay_binding
-            && selector.is_none_or(|selector| typed::matches(selector, labels))
+            && selector.is_none_or(|selector| label_selector::matches(selector, labels))
             && node.is_none_or(|node| is_reachable(volume, node));
         if matches && found.is_none_or(|best| capacity(volume) < capacity(best)) {
             found = Some(volume);

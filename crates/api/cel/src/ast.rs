@@ -1,7 +1,7 @@
 //! The syntax tree, which the parser builds, the checker annotates and the evaluator walks.
 //!
-//! Operators are calls of functions with cel-go's names (`_+_`), so that one table holds them all. Comprehension macros have their
-//! own node instead of being expanded, so they are typed and charged directly.
+//! Operators are calls of functions with cel-go's names (`_+_`), so that one table holds them all. Comprehension macros have
+//! their own node instead of being expanded, so they are typed and charged directly.
 
 use std::sync::Arc;
 

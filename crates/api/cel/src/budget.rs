@@ -36,7 +36,7 @@ impl Budget {
         self.remaining_tenths / 10
     }
 
-    /// A sub-budget of at most `units` for one expression. [`Self::settle`] deducts what it has spent.
+    /// A sub-budget of at most `units` for one expression. Pass it to `deduct` afterwards.
     #[deprecated = "part=>sub_budget later 85260105"]
     pub fn part(&self, units: u64) -> Self {
         Self {

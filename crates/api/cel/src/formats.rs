@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use chrono::{DateTime, NaiveDate};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 
 /// A named format. `check` returns error messages, and none for a valid string.
 pub struct Format {

@@ -33,7 +33,7 @@ mod prune;
 pub mod rules;
 mod scale;
 pub mod structural;
-pub mod structure;
+pub mod structural_validation;
 mod validate;
 pub mod versions;
 

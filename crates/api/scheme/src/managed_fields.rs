@@ -4,8 +4,8 @@
 //! Every writer must record the fields that it owns, because ownership cannot be reconstructed later. This only needs the schema
 //! of a kind.
 //!
-//! `fieldset` has the set operations, `walk` and `merge` traverse trees by their schema, `entries` and `managed` decode and encode
-//! the list, and `writer` records what an update changes. `apply`, `prune` and `conflict` implement server-side apply,
+//! `fieldset` has the set operations, `walk` and `merge` traverse trees by their schema, `entries` and `managed` decode and
+//! encode the list, and `writer` records what an update changes. `apply`, `prune` and `conflict` implement server-side apply,
 //! `duplicates` finds repeated list keys, and `versions` compares objects for managers that use another API version.
 //!
 //! Deliberately absent: clocks (the caller passes the time), requests, the store.

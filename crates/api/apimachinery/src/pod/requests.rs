@@ -76,8 +76,8 @@ impl Resources {
         }
     }
 
-    /// Adds the requests of another part of a pod. The sum saturates, because a pod that requests more than `MAX_AMOUNT` cannot be
-    /// scheduled anyway.
+    /// Adds the requests of another part of a pod. The sum saturates, because a pod that requests more than `MAX_AMOUNT` cannot
+    /// be scheduled anyway.
     fn saturating_add(&mut self, more: &Self) {
         self.add(more, 1);
         let amounts = [

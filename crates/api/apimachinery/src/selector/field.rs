@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{Error, Lookup};
-use crate::meta::names;
+use crate::names;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldTerm {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::lexer::{Token, tokens};
 use super::{Error, Lookup};
 use crate::field_error::{FieldError, MAX_ERRORS, go_quote};
-use crate::meta::{self, names};
+use crate::{meta, names};
 
 /// Maximum number of requirements in a selector string.
 const MAX_REQUIREMENTS: usize = 1000;

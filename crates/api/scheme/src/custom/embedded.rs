@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Path;
-use kontiki_apimachinery::meta::{Meta, names, validate_annotations, validate_labels};
+use kontiki_apimachinery::meta::{Meta, validate_annotations, validate_labels};
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::schema::{self, Object, Schema};
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::civil::Date;
 use kontiki_apimachinery::ip::Cidr;
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use regex::Regex;
 
 macro_rules! pattern {

@@ -163,7 +163,7 @@ pub fn set_terminating(definition: &mut Value, condition: (&str, &str, &str), no
 }
 
 fn set_non_structural(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
-    let violations = crate::custom::structure::violations(definition);
+    let violations = crate::custom::structural_validation::violations(definition);
     if violations.is_empty() {
         conditions.retain(|condition| condition["type"] != "NonStructuralSchema");
         return;

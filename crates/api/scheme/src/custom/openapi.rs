@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::CustomKind;
-use crate::custom::structure::int_or_string_patterns;
+use crate::custom::structural_validation::int_or_string_patterns;
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const API_VERSION: &str = "APIVersion defines the versioned schema of this representation of an object. Servers should convert recognized schemas to the latest internal value, and may reject unrecognized values. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources";

@@ -1,8 +1,8 @@
 //! Validation rules in CEL (`x-kubernetes-validations`): compiled once with the definition, and evaluated for each object
 //! within upstream's cost limit.
 //!
-//! A rule that uses `oldSelf` is a transition rule: it only runs if there is an old value, unless it sets `optionalOldSelf`. Other
-//! rules are skipped for values that have not changed (ratcheting).
+//! A rule that uses `oldSelf` is a transition rule: it only runs if there is an old value, unless it sets `optionalOldSelf`.
+//! Other rules are skipped for values that have not changed (ratcheting).
 
 use std::collections::BTreeMap;
 

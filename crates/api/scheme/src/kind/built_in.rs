@@ -6,9 +6,9 @@ use std::borrow::Cow;
 
 use k8s_openapi::Resource;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta;
 use kontiki_apimachinery::meta::StatusMetadata;
-use kontiki_apimachinery::meta::names::NameRule;
+use kontiki_apimachinery::names::NameRule;
+use kontiki_apimachinery::{meta, names};
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -175,7 +175,7 @@ impl BuiltIn {
             subresources: &[],
             columns: &[Column::NAME, Column::AGE],
             selectable: &[],
-            name_rule: meta::names::subdomain,
+            name_rule: names::subdomain,
             counts_generation: false,
             graceful_delete: false,
             orphans_dependents: false,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use kontiki_apimachinery::meta::names::NameRule;
+use kontiki_apimachinery::names::NameRule;
 use kontiki_apimachinery::schema::Schema;
-use kontiki_apimachinery::{meta, protobuf, schema};
+use kontiki_apimachinery::{meta, names, protobuf, schema};
 use serde_json::Value;
 
 use super::cache::Cache;
@@ -123,7 +123,7 @@ impl Kind {
 
     pub fn name_rule(&self) -> NameRule {
         self.built_in()
-            .map_or(meta::names::subdomain, |kind| kind.name_rule)
+            .map_or(names::subdomain, |kind| kind.name_rule)
     }
 
     /// Whether `metadata.generation` counts changes outside of metadata and status.

@@ -315,8 +315,8 @@ impl FieldSet {
         }
     }
 
-    /// Returns this set with additional members: the inner nodes for which `is_named` is true. `at` is the caller's position, such
-    /// as in a schema, and `descend` advances it by one element.
+    /// Returns this set with additional members: the inner nodes for which `is_named` is true. `at` is the caller's position,
+    /// such as in a schema, and `descend` advances it by one element.
     pub(crate) fn with_named_members<T: Copy>(
         &self,
         at: T,

@@ -8,7 +8,7 @@ use crate::kind::{Kind, Subresource};
 
 static NOTHING: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
 static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::from_paths(&[&["status"]]));
-/// System fields of a new object. Its metadata already exists, so nobody owns that as a whole.
+/// System fields of a new object. Its metadata already exists, so no manager owns it as a whole.
 static NEW: LazyLock<FieldSet> = LazyLock::new(|| {
     FieldSet::from_paths(&[
         &["apiVersion"],
