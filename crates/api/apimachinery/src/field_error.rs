@@ -27,15 +27,10 @@ pub enum ErrorKind {
     Invalid,
     TypeInvalid,
     Duplicate,
-    /// A field that may not be set or changed now.
     Forbidden,
-    /// A value outside an enumeration.
     NotSupported,
-    /// A string with too many bytes.
     TooLong,
-    /// A list with too many items.
     TooMany,
-    /// A reference to something that does not exist.
     NotFound,
 }
 
@@ -192,7 +187,6 @@ impl FieldError {
         body
     }
 
-    /// Converts the error to a cause of a `Status`.
     pub fn cause(&self) -> Cause {
         Cause {
             reason: self.kind.reason().into(),

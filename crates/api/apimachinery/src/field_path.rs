@@ -26,7 +26,6 @@ impl<'a> Path<'a> {
     /// The path of an object itself, which prints as nothing.
     pub const EMPTY: Self = Self::root("");
 
-    /// Whether this is [`Self::EMPTY`].
     pub fn is_empty(&self) -> bool {
         self.parent.is_none() && matches!(self.step, Step::Field(""))
     }
@@ -46,7 +45,6 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// An item of this list.
     pub const fn index(&'a self, index: usize) -> Self {
         Self {
             parent: Some(self),
@@ -54,7 +52,6 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// An entry of this map.
     pub const fn key(&'a self, key: &'a str) -> Self {
         Self {
             parent: Some(self),
@@ -156,7 +153,6 @@ impl Errors {
         self.push(FieldError::too_many(path.to_string(), actual, max));
     }
 
-    /// Reports one `Invalid` error for each message.
     pub fn invalid_each(&mut self, path: Path<'_>, value: &str, messages: Vec<String>) {
         for message in messages {
             self.push(FieldError::invalid(path.to_string(), value, message));

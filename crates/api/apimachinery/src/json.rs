@@ -6,7 +6,6 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// A JSON object's fields.
 pub type Fields = Map<String, Value>;
 
 /// Whether `key` is absent, null or an empty string.

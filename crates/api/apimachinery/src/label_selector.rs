@@ -9,7 +9,6 @@ use crate::field_path::{Errors, Given, Path};
 use crate::json::decode;
 use crate::selector;
 
-/// Validates an optional selector.
 pub fn validate(errors: &mut Errors, path: &Path<'_>, selector: Option<&LabelSelector>) {
     if let Some(selector) = selector {
         errors
@@ -27,7 +26,6 @@ pub fn is_empty(selector: &LabelSelector) -> bool {
         && selector.match_expressions.given().is_empty()
 }
 
-/// Whether a selector matches `labels`.
 pub fn matches(selector: &LabelSelector, labels: Option<&BTreeMap<String, String>>) -> bool {
     let none = BTreeMap::new();
     selector::LabelSelector::from_object(selector)

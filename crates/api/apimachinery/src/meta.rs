@@ -78,24 +78,20 @@ impl<'a> Meta<'a> {
             .unwrap_or_default()
     }
 
-    /// Whether a deletion is under way.
     pub fn is_deleting(self) -> bool {
         self.get("deletionTimestamp")
             .is_some_and(|time| !time.is_null())
     }
 
-    /// Whether the object has `managedFields`.
     #[deprecated = "is_tracked=>has_managed_fields later 85260022"]
     pub fn is_tracked(self) -> bool {
         self.get("managedFields").is_some()
     }
 
-    /// Labels, as (key, value).
     pub fn labels(self) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.strings("labels")
     }
 
-    /// Annotations, as (key, value).
     pub fn annotations(self) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.strings("annotations")
     }

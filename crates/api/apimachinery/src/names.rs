@@ -63,7 +63,6 @@ fn is_subdomain(text: &str) -> bool {
     text.split('.').all(is_label)
 }
 
-/// RFC 1123 label.
 pub fn dns1123_label(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_BYTES {
@@ -84,7 +83,6 @@ pub fn dns1123_label(value: &str) -> Vec<String> {
     errors
 }
 
-/// RFC 1123 subdomain.
 pub fn dns1123_subdomain(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_SUBDOMAIN_BYTES {
@@ -118,7 +116,6 @@ pub fn wildcard_dns1123_subdomain(value: &str) -> Vec<String> {
     errors
 }
 
-/// RFC 1035 label.
 pub fn dns1035_label(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_BYTES {
@@ -188,7 +185,6 @@ pub fn label_value(value: &str) -> Vec<String> {
     errors
 }
 
-/// A key of a ConfigMap or Secret.
 pub fn config_map_key(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_SUBDOMAIN_BYTES {
@@ -312,7 +308,6 @@ pub fn env_var(name: &str) -> Vec<String> {
     messages
 }
 
-/// An HTTP header's name.
 pub fn http_header(name: &str) -> Vec<String> {
     if !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
         return Vec::new();
@@ -332,7 +327,6 @@ pub fn unix_id(id: i64) -> Vec<String> {
     vec![range_error(0, i32::MAX.into())]
 }
 
-/// A percentage.
 pub fn percent(text: &str) -> Vec<String> {
     let digits = text.strip_suffix('%').unwrap_or_default();
     if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) {

@@ -28,7 +28,6 @@ pub struct Rule {
     pub ports: Option<Vec<Port>>,
 }
 
-/// The peers that a rule matches.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Peers {
     /// Addresses of pods, sorted.

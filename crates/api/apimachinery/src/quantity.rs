@@ -43,7 +43,6 @@ pub struct Quantity {
 }
 
 impl Quantity {
-    /// A whole number.
     #[deprecated = "units=>from_units later 85260066"]
     pub fn units(units: i64, format: Format) -> Self {
         Self {
@@ -52,7 +51,6 @@ impl Quantity {
         }
     }
 
-    /// A number of thousandths.
     #[deprecated = "milli=>from_milli later 85260067"]
     pub fn milli(milli: i64) -> Self {
         Self {
@@ -77,7 +75,6 @@ impl Quantity {
         self.nanos as f64 / NANO as f64
     }
 
-    /// Whether it is a whole number.
     pub fn is_integer(self) -> bool {
         self.nanos % NANO == 0
     }
@@ -116,7 +113,6 @@ impl Quantity {
         }
     }
 
-    /// Rounded up to thousandths.
     #[must_use]
     pub(crate) fn round_up_to_milli(self) -> Self {
         Self {
@@ -125,7 +121,6 @@ impl Quantity {
         }
     }
 
-    /// Rounded up to whole units.
     #[must_use]
     pub fn round_up(self) -> Self {
         Self {

@@ -31,7 +31,6 @@ pub struct RequestInfo<'a> {
     pub subject: Option<Subject<'a>>,
     /// `get`, `list`, `create`, ... or an HTTP method in lower case for a path.
     pub verb: &'a str,
-    /// The URL's path.
     pub path: &'a str,
     /// `None` for a non-resource request.
     pub resource: Option<Resource<'a>>,

@@ -17,7 +17,6 @@ pub use check::{Checked, Error, check, check_applied};
 pub use compile::compile;
 pub use rules::{ListRule, is_atomic, rule};
 
-/// The schema of one value.
 #[derive(Debug, Clone)]
 pub enum Schema {
     /// A struct with known fields.
@@ -33,7 +32,6 @@ pub enum Schema {
     /// A base64 string.
     Bytes,
     IntOrString,
-    /// A `resource.Quantity`.
     Quantity,
     /// RFC 3339, seconds.
     Time,
@@ -69,14 +67,12 @@ impl fmt::Debug for Later {
     }
 }
 
-/// A struct.
 #[derive(Debug)]
 pub struct Object {
     /// Go type name, such as `DeploymentSpec`.
     pub name: Box<str>,
     /// Full definition name, such as `io.k8s.api.apps.v1.DeploymentSpec`.
     pub definition: Box<str>,
-    /// Fields by JSON name.
     pub fields: BTreeMap<Box<str>, Field>,
     /// Whether server-side apply treats it as a single value (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
@@ -143,9 +139,9 @@ impl Key {
 /// How strategic merge joins lists (`patchStrategy: merge`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge {
-    /// By value: scalars.
+    /// Scalar items are matched by value.
     Set,
-    /// By this key field.
+    /// Items are matched by this key field.
     Key(&'static str),
 }
 

@@ -14,14 +14,12 @@ mod lexer;
 pub use field::{FieldSelector, FieldTerm};
 pub use label::{LabelSelector, Operator, Requirement, validate};
 
-/// A selector is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(pub String);
 
 /// Anything that has labels or fields by name.
 pub trait Lookup {
-    /// The value of `key`.
     fn lookup(&self, key: &str) -> Option<&str>;
 }
 

@@ -30,7 +30,6 @@ impl From<TooLarge> for Status {
     }
 }
 
-/// The dimensions of a tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
     /// A lower bound of the length of its JSON: escapes and the digits of numbers are not counted.
@@ -115,7 +114,6 @@ impl Budget {
         Self::new("the defaults of the object", OBJECT_BYTES, MAX_OBJECTS / 2)
     }
 
-    /// Whether a charge has failed.
     pub const fn is_exceeded(&self) -> bool {
         self.spent.bytes > self.limit.bytes || self.spent.n_objects > self.limit.n_objects
     }

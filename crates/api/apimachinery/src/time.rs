@@ -8,7 +8,6 @@ use serde_json::Value;
 
 /// Go's zero time, which means unset. Upstream's JSON has null instead, which typed clients in other languages reject.
 pub(crate) const UNSET: &str = "0001-01-01T00:00:00Z";
-/// The zero `MicroTime`.
 pub(crate) const UNSET_MICRO: &str = "0001-01-01T00:00:00.000000Z";
 
 pub fn is_unset(text: &str) -> bool {

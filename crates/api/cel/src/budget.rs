@@ -12,7 +12,6 @@ pub const TOTAL_UNITS: u64 = 10_000_000;
 /// Upstream's limit of the match conditions of one webhook or policy.
 pub const MATCH_CONDITIONS_UNITS: u64 = 2_500_000;
 
-/// The remaining budget.
 #[derive(Debug, Clone)]
 pub struct Budget {
     remaining_tenths: u64,
@@ -51,7 +50,6 @@ impl Budget {
         self.remaining_tenths -= granted - sub_budget.remaining_tenths.min(granted);
     }
 
-    /// Spends whole units.
     pub(super) fn charge(&mut self, units: u64) -> Result<(), EvalError> {
         self.charge_tenths(units.saturating_mul(10))
     }

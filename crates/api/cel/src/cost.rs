@@ -34,7 +34,6 @@ impl Program {
     }
 }
 
-/// Bounds of a size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Size {
     min: u64,

@@ -95,7 +95,6 @@ impl Issue {
     }
 }
 
-/// An evaluation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvalError {
     /// A runtime error, such as a missing key or a division by zero.

@@ -292,7 +292,6 @@ fn list_index(key: &Value<'_>) -> Option<i64> {
     }
 }
 
-/// Formats a key for error messages.
 pub(super) fn format_key(key: &Value<'_>) -> String {
     match key {
         Value::String(text) => text.to_string(),

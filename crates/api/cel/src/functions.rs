@@ -53,7 +53,6 @@ static TABLE: LazyLock<BTreeMap<&'static str, Vec<Overload>>> = LazyLock::new(||
     table
 });
 
-/// All overloads of a function.
 pub(super) fn overloads(name: &str) -> &'static [Overload] {
     TABLE.get(name).map_or(&[], Vec::as_slice)
 }

@@ -4,14 +4,12 @@ use std::sync::Arc;
 
 use super::ast::Literal;
 
-/// A token and its byte offset.
 #[derive(Debug, Clone)]
 pub(super) struct Token {
     pub(super) offset: u32,
     pub(super) kind: TokenKind,
 }
 
-/// The type and value of a token.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum TokenKind {
     Literal(LiteralToken),

@@ -19,7 +19,6 @@ const MAX_SOURCE_CHARS: usize = 100_000;
 /// grow.
 const MAX_LAZY_DEPTH: usize = 500;
 
-/// A compiled expression.
 #[derive(Debug)]
 pub struct Program {
     root: Node,
@@ -95,7 +94,6 @@ impl Program {
     }
 }
 
-/// Variables with their values.
 #[derive(Debug, Default)]
 pub struct Variables<'a> {
     values: Vec<(&'a str, Value<'a>)>,

@@ -42,12 +42,12 @@ pub struct ListType {
 /// How two lists are compared and joined by `==` and `+` (`x-kubernetes-list-type`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum ListSemantics {
-    /// In order.
+    /// Elements are compared in order.
     #[default]
     Atomic,
-    /// Without order.
+    /// Order is ignored.
     Set,
-    /// Without order, elements by these keys.
+    /// Order is ignored, and these keys identify an element.
     Map(Vec<String>),
 }
 
@@ -56,11 +56,10 @@ pub enum ListSemantics {
 pub struct ObjectType {
     /// The name in error messages.
     pub name: String,
-    /// By the name that expressions use.
+    /// Keyed by the escaped names that expressions use.
     pub fields: BTreeMap<String, Field>,
 }
 
-/// A field of an object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Field {
     /// The property name in JSON.
@@ -115,7 +114,6 @@ impl Type {
         }
     }
 
-    /// An atomic list.
     pub fn list(element: Self) -> Self {
         Self::list_of(element, ListSemantics::Atomic)
     }

@@ -11,7 +11,6 @@ use serde_json::Value;
 
 use crate::kind::Subresource;
 
-/// The user who makes a request.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Requester<'a> {
     pub name: &'a str,

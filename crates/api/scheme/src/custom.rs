@@ -48,7 +48,6 @@ use scale::ScalePaths;
 use structural::Structural;
 pub use validate::{MAX_STEPS, validate_by};
 
-/// The resource id of CRDs.
 #[deprecated = "DEFINITIONS=>CRD_RESOURCE later 85260162"]
 pub const DEFINITIONS: &str = kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
 /// The finalizer that keeps a CRD until its custom resources are deleted.
@@ -57,7 +56,6 @@ pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io"
 /// One version of a custom kind.
 #[derive(Debug)]
 pub struct CustomKind {
-    /// What all versions share.
     pub(crate) definition: Arc<Definition>,
     /// The index of this version in `definition.versions`.
     index: usize,
@@ -232,7 +230,6 @@ impl CustomKind {
         }
     }
 
-    /// Writes a Scale back into its object.
     pub(crate) fn apply_scale(
         &self,
         object: &mut Value,

@@ -34,7 +34,6 @@ pub enum Kind {
     Custom(Arc<CustomKind>),
 }
 
-/// Group, version and kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Gvk<'a> {
     /// API group, empty for the core group.
@@ -151,21 +150,15 @@ impl Subresource {
 /// Kinds whose objects are answered or executed immediately, and never stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Review {
-    /// `TokenReview`.
     Token,
-    /// `SelfSubjectReview`.
     #[deprecated = "Myself=>SelfSubject later 85260132"]
     Myself,
-    /// `SubjectAccessReview`.
     #[deprecated = "Access=>SubjectAccess later 85260133"]
     Access,
-    /// `LocalSubjectAccessReview`.
     #[deprecated = "LocalAccess=>LocalSubjectAccess later 85260134"]
     LocalAccess,
-    /// `SelfSubjectAccessReview`.
     #[deprecated = "SelfAccess=>SelfSubjectAccess later 85260135"]
     SelfAccess,
-    /// `SelfSubjectRulesReview`.
     #[deprecated = "SelfRules=>SelfSubjectRules later 85260136"]
     SelfRules,
     /// `Binding`, which assigns a pod to a node.
@@ -218,7 +211,6 @@ impl Column {
         })
     }
 
-    /// A text column.
     pub const fn text(name: &'static str, description: &'static str) -> Self {
         Self {
             name,
@@ -470,7 +462,6 @@ impl Kind {
         }
     }
 
-    /// Table cells of one object.
     pub fn row(&self, object: &Value, now_unix_ms: u64) -> Vec<Value> {
         let cells = if let Self::Custom(kind) = self {
             kind.row(object, now_unix_ms)

@@ -5,7 +5,6 @@ use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
 use kontiki_apimachinery::selector::LabelSelector;
 use serde_json::{Value, json};
 
-/// The `Scale` of a workload.
 pub fn scale_of(object: &Value) -> Value {
     let mut scale = bare(object);
     scale["status"]["replicas"] = object

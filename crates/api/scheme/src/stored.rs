@@ -19,9 +19,7 @@ pub struct HeaderParts {
     pub labels: Vec<(String, String)>,
     /// Selectable fields beyond name and namespace.
     pub fields: Vec<(String, String)>,
-    /// Uids of the owners.
     pub owners: Vec<String>,
-    /// Whether a deletion is under way.
     pub deleting: bool,
 }
 

@@ -14,7 +14,6 @@ pub enum IncludeObject {
     None,
     /// A `PartialObjectMetadata` (the default).
     Metadata,
-    /// The whole object.
     Object,
 }
 
@@ -30,7 +29,6 @@ impl IncludeObject {
     }
 }
 
-/// The `columnDefinitions` of a kind.
 pub fn column_definitions(kind: &Kind) -> Value {
     kind.columns()
 }
@@ -61,7 +59,6 @@ pub fn table(kind: &Kind, metadata: Value, rows: Vec<Value>, with_columns: bool)
     })
 }
 
-/// The `PartialObjectMetadata` of an object.
 fn partial_metadata(mut object: Value) -> Value {
     let metadata = object
         .get_mut("metadata")
@@ -70,12 +67,10 @@ fn partial_metadata(mut object: Value) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
 }
 
-/// The name cell.
 pub fn name(object: &Value) -> Value {
     Meta::of(object).name().into()
 }
 
-/// The age cell.
 pub fn age(object: &Value, now_unix_ms: u64) -> Value {
     time::age(Meta::of(object).get("creationTimestamp"), now_unix_ms).into()
 }

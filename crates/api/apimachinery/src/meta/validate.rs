@@ -65,7 +65,6 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
     errors
 }
 
-/// Validates the metadata of an updated object.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let (meta, old) = (Meta::of(new), Meta::of(old));
     let mut errors = Vec::new();

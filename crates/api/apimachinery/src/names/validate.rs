@@ -118,7 +118,6 @@ pub fn local_descending_path(errors: &mut Errors, path: Path<'_>, value: &str) {
     no_backsteps(errors, path, value);
 }
 
-/// Validates that a path does not contain `..`.
 #[deprecated = "no_backsteps=>validate_no_backsteps later 85260044"]
 pub fn no_backsteps(errors: &mut Errors, path: Path<'_>, value: &str) {
     if value.split('/').any(|part| part == "..") {

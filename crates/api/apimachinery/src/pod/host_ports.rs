@@ -23,7 +23,6 @@ impl HostPort {
     }
 }
 
-/// The host ports that a pod opens.
 pub fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let on_host = spec.host_network == Some(true);
     lasting_ports(spec)

@@ -22,7 +22,6 @@ const MAX_AMOUNT: i64 = 1 << 50;
 
 type Quantities = BTreeMap<String, Quantity>;
 
-/// Amounts of each resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Resources {
     pub cpu_milli: i64,

@@ -12,7 +12,6 @@ use super::table::{Content, Field, Label, Message};
 use super::wire::Writer as _;
 use super::{Error, special};
 
-/// Appends the fields of a message.
 pub(super) fn message(
     message: &'static Message,
     object: &Value,

@@ -11,14 +11,12 @@ use super::wire::{Reader, Writer as _};
 /// Go's zero time, 0001-01-01T00:00:00Z, which its JSON shows as null.
 const ZERO: i64 = -62_135_596_800;
 
-/// The precision of a time in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Precision {
     Seconds,
     Micros,
 }
 
-/// A point in time.
 pub(super) struct WireTime {
     seconds: i64,
     /// The fraction of the second; never negative.
@@ -71,7 +69,6 @@ pub(super) fn parse(text: &str) -> Result<WireTime, Error> {
 }
 
 impl WireTime {
-    /// Appends both fields.
     pub fn write(&self, content: &Content, out: &mut Vec<u8>) {
         let nanos = match content {
             Content::MicroTime => self.nanos / 1000 * 1000,

@@ -4,12 +4,9 @@
 
 use super::Error;
 
-/// Largest field number of the format.
 const MAX_NUMBER: u64 = (1 << 29) - 1;
-/// Bytes of the longest varint.
 const MAX_VARINT: usize = 10;
 
-/// An encoded field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Raw<'a> {
     Varint(u64),
@@ -35,7 +32,6 @@ impl<'a> Raw<'a> {
         ))
     }
 
-    /// A length-delimited part.
     pub fn bytes(self, field: &str) -> Result<&'a [u8], Error> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
@@ -64,7 +60,6 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// Reads the fields of one message.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -144,7 +139,6 @@ pub(super) trait Writer {
     /// An integer or a boolean.
     fn varint(&mut self, number: u32, value: u64);
     fn double(&mut self, number: u32, value: f64);
-    /// A length-delimited part.
     fn bytes(&mut self, number: u32, bytes: &[u8]);
     /// Writes the key and the length of a length-delimited field.
     fn delimiter(&mut self, number: u32, length: usize);

@@ -23,7 +23,6 @@ const DEVICE_STRUCTS: &[&str] = &["CapacityRequirements", "DeviceRequestAllocati
 #[error("{0}")]
 pub struct Error(pub String);
 
-/// The result of a successful check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
     /// Paths of the unknown fields that were pruned, such as `spec.containers[0].imagee`.
@@ -272,7 +271,6 @@ fn go_type(schema: &Schema) -> String {
     }
 }
 
-/// Whether a value is Go's zero value.
 fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,

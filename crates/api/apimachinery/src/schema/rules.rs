@@ -16,7 +16,6 @@ pub enum ListRule {
     Map(&'static [&'static str]),
 }
 
-/// The rule of one field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
     /// Server-side apply, for lists.

@@ -14,10 +14,8 @@ use crate::{meta, names};
 /// Maximum number of requirements in a selector string.
 const MAX_REQUIREMENTS: usize = 1000;
 
-/// How a requirement compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
-    /// The value is one of those listed.
     In,
     /// The label is absent, or its value is not listed.
     NotIn,
@@ -116,12 +114,10 @@ pub struct LabelSelector {
 }
 
 impl LabelSelector {
-    /// Matches everything.
     pub fn everything() -> Self {
         Self::default()
     }
 
-    /// Matches nothing.
     pub fn nothing() -> Self {
         Self {
             requirements: Vec::new(),

@@ -17,9 +17,7 @@ pub enum ChildBounds {
     /// The value has no accessible children.
     #[default]
     Nothing,
-    /// Elements of a list.
     Items(Box<SizeBounds>),
-    /// Values of a map.
     Values(Box<SizeBounds>),
     /// Fields of an object, by the names that expressions use.
     Fields(BTreeMap<String, SizeBounds>),

@@ -7,7 +7,6 @@ use crate::error::EvalError;
 use crate::types::Type;
 use crate::value::{EvalResult, Value};
 
-/// The context of a call.
 pub(super) struct CallContext<'b> {
     pub(super) budget: &'b mut Budget,
     /// The regular expression argument, precompiled if it is a literal.
@@ -120,7 +119,6 @@ pub(super) fn no_such_overload<'a>() -> EvalResult<'a> {
     Err(EvalError::no_such_overload())
 }
 
-/// Charges the cost of reading a string.
 pub(super) fn charge_read(context: &mut CallContext<'_>, text: &str) -> Result<(), EvalError> {
     context.budget.charge_tenths(text.len() as u64)
 }

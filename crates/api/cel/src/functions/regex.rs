@@ -6,7 +6,6 @@ use super::overload::{CallContext, Overload, member, no_such_overload};
 use crate::error::EvalError;
 use crate::value::{EvalResult, Value};
 
-/// Maximum size of a compiled pattern.
 const MAX_PROGRAM_BYTES: usize = 1024 * 1024;
 
 /// A pattern that is compiled during an evaluation costs one unit for this many bytes of its program, if it has more than

@@ -87,7 +87,6 @@ pub(crate) fn from_version(version: &Value) -> Vec<PrinterColumn> {
     }
 }
 
-/// The `columnDefinitions` of a Table.
 pub(crate) fn definitions(columns: &[PrinterColumn]) -> Value {
     let declared = columns.iter().map(|column| column.definition.clone());
     std::iter::once(Column::NAME.definition())
@@ -95,7 +94,6 @@ pub(crate) fn definitions(columns: &[PrinterColumn]) -> Value {
         .collect()
 }
 
-/// The cells of one object.
 pub(crate) fn row(columns: &[PrinterColumn], object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let mut budget = Budget(WORK_PER_BYTE * Size::of(object).bytes);
     let declared = columns

@@ -15,17 +15,14 @@ use crate::managed_fields::fieldset::FieldSet;
 /// The parts of a CRD that all of its versions share.
 #[derive(Debug)]
 pub struct Definition {
-    /// The uid of the CRD.
     pub uid: Box<str>,
     /// The name of the CRD, which is also the resource id: `crontabs.stable.example.com`.
     pub resource: Arc<str>,
     /// The revision of the CRD. Objects with a later revision were pruned and defaulted by its schemas.
     pub revision: u64,
     pub group: Box<str>,
-    /// Kind, such as `CronTab`.
     pub kind: Box<str>,
     pub list_kind: Box<str>,
-    /// URL segment.
     pub plural: Box<str>,
     pub singular: Box<str>,
     pub short_names: Vec<Box<str>>,
@@ -39,7 +36,6 @@ pub struct Definition {
     pub(super) versions: Vec<Version>,
 }
 
-/// The kinds of one CRD.
 #[derive(Debug, Default)]
 #[deprecated = "Family=>CustomKinds later 85260175"]
 pub struct Family {

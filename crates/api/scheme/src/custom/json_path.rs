@@ -12,7 +12,6 @@ const MAX_STEPS: usize = 256;
 /// Maximum nesting of filters, whose parsing and evaluation are recursive.
 const MAX_FILTER_DEPTH: usize = 16;
 
-/// A parsed path.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JsonPath(Vec<Step>);
 
@@ -45,7 +44,6 @@ enum Operator {
     GreaterOrEqual,
 }
 
-/// A JSONPath expression is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);

@@ -15,7 +15,6 @@ pub(crate) fn resource_schema(schema: &Structural, kind: &str, definition: &str)
     object(schema, kind, definition, fields)
 }
 
-/// The schema of `metadata`.
 pub(crate) fn metadata() -> Schema {
     static METADATA: LazyLock<Schema> =
         LazyLock::new(|| compile(|generator| generator.subschema_for::<ObjectMeta>()));

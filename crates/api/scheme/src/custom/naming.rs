@@ -18,9 +18,7 @@ pub const APPROVED: &str = "api-approved.kubernetes.io";
 #[derive(Debug, Clone, PartialEq)]
 #[deprecated = "Conditions=>CrdStatus later 85260181"]
 pub struct Conditions {
-    /// `status.acceptedNames`.
     pub accepted_names: Value,
-    /// `status.conditions`.
     pub conditions: Vec<Value>,
 }
 

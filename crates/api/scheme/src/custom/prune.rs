@@ -8,7 +8,6 @@ use super::structural::{META_FIELDS, Structural};
 
 /// Maximum number of pruned paths reported for one object. Further fields are pruned silently.
 const MAX_REPORTED: usize = 100;
-/// The maximum size of each reported path.
 const MAX_PATH_BYTES: usize = 1024;
 
 /// Removes the fields that the schema of a resource does not specify, and returns their sorted paths.

@@ -33,7 +33,6 @@ pub(crate) const REASONS: [&str; 4] = [
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// The rules of one version.
 #[derive(Debug)]
 pub(crate) struct Rules(Option<Node>);
 
@@ -51,7 +50,6 @@ struct Node {
     schema: Structural,
 }
 
-/// A compiled rule.
 #[derive(Debug)]
 pub(crate) struct Rule {
     source: Box<str>,
@@ -65,7 +63,6 @@ pub(crate) struct Rule {
 }
 
 impl Rules {
-    /// Compiles the rules of a schema.
     pub(crate) fn compile(schema: &Structural) -> Self {
         Self(Node::compile(schema, true))
     }

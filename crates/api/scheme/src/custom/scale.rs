@@ -27,7 +27,6 @@ impl ScalePaths {
         })
     }
 
-    /// The `Scale` of an object.
     pub(crate) fn to_scale(&self, object: &Value) -> Result<Value, String> {
         let mut scale = scale::bare(object);
         match lookup(object, &self.spec) {

@@ -14,7 +14,6 @@ use serde_json::Value;
 /// Fields that every object has, whatever its schema says.
 pub(crate) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// The schema of one value.
 #[derive(Debug, Clone, Default)]
 pub struct Structural {
     /// `object`, `array`, `string`, ...; empty for int-or-string and for values that preserve unknown fields.
@@ -34,13 +33,11 @@ pub struct Structural {
     /// The type of a list with identifiable items; `None` for an atomic list.
     pub(crate) list: Option<ListKind>,
     pub(crate) is_atomic_map: bool,
-    /// Constraints on the value.
     pub(crate) validation: Option<Box<ValueValidation>>,
     /// `x-kubernetes-validations`, as they are written.
     pub(crate) rules: Option<Box<Value>>,
 }
 
-/// `additionalProperties`.
 #[derive(Debug, Clone)]
 pub(crate) enum Additional {
     /// `true` or `false`.
@@ -214,7 +211,6 @@ fn list_kind(schema: &Value) -> Option<ListKind> {
 }
 
 impl ValueValidation {
-    /// Whether the `enum` lists a value.
     pub(crate) fn is_in_enum(&self, value: &Value) -> bool {
         self.enum_index
             .contains(as_float(value).as_ref().unwrap_or(value))

@@ -19,13 +19,11 @@ use crate::admission::{Admission, Denied};
 /// An admission hook: `(new, old, context)`.
 pub type Admit = fn(&mut Value, Option<&Value>, &Admission<'_>) -> Result<(), Denied>;
 
-/// Validation errors and warnings.
 pub type ErrorsAndWarnings = (Vec<FieldError>, Vec<String>);
 
 /// The behavior that is specific to a kind, like upstream's REST strategies. `Hooks::NONE` does nothing.
 #[derive(Clone, Copy)]
 pub struct Hooks {
-    /// Fills in defaults.
     pub default: fn(&mut Value),
     /// Admission that may read the request and other objects. Runs before all `prepare_*` hooks.
     pub admit: Admit,

@@ -118,7 +118,6 @@ impl Kind {
         fields.insert("kind".to_owned(), self.kind().into());
     }
 
-    /// The stored name of a selectable field.
     pub fn stored_field<'a>(&'a self, field: &'a str) -> &'a str {
         self.conversion()
             .map_or(&[][..], |conversion| conversion.fields)

@@ -11,7 +11,6 @@ use super::managed::ManagerKey;
 /// The conflicting paths of each manager.
 pub(crate) type Conflicts = BTreeMap<ManagerKey, FieldSet>;
 
-/// All conflicting paths, of all owners.
 pub(crate) fn all_paths(conflicts: &Conflicts) -> FieldSet {
     let mut all = FieldSet::default();
     for set in conflicts.values() {

@@ -9,7 +9,6 @@ use super::fieldset::FieldSet;
 use super::managed::{self, MAX_UPDATE_MANAGERS, Managed, ManagerKey};
 use super::walk::Comparison;
 
-/// The entries of one object.
 #[derive(Debug, Default)]
 pub(crate) struct Entries(Vec<Value>);
 
@@ -38,7 +37,6 @@ impl Entries {
             .collect()
     }
 
-    /// Drops the entries of these versions.
     pub(crate) fn forget(&mut self, versions: &BTreeSet<String>) {
         self.0
             .retain(|entry| version_of(entry).is_none_or(|version| !versions.contains(version)));

@@ -100,7 +100,6 @@ impl fmt::Display for Element {
     }
 }
 
-/// A set of paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FieldSet {
     children: BTreeMap<Element, Node>,
@@ -111,7 +110,7 @@ pub(crate) struct FieldSet {
 pub(crate) struct Node {
     /// The path itself belongs to the set.
     pub(crate) member: bool,
-    /// Paths below it.
+    /// The paths below this one.
     pub(crate) below: FieldSet,
 }
 
@@ -195,7 +194,6 @@ impl FieldSet {
             .filter(|set| !set.is_empty())
     }
 
-    /// Adds all paths of another set.
     pub(crate) fn add_all(&mut self, mut other: Self) {
         // This and the other operations walk the smaller set, because an object can have thousands of managers.
         if other.children.len() > self.children.len() {
@@ -213,7 +211,6 @@ impl FieldSet {
         }
     }
 
-    /// Removes all paths of another set.
     pub(crate) fn remove_all(&mut self, other: &Self) {
         if self.children.len() < other.children.len() {
             return self.children.retain(|element, own_node| {
@@ -335,7 +332,6 @@ impl FieldSet {
         }
     }
 
-    /// The number of member paths.
     pub(crate) fn path_count(&self) -> usize {
         self.children
             .values()
@@ -363,7 +359,6 @@ impl FieldSet {
         }
     }
 
-    /// The fieldsV1 tree.
     pub(crate) fn into_json(self) -> Value {
         Value::Object(self.into_fields())
     }

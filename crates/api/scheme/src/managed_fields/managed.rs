@@ -41,7 +41,6 @@ pub(crate) struct Managed {
     pub(crate) time: Option<String>,
 }
 
-/// All managers of an object.
 pub(crate) type Managers = BTreeMap<ManagerKey, Managed>;
 
 /// Decodes the entries. Returns `None` if one is malformed.

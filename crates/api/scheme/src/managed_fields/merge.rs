@@ -10,7 +10,6 @@ use super::fieldset::Element;
 use super::shape::Shape;
 use super::walk::{is_leaf, items};
 
-/// Merges `config` over `live`.
 pub(crate) fn merge(shape: Shape<'_>, live: &Value, config: &Value) -> Result<Value, Status> {
     Ok(merge_at(shape, Some(live), Some(config))?.unwrap_or_else(|| Value::Object(Map::new())))
 }

@@ -69,7 +69,6 @@ impl<'a> Shape<'a> {
         matches!(self.schema, Some(Schema::Object(object)) if object.fields.contains_key(name))
     }
 
-    /// The items of a list.
     pub fn item(self) -> Self {
         self.schema
             .and_then(Schema::list)
