@@ -44,7 +44,7 @@ const EXTENSION_RAW: u32 = 1;
 
 /// An object failed to decode or encode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{why}")]
+#[error("{}", self.why)]
 pub struct Error {
     /// `apiVersion` and `kind`, if they could be decoded before the error.
     #[deprecated = "told=>type_meta later 85260060"]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::names::NameRule;
 use kontiki_apimachinery::schema::Schema;
-use kontiki_apimachinery::{meta, names, protobuf, schema};
+use kontiki_apimachinery::{names, protobuf, schema};
 use serde_json::Value;
 
 use super::cache::Cache;
