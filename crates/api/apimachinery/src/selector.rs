@@ -10,19 +10,16 @@ use serde_json::Value;
 mod field;
 mod label;
 mod lexer;
-pub mod typed;
 
 pub use field::{FieldSelector, FieldTerm};
 pub use label::{LabelSelector, Operator, Requirement, validate};
 
-/// Why a text is no selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(pub String);
 
 /// Anything that has labels or fields by name.
 pub trait Lookup {
-    /// The value of `key`.
     fn lookup(&self, key: &str) -> Option<&str>;
 }
 
@@ -47,7 +44,7 @@ impl<T: Lookup + ?Sized> Lookup for &T {
 impl Lookup for [(Arc<str>, Arc<str>)] {
     fn lookup(&self, key: &str) -> Option<&str> {
         self.iter()
-            .find(|(known, _)| &**known == key)
+            .find(|(name, _)| &**name == key)
             .map(|(_, value)| &**value)
     }
 }
@@ -61,7 +58,7 @@ impl Lookup for Vec<(Arc<str>, Arc<str>)> {
 impl Lookup for [(&str, &str)] {
     fn lookup(&self, key: &str) -> Option<&str> {
         self.iter()
-            .find(|(known, _)| *known == key)
+            .find(|(name, _)| *name == key)
             .map(|(_, value)| *value)
     }
 }

@@ -150,14 +150,14 @@ fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[NetworkPolicyPo
         let (port_path, end_path) = (path.child("port"), path.child("endPort"));
         match (&port.port, port.end_port) {
             (Some(IntOrString::Int(number)), end) => {
-                for message in names::port_number((*number).into()) {
+                for message in names::port_number(*number) {
                     errors.invalid(port_path, *number, message);
                 }
                 let Some(end) = end else { continue };
                 if end < *number {
                     errors.invalid(end_path, end, "must be greater than or equal to `port`");
                 }
-                for message in names::port_number(end.into()) {
+                for message in names::port_number(end) {
                     errors.invalid(end_path, end, message);
                 }
             }

@@ -115,7 +115,7 @@ fn validate_service(errors: &mut Errors, field_path: &Path<'_>, service: &Servic
         );
     }
     let port = service.port.unwrap_or_default();
-    let messages = names::port_number(port.into());
+    let messages = names::port_number(port);
     if !messages.is_empty() {
         let detail = format!("port is not valid: {}", messages.join(","));
         errors.invalid(field_path.child("port"), port, detail);

@@ -173,7 +173,7 @@ fn validate_service(errors: &mut Errors, path: &Path<'_>, service: &IngressServi
     match (port.name.given(), port.number.unwrap_or_default()) {
         ("", 0) => errors.required(*path, "port name or number is required"),
         ("", number) => {
-            for message in names::port_number(number.into()) {
+            for message in names::port_number(number) {
                 errors.invalid(path.child("service.port.number"), number, message);
             }
         }
