@@ -74,7 +74,8 @@ fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
         let held: BTreeSet<&str> = held.iter().map(String::as_str).collect();
         held.contains(ALL) || requested.iter().all(|value| held.contains(value.as_str()))
     };
-    let names = list(&owned.resource_names);
+    // Unlike in the other lists, `*` is no wildcard among names.
+    let names: BTreeSet<&String> = list(&owned.resource_names).iter().collect();
     let requested_names = list(&rule.resource_names);
     within(&owned.verbs, &rule.verbs)
         && within(list(&owned.api_groups), list(&rule.api_groups))
@@ -84,7 +85,9 @@ fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
                 .iter()
                 .any(|url| url_covers(url, path))
         })
-        && (names.is_empty() || (!requested_names.is_empty() && within(names, requested_names)))
+        && (names.is_empty()
+            || (!requested_names.is_empty()
+                && requested_names.iter().all(|name| names.contains(name))))
 }
 
 fn parts(rule: &PolicyRule) -> impl Iterator<Item = Part<'_>> {
@@ -232,6 +235,17 @@ mod tests {
         let wide = rule(json!({"verbs": names, "apiGroups": names, "resources": names}));
         let missing = missing(&[], &vec![wide; 1_000]);
         assert!((1..1_000).contains(&missing.len()), "{}", missing.len());
+    }
+
+    #[test]
+    fn star_in_resource_names_covers_no_other_name() {
+        let named = |name: &str| {
+            rule(
+                json!({"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": [name]}),
+            )
+        };
+        assert!(covers_whole(&named("*"), &named("*")));
+        assert!(!covers_whole(&named("*"), &named("admin-token")));
     }
 
     #[test]
