@@ -114,13 +114,6 @@ pub fn decode<T: DeserializeOwned + Default>(
     }
 }
 
-/// Like [`decode`], but hides a decoding error behind the default value. Prefer [`decode`].
-pub fn typed<T: serde::de::DeserializeOwned + Default>(value: Option<&Value>) -> T {
-    value
-        .and_then(|value| T::deserialize(value).ok())
-        .unwrap_or_default()
-}
-
 /// Whether two trees are equal if null, absent fields, and empty lists and objects all count as the same.
 #[deprecated = "same=>semantic_eq later 85260018"]
 pub fn same(a: &Value, b: &Value) -> bool {

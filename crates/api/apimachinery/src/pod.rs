@@ -8,6 +8,7 @@ pub mod image;
 mod phase;
 pub mod requests;
 pub mod resources;
+pub mod restart;
 pub mod sidecars;
 pub mod totals;
 

@@ -37,11 +37,3 @@ mod validation;
 pub use built_in::{KINDS, by_gvk, by_path, by_resource};
 pub use served::Kinds;
 
-/// Decodes a part of an object. An absent or null part is the default.
-pub(crate) fn decode<T: serde::de::DeserializeOwned + Default>(
-    value: Option<&serde_json::Value>,
-) -> Result<T, serde_json::Error> {
-    value
-        .filter(|value| !value.is_null())
-        .map_or_else(|| Ok(T::default()), T::deserialize)
-}

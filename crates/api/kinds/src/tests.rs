@@ -3,6 +3,5 @@
 mod custom_managed_fields;
 mod deletion;
 mod managed_fields;
-mod stored_form;
 mod tables;
 mod typed_decoding;

@@ -5,13 +5,11 @@
 //! though.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{find, same};
+use kontiki_apimachinery::json::{decode, find, same};
 use kontiki_scheme::kind::{Column, Kind};
 use kontiki_scheme::table;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-use crate::decode;
 
 pub const SPEC: Path<'static> = Path::root("spec");
 

@@ -10,11 +10,3 @@ pub mod pod_security;
 pub mod quota;
 pub mod rbac;
 
-/// Decodes a part of an object. An absent or null part is the default.
-pub(crate) fn decode<T: serde::de::DeserializeOwned + Default>(
-    value: Option<&serde_json::Value>,
-) -> Result<T, serde_json::Error> {
-    value
-        .filter(|value| !value.is_null())
-        .map_or_else(|| Ok(T::default()), T::deserialize)
-}

@@ -10,14 +10,12 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::MAX_ERRORS;
-use kontiki_apimachinery::json::{Fields, each, ensure, into_object, list};
+use kontiki_apimachinery::json::{Fields, decode, each, ensure, into_object, list};
 use kontiki_apimachinery::pod::totals;
 use kontiki_apimachinery::pod::totals::{Amounts, amounts};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::size::Size;
 use serde_json::Value;
-
-use crate::decode;
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 const CONTAINER: &str = "Container";

@@ -10,14 +10,13 @@ mod usage;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::pod::totals::{Amounts, add, amounts};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES};
 pub use names::{counted, matching_names};
 use serde_json::Value;
 pub use usage::{is_charged, require_constrained_resources};
-
-use crate::decode;
 
 /// An object that may count against quotas.
 pub enum Subject<'a> {

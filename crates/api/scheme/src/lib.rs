@@ -12,5 +12,4 @@ pub mod deletion;
 pub mod kind;
 pub mod managed_fields;
 pub mod scale;
-pub mod stored;
 pub mod table;

@@ -7,15 +7,13 @@ use k8s_openapi::api::admissionregistration::v1::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, into_object, text};
-use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::json::{child, decode, into_object, text};
+use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::admissionregistration::common::{defaults, resources};
-use crate::decode;
 use crate::validation::{SPEC, decode_new, invalid_row};
 
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
@@ -83,7 +81,7 @@ fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef) {
     if has_name && has_selector {
         errors.forbidden(path.child("name"), EXCLUSIVE);
     }
-    typed::validate(errors, &path.child("selector"), param.selector.as_ref());
+    label_selector::validate(errors, &path.child("selector"), param.selector.as_ref());
     if has_name && has_selector {
         errors.forbidden(path.child("selector"), EXCLUSIVE);
     }
@@ -125,7 +123,7 @@ fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
         || "<unset>".to_owned(),
         |param| match (param.namespace.given(), param.name.given()) {
             (_, "") => match param.selector {
-                Some(selector) => typed::cell(Some(&selector)),
+                Some(selector) => label_selector::cell(Some(&selector)),
                 None => "<unset>".to_owned(),
             },
             // It is unknown here whether the parameter is namespaced.

@@ -7,8 +7,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer, same};
+use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
-use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -122,9 +122,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let selector = specified
         .filter(|selector| !selector.is_null())
         .map(|_| &spec.selector);
-    typed::validate(&mut errors, &selector_path, selector);
+    label_selector::validate(&mut errors, &selector_path, selector);
     workload::validate_template_matches(&mut errors, &template_path, &spec.template, selector);
-    if let Some(selector) = selector.filter(|selector| typed::is_empty(selector)) {
+    if let Some(selector) = selector.filter(|selector| label_selector::is_empty(selector)) {
         let detail = "empty selector is invalid for daemonset";
         errors.invalid(selector_path, to_value(selector), detail);
     }
@@ -213,7 +213,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         table::age(object, now_unix_ms),
         names,
         images,
-        typed::cell_at(object, "/spec/selector").into(),
+        label_selector::cell_at(object, "/spec/selector").into(),
     ]
 }
 

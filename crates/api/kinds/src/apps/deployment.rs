@@ -5,8 +5,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer};
+use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::{Meta, StatusMetadata, metadata_mut};
-use kontiki_apimachinery::selector::typed;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -177,7 +177,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         table::age(object, now_unix_ms),
         names,
         images,
-        typed::cell_at(object, "/spec/selector").into(),
+        label_selector::cell_at(object, "/spec/selector").into(),
     ]
 }
 

@@ -4,7 +4,7 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
 use kontiki_apimachinery::json::{ensure, into_object, or_pointer};
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::label_selector;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
@@ -61,7 +61,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     workload::row(
         object,
         now_unix_ms,
-        typed::cell_at(object, "/spec/selector"),
+        label_selector::cell_at(object, "/spec/selector"),
     )
 }
 

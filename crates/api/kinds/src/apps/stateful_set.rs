@@ -5,15 +5,15 @@ use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, PodTemplateSpec, Volume};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{child, each, ensure, int, into_object, or, or_pointer, same};
-use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::json::{
+    child, decode, each, ensure, int, into_object, or, or_pointer, same,
+};
+use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::core::persistent_volume_claim as claim;
-use crate::decode;
 use crate::pod_spec::workload::{
     is_zero, validate_always_running, validate_at_most_100_percent, validate_int_or_percent,
 };
@@ -147,8 +147,8 @@ fn validate_spec_without_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     if let Some(ordinals) = &spec.ordinals {
         errors.nonnegative_if(SPEC.child("ordinals.start"), ordinals.start);
     }
-    typed::validate(errors, &SPEC.child("selector"), Some(&spec.selector));
-    if typed::is_empty(&spec.selector) {
+    label_selector::validate(errors, &SPEC.child("selector"), Some(&spec.selector));
+    if label_selector::is_empty(&spec.selector) {
         let detail = "empty selector is invalid for statefulset";
         errors.invalid(SPEC.child("selector"), to_value(&spec.selector), detail);
     } else {

@@ -10,8 +10,7 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use kontiki_apimachinery::json::{Fields, ensure, into_object, list, text, unset};
-use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::time;
+use kontiki_apimachinery::{names, time};
 use kontiki_scheme::admission::{Admission, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
 use kontiki_scheme::table;

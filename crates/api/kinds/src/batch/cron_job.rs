@@ -5,8 +5,7 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::{ensure, into_object, list, or, or_pointer, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
-use kontiki_apimachinery::selector::typed;
-use kontiki_apimachinery::time;
+use kontiki_apimachinery::{label_selector, time};
 use kontiki_scheme::admission::{Admission, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
@@ -139,7 +138,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     let name = Meta::of(new).name();
     if old.is_none() && name.len() > MAX_NAME_BYTES {
-        let detail = kontiki_apimachinery::meta::names::max_len(MAX_NAME_BYTES);
+        let detail = kontiki_apimachinery::names::max_len(MAX_NAME_BYTES);
         errors.invalid(Path::root("metadata.name"), name, detail);
     }
     errors.0
@@ -191,7 +190,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         table::age(object, now_unix_ms),
         names,
         images,
-        typed::cell_at(object, "/spec/jobTemplate/spec/selector").into(),
+        label_selector::cell_at(object, "/spec/jobTemplate/spec/selector").into(),
     ]
 }
 

@@ -6,19 +6,18 @@ mod validate;
 
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kontiki_apimachinery::json::{
-    Fields, child, each, ensure, int, into_object, or, or_pointer, text,
+    Fields, child, decode, each, ensure, int, into_object, or, or_pointer, text,
 };
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::selector::typed;
-use kontiki_apimachinery::time;
+use kontiki_apimachinery::{label_selector, time};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
 pub(crate) use self::validate::validate_template_spec;
+use crate::pod_spec;
 use crate::pod_spec::{defaults, print};
 use crate::validation::invalid_row;
-use crate::{decode, pod_spec};
 
 /// Label with the UID of the Job that owns a pod. Generated selectors match on it.
 pub const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -202,7 +201,7 @@ fn row(job: &Value, now_unix_ms: u64) -> Vec<Value> {
         table::age(job, now_unix_ms),
         names,
         images,
-        typed::cell_at(job, "/spec/selector").into(),
+        label_selector::cell_at(job, "/spec/selector").into(),
     ]
 }
 

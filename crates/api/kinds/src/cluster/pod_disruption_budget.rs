@@ -4,16 +4,14 @@
 
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_apimachinery::conditions;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path, to_value};
-use kontiki_apimachinery::json::{int, list};
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::json::{decode, int, list};
+use kontiki_apimachinery::{conditions, label_selector};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::decode;
 use crate::pod_spec::workload::{validate_at_most_100_percent, validate_int_or_percent};
 use crate::validation::{SPEC, decode_new, invalid_row};
 
@@ -67,7 +65,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             validate_at_most_100_percent(&mut errors, SPEC.child(field), threshold);
         }
     }
-    typed::validate(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
+    label_selector::validate(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
     errors.one_of_if(
         SPEC.child("unhealthyPodEvictionPolicy"),
         spec.unhealthy_pod_eviction_policy.as_deref(),

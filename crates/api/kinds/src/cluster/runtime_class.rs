@@ -7,7 +7,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::text;
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::labels;
 use kontiki_apimachinery::pod::resources;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Endpoints;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::{names, object_mut};
+use kontiki_apimachinery::meta::object_mut;
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;

@@ -3,7 +3,8 @@
 use k8s_openapi::api::core::v1::Namespace;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::json::text;
-use kontiki_apimachinery::meta::{Meta, metadata_mut, names, object_mut};
+use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
+use kontiki_apimachinery::names;
 use kontiki_scheme::admission::Denied;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;

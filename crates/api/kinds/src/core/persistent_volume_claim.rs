@@ -5,7 +5,7 @@ mod validate;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec};
-use kontiki_apimachinery::json::{Fields, ensure, into_object, list, or, or_pointer, text};
+use kontiki_apimachinery::json::{Fields, decode, ensure, into_object, list, or, or_pointer, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_scheme::admission::{Admission, Denied};
@@ -14,7 +14,6 @@ use kontiki_scheme::table;
 use serde_json::{Value, json};
 pub(crate) use validate::{VOLUME_MODES, validate_access_modes, validate_spec};
 
-use crate::decode;
 use crate::pod_spec::warnings;
 use crate::storage::storage_class;
 

@@ -8,13 +8,13 @@ use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec, ResourceQuota
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::decode;
 use crate::validation::{SPEC, decode_new, decode_old, invalid_row};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {

@@ -12,14 +12,13 @@ mod warnings;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Given;
-use kontiki_apimachinery::json::{list, text};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::json::{decode, list, text};
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
 pub use self::strategy::{other_family, set_cluster_ip};
-use crate::decode;
 use crate::pod_spec::print;
 use crate::validation::invalid_row;
 

@@ -4,7 +4,8 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{APIService, A
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::{into_object, list, text};
-use kontiki_apimachinery::meta::{Meta, StatusMetadata, names};
+use kontiki_apimachinery::meta::{Meta, StatusMetadata};
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::port_number;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;

@@ -18,7 +18,7 @@ mod schema;
 mod validate;
 mod versions;
 
-use kontiki_scheme::custom::structure::{text, versions_of};
+use kontiki_scheme::custom::structural_validation::{text, versions_of};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "customresourcedefinition",

@@ -9,7 +9,8 @@ use k8s_openapi::api::flowcontrol::v1::{
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::json::{ensure, int, into_object, list, or_zero, same, text};
-use kontiki_apimachinery::meta::{Meta, StatusMetadata, names};
+use kontiki_apimachinery::meta::{Meta, StatusMetadata};
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;

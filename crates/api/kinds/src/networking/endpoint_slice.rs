@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::{names, object_mut};
+use kontiki_apimachinery::meta::object_mut;
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;

@@ -5,7 +5,7 @@ mod validate;
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerStatus};
 use kontiki_apimachinery::field_path::Given;
 use kontiki_apimachinery::ip;
-use kontiki_apimachinery::json::{ensure, into_object, list, same, text};
+use kontiki_apimachinery::json::{decode, ensure, into_object, list, same, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::INGRESS_CLASSES;
 use kontiki_scheme::admission::{Admission, Denied};
@@ -13,7 +13,6 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::decode;
 use crate::validation::invalid_row;
 
 /// The deprecated predecessor of `spec.ingressClassName`.

@@ -3,14 +3,13 @@
 use k8s_openapi::api::networking::v1::{IngressClass, IngressClassParametersReference};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, into_object, or_pointer, text};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::json::{child, decode, into_object, or_pointer, text};
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::{domain_prefixed_path, required_segment};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::decode;
 use crate::validation::{SPEC, decode_new, invalid_row};
 
 const MAX_CONTROLLER_BYTES: usize = 250;

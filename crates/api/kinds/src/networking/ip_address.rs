@@ -3,14 +3,13 @@
 use k8s_openapi::api::networking::v1::{IPAddress, ParentReference};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::ip;
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::names::required_segment;
+use kontiki_apimachinery::{ip, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::decode;
 use crate::validation::{SPEC, decode_new, invalid_row, validate_immutable};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {

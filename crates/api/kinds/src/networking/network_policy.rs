@@ -8,16 +8,15 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::ip;
 use kontiki_apimachinery::ip::Cidr;
-use kontiki_apimachinery::json::{Fields, each, ensure, into_object, list, or_pointer, text};
-use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::json::{
+    Fields, decode, each, ensure, into_object, list, or_pointer, text,
+};
+use kontiki_apimachinery::{ip, label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::decode;
 use crate::validation::{SPEC, decode_new, invalid_row};
 
 const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
@@ -80,7 +79,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     // A CIDR that the old policy already had is accepted anywhere in the new one.
     let old_cidrs: BTreeSet<&str> = old.into_iter().flat_map(cidrs).collect();
-    typed::validate(
+    label_selector::validate(
         &mut errors,
         &SPEC.child("podSelector"),
         spec.pod_selector.as_ref(),
@@ -186,8 +185,8 @@ fn validate_peers(
     for (i, peer) in peers.iter().enumerate() {
         let path = path.index(i);
         let (pods, namespaces) = (&peer.pod_selector, &peer.namespace_selector);
-        typed::validate(errors, &path.child("podSelector"), pods.as_ref());
-        typed::validate(
+        label_selector::validate(errors, &path.child("podSelector"), pods.as_ref());
+        label_selector::validate(
             errors,
             &path.child("namespaceSelector"),
             namespaces.as_ref(),
@@ -263,7 +262,7 @@ fn row(policy: &Value, now_unix_ms: u64) -> Vec<Value> {
     };
     vec![
         table::name(policy),
-        typed::cell(Some(&selector)).into(),
+        label_selector::cell(Some(&selector)).into(),
         table::age(policy, now_unix_ms),
     ]
 }

@@ -5,12 +5,12 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, to_value};
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::ip::Cidr;
+use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::decode;
 use crate::validation::{SPEC, decode_new, decode_old, invalid_row};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {

@@ -6,10 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{AppArmorProfile, PodSpec};
 use kontiki_apimachinery::field_error::go_quote;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, each, ensure, find, into_object};
+use kontiki_apimachinery::json::{child, decode, each, ensure, find, into_object};
 use serde_json::{Value, json};
-
-use crate::decode;
 
 /// The annotation of mirror pods, which represent a node's static pods.
 pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";

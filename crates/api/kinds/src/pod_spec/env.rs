@@ -124,7 +124,7 @@ fn validate_key_selector(errors: &mut Errors, path: &Path<'_>, name: &str, key: 
     if key.is_empty() {
         errors.required(path.child("key"), "");
     } else {
-        errors.invalid_each(path.child("key"), key, names::config_key(key));
+        errors.invalid_each(path.child("key"), key, names::config_map_key(key));
     }
 }
 

@@ -8,8 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::names;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::{label_selector, names};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -180,13 +179,13 @@ fn validate_pod_terms(
 }
 
 fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTerm) {
-    typed::validate(
+    label_selector::validate(
         errors,
         &path.child("labelSelector"),
         term.label_selector.as_ref(),
     );
     let namespaces = term.namespace_selector.as_ref();
-    typed::validate(errors, &path.child("namespaceSelector"), namespaces);
+    label_selector::validate(errors, &path.child("namespaceSelector"), namespaces);
     for name in term.namespaces.given() {
         errors.invalid_each(path.child("namespace"), name, names::dns1123_label(name));
     }
@@ -311,7 +310,7 @@ pub fn validate_spread(
         let selector = constraint.label_selector.as_ref();
         let keys = constraint.match_label_keys.given();
         validate_match_label_keys(errors, &path.child("matchLabelKeys"), keys, selector);
-        typed::validate(errors, &path.child("labelSelector"), selector);
+        label_selector::validate(errors, &path.child("labelSelector"), selector);
     }
 }
 

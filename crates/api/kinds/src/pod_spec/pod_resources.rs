@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{Fields, child, into_object};
+use kontiki_apimachinery::json::{Fields, child, decode, into_object};
 use kontiki_apimachinery::pod::resources::{is_hugepages, parse};
 use kontiki_apimachinery::pod::totals::is_of_pods;
 use kontiki_apimachinery::pod::{resources, totals};
 use kontiki_apimachinery::quantity::Quantity;
 use serde_json::{Map, Value};
-
-use crate::decode;
 
 /// Defaults pod-level requests and hugepage limits from the containers and the pod-level limits, if the pod has any of its own.
 pub fn default(spec: &mut Fields) {

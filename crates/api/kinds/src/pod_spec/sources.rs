@@ -2,7 +2,7 @@
 
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{list, text};
-use kontiki_apimachinery::meta::names::range_error;
+use kontiki_apimachinery::names::range_error;
 use serde_json::Value;
 
 /// The required fields of each source type.

@@ -14,14 +14,13 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::go_quote;
 use kontiki_apimachinery::field_path::{Given, Path};
-use kontiki_apimachinery::json::find;
+use kontiki_apimachinery::json::{decode, find};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 
 use super::annotations::{APP_ARMOR_PREFIX, Annotations, lacks_field};
-use crate::decode;
 
 /// Stop looking for conflicts after this many bytes of warnings, which is more than a response can carry.
 const MAX_WARNING_BYTES: usize = 16 * 1024;

@@ -5,8 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::selector::typed;
-use kontiki_apimachinery::{json, names};
+use kontiki_apimachinery::{json, label_selector, names};
 use kontiki_scheme::kind::Column;
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -23,8 +22,8 @@ pub fn validate_selector(errors: &mut Errors, object: &Value) -> Option<LabelSel
         return None;
     }
     let selector: LabelSelector = decode_field(errors, path, specified)?;
-    typed::validate(errors, &path, Some(&selector));
-    if typed::is_empty(&selector) {
+    label_selector::validate(errors, &path, Some(&selector));
+    if label_selector::is_empty(&selector) {
         // Upstream says "deployment" for ReplicaSets too.
         errors.invalid(
             path,
@@ -137,7 +136,7 @@ pub fn validate_template_matches(
         .metadata
         .as_ref()
         .and_then(|metadata| metadata.labels.as_ref());
-    if !selector.is_some_and(|selector| typed::matches(selector, labels)) {
+    if !selector.is_some_and(|selector| label_selector::matches(selector, labels)) {
         let detail = "`selector` does not match template `labels`";
         errors.invalid(path.child("metadata.labels"), to_value(&labels), detail);
     }

@@ -3,8 +3,7 @@
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as Selector;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::selector;
+use kontiki_apimachinery::{names, selector};
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 

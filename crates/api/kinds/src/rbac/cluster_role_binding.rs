@@ -1,7 +1,7 @@
 //! ClusterRoleBinding (upstream `pkg/registry/rbac/clusterrolebinding`, `ValidateClusterRoleBinding`).
 
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 
 use super::role_binding;

@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::rbac::v1::Role;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::{Meta, names};
+use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;

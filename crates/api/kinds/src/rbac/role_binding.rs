@@ -4,7 +4,8 @@
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::{names, object_mut};
+use kontiki_apimachinery::meta::object_mut;
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;

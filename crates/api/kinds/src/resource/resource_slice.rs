@@ -6,7 +6,7 @@ use k8s_openapi::api::resource::v1::{ResourceSlice, ResourceSliceSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, to_value};
 use kontiki_apimachinery::json::{child, each, into_object, text};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::csi_driver;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;

@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, to_value};
-use kontiki_apimachinery::json::{ensure, into_object, list, or_pointer};
+use kontiki_apimachinery::json::{decode, ensure, into_object, list, or_pointer};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::decode;
 use crate::validation::{SPEC, decode_new, decode_old, invalid_row, validate_immutable};
 
 const MIN_TOKEN_SECONDS: i64 = 600;

@@ -4,9 +4,8 @@ use k8s_openapi::api::storage::v1::CSIStorageCapacity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{list, text};
-use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::pod::resources::parse;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -42,7 +41,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(capacity) = decode_new::<CSIStorageCapacity>(&mut errors, new, old, "") else {
         return errors.0;
     };
-    typed::validate(
+    label_selector::validate(
         &mut errors,
         &Path::root("nodeTopology"),
         capacity.node_topology.as_ref(),

@@ -6,7 +6,8 @@ use k8s_openapi::api::storage::v1::{
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;
-use kontiki_apimachinery::meta::{StatusMetadata, names};
+use kontiki_apimachinery::meta::StatusMetadata;
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::csi_driver;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;

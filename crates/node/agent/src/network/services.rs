@@ -13,10 +13,9 @@ use hints::{Hints, Topology};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_apimachinery::meta::AUTHORITIES;
-use kontiki_apimachinery::network_policy;
 use kontiki_apimachinery::network_policy::Policy;
 use kontiki_apimachinery::scheduling::STANDING;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
 use kontiki_network::{
     Address, Change, Cidr, Endpoint, Host, Ipv6Config, Isolation, NodeNetwork, Peer, Port,
@@ -298,7 +297,7 @@ pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
         let selected = pods.iter().filter(|(_, pod)| {
             pod.namespace() == namespace
                 && !pod.on_host_network()
-                && typed::matches(&policy.pods, pod.metadata.labels.as_ref())
+                && label_selector::matches(&policy.pods, pod.metadata.labels.as_ref())
         });
         let selected = selected.map(|(uid, pod)| (uid.clone(), named_ports(pod)));
         Isolation {

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::admissionregistration::v1::{ServiceReference, WebhookClientConfig};
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 
 const DESIRED_FORMAT: &str = "; desired format: https://host[/path]";
 

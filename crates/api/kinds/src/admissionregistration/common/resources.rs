@@ -2,7 +2,7 @@
 
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::list;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::label_selector;
 use serde_json::Value;
 
 use super::rules;
@@ -21,7 +21,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
             None => errors.required(path.child(field), ""),
             Some(value) => {
                 let selector = decode_field(errors, path.child(field), value);
-                typed::validate(errors, &path.child(field), selector.as_ref());
+                label_selector::validate(errors, &path.child(field), selector.as_ref());
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::NamedRuleWithOperations;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use serde_json::Value;
 
 use crate::validation::decode_field;

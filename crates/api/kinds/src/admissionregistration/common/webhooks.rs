@@ -8,9 +8,8 @@ use k8s_openapi::api::admissionregistration::v1::MutatingWebhook;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::{list, same};
-use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::names::fully_qualified;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::{label_selector, names};
 use kontiki_cel::admission;
 use serde_json::Value;
 
@@ -130,7 +129,7 @@ fn validate_webhook(
         ("namespaceSelector", &webhook.namespace_selector),
         ("objectSelector", &webhook.object_selector),
     ] {
-        typed::validate(errors, &path.child(field), selector.as_ref());
+        label_selector::validate(errors, &path.child(field), selector.as_ref());
     }
     errors.one_of_if(
         path.child("reinvocationPolicy"),

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::admissionregistration::v1::{
     AuditAnnotation, ParamKind, ValidatingAdmissionPolicySpec, Validation, Variable,
 };
-use kontiki_apimachinery::conditions;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::json::{list, same, text};
-use kontiki_apimachinery::meta::{Meta, names};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names::label_name;
+use kontiki_apimachinery::{conditions, names};
 use kontiki_cel::admission;
 use serde_json::Value;
 

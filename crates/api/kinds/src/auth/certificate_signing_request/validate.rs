@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use kontiki_apimachinery::field_error::{FieldError, go_quote};
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{difference, list, same, text};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use serde_json::Value;
 
 use super::{conditions_of_type, pem};

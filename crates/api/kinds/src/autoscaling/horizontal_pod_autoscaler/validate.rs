@@ -7,7 +7,7 @@ use k8s_openapi::api::autoscaling::v2::{
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::{int, text};
-use kontiki_apimachinery::meta::names::{dns1123_label, path_segment};
+use kontiki_apimachinery::names::{dns1123_label, path_segment};
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 
@@ -168,10 +168,9 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpec) {
             &path.child("describedObject"),
             &source.described_object,
         );
-        let path = path.child("describedObject");
         validate_group_version(
             errors,
-            path.child("apiVersion"),
+            path.child("describedObject").child("apiVersion"),
             &source.described_object,
             false,
         );

@@ -7,8 +7,7 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::json::same;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::names;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::{label_selector, names};
 use serde_json::Value;
 
 use super::{
@@ -89,7 +88,7 @@ fn validate_generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'
             Some(_) => {}
         }
     }
-    if !typed::matches(selector, Some(&expected)) {
+    if !label_selector::matches(selector, Some(&expected)) {
         let detail = "`selector` not auto-generated";
         errors.invalid(SPEC.child("selector"), to_value(selector), detail);
     }
@@ -99,7 +98,7 @@ fn validate_spec_with_selector(errors: &mut Errors, spec: &JobSpec) {
     validate_common_fields(errors, &SPEC, spec);
     match &spec.selector {
         None => errors.required(SPEC.child("selector"), ""),
-        selector => typed::validate(errors, &SPEC.child("selector"), selector.as_ref()),
+        selector => label_selector::validate(errors, &SPEC.child("selector"), selector.as_ref()),
     }
     validate_template_matches(
         errors,

@@ -4,8 +4,7 @@ use k8s_openapi::api::events::v1::Event;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{int, into_object, text};
-use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::{meta, time};
+use kontiki_apimachinery::{meta, names, time};
 use kontiki_scheme::kind::{BuiltIn, Conversion, Hooks, Kind};
 use serde_json::Value;
 

@@ -2,8 +2,7 @@
 
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;
-use kontiki_apimachinery::meta::names;
-use kontiki_apimachinery::names as path_rules;
+use kontiki_apimachinery::{names, names as path_rules};
 use serde_json::Value;
 
 use crate::pod_spec::{sources, volumes};

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::json::{difference, into_object, same};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 

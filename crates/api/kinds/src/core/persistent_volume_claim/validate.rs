@@ -5,11 +5,11 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaimSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::{difference, into_object, list, same, text};
-use kontiki_apimachinery::meta::{Meta, names};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::{label_selector, names};
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
@@ -44,7 +44,7 @@ pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolu
     if modes.is_empty() {
         errors.required(modes_path, "at least 1 access mode is required");
     }
-    typed::validate(errors, &path.child("selector"), spec.selector.as_ref());
+    label_selector::validate(errors, &path.child("selector"), spec.selector.as_ref());
     validate_access_modes(errors, modes_path, modes);
     let requests = spec.resources.as_ref().and_then(|r| r.requests.as_ref());
     let resources_path = path.child("resources");

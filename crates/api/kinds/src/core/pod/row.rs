@@ -6,14 +6,13 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStatus, Pod, PodCondition, PodReadinessGate, PodStatus,
 };
 use kontiki_apimachinery::field_path::Given;
-use kontiki_apimachinery::json::text;
+use kontiki_apimachinery::json::{decode, text};
 use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
 use kontiki_apimachinery::time;
 use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::decode;
 use crate::validation::invalid_row;
 
 /// The aggregated container statuses of a pod.

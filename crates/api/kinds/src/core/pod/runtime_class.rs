@@ -3,14 +3,12 @@
 use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_path::Given;
-use kontiki_apimachinery::json::{Fields, ensure, into_object};
+use kontiki_apimachinery::json::{Fields, decode, ensure, into_object};
 use kontiki_apimachinery::pod::totals::amounts;
 use kontiki_base::resources::RUNTIME_CLASSES;
 use kontiki_scheme::admission::{Denied, Objects};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-
-use crate::decode;
 
 /// The most tolerations to deduplicate, which takes quadratic time. A longer list keeps its redundant items.
 const MAX_DEDUPLICATED_TOLERATIONS: usize = 256;

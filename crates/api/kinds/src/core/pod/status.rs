@@ -1,19 +1,17 @@
 //! Validates the status of a pod, which nodes report.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{list, text};
+use kontiki_apimachinery::json::{decode, list, text};
 use kontiki_apimachinery::names;
+use kontiki_apimachinery::pod::restart::should_restart;
 use serde_json::{Value, json};
 
 use super::update::validate_immutable_annotations;
 use crate::validation::{decode_new, decode_old};
-
-/// Returns the restart policy of the named container.
-type RestartPolicyFn<'a> = dyn Fn(&str) -> &'a str + 'a;
 
 const STATUS: Path<'_> = Path::root("status");
 
@@ -70,44 +68,46 @@ fn validate_container_states(
     old: &PodStatus,
     old_pod: &Value,
 ) {
-    let pod_policy = text(old_pod, "/spec/restartPolicy");
-    let policy = |_: &str| pod_policy;
-    let sidecars: BTreeSet<&str> = list(old_pod, "/spec/initContainers")
-        .iter()
-        .filter(|container| container["restartPolicy"] == "Always")
-        .map(|container| text(container, "/name"))
-        .collect();
-    let init_policy = |name: &str| {
-        if sidecars.contains(name) {
-            "Always"
-        } else {
-            pod_policy
-        }
-    };
-    let never = |_: &str| "Never";
-    let policies: [(_, _, _, &RestartPolicyFn<'_>); 3] = [
+    for (statuses, specs, new, old) in [
         (
             "containerStatuses",
+            "/spec/containers",
             &new.container_statuses,
             &old.container_statuses,
-            &policy,
         ),
         (
             "initContainerStatuses",
+            "/spec/initContainers",
             &new.init_container_statuses,
             &old.init_container_statuses,
-            &init_policy,
         ),
         (
             "ephemeralContainerStatuses",
+            "/spec/ephemeralContainers",
             &new.ephemeral_container_statuses,
             &old.ephemeral_container_statuses,
-            &never,
         ),
-    ];
-    for (field, new, old, policy) in policies {
-        let path = STATUS.child(field);
-        validate_state_transitions(errors, &path, new.given(), old.given(), policy);
+    ] {
+        let pod_policy = match (statuses, text(old_pod, "/spec/restartPolicy")) {
+            ("ephemeralContainerStatuses", _) | (_, "") => "Never",
+            (_, policy) => policy,
+        };
+        let specs: BTreeMap<&str, &Value> = list(old_pod, specs)
+            .iter()
+            .map(|spec| (text(spec, "/name"), spec))
+            .collect();
+        // A stored container that does not decode must not keep its pod from getting statuses.
+        let may_restart = |name: &str, exit_code| {
+            decode(specs.get(name).copied())
+                .map_or(true, |spec| should_restart(&spec, pod_policy, exit_code))
+        };
+        validate_state_transitions(
+            errors,
+            &STATUS.child(statuses),
+            new.given(),
+            old.given(),
+            may_restart,
+        );
     }
 }
 
@@ -159,7 +159,7 @@ fn validate_state_transitions(
     path: &Path<'_>,
     new: &[ContainerStatus],
     old: &[ContainerStatus],
-    policy: &RestartPolicyFn<'_>,
+    may_restart: impl Fn(&str, i32) -> bool,
 ) {
     let not_terminated: BTreeSet<&str> = new
         .iter()
@@ -179,11 +179,9 @@ fn validate_state_transitions(
         else {
             continue;
         };
-        let policy = policy(&old.name);
-        if policy == "Always" || (policy == "OnFailure" && terminated.exit_code != 0) {
-            continue;
-        }
-        if not_terminated.contains(old.name.as_str()) {
+        if not_terminated.contains(old.name.as_str())
+            && !may_restart(&old.name, terminated.exit_code)
+        {
             let detail = "may not be transitioned to non-terminated state";
             errors.forbidden(path.index(i).child("state"), detail);
         }

@@ -3,9 +3,8 @@
 use k8s_openapi::api::core::v1::LoadBalancerStatus;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::ip;
 use kontiki_apimachinery::json::text;
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::{ip, names};
 use serde_json::Value;
 
 use crate::validation::decode_new;

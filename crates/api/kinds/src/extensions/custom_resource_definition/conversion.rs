@@ -96,7 +96,7 @@ fn service_errors(path: &str, service: &Value) -> Vec<FieldError> {
         }
     }
     let port = service["port"].as_i64().unwrap_or(443);
-    for message in kontiki_apimachinery::meta::names::port_number(port) {
+    for message in kontiki_apimachinery::names::port_number(port) {
         let detail = format!("port is not valid: {message}");
         errors.push(FieldError::invalid(format!("{path}.port"), port, detail));
     }

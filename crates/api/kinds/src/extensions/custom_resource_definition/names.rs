@@ -1,7 +1,7 @@
 //! Validates the names of a definition and of the kind that it defines.
 
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::names::{dns1035_label, dns1123_subdomain};
+use kontiki_apimachinery::names::{dns1035_label, dns1123_subdomain};
 use serde_json::Value;
 
 use super::{joined_error, text};

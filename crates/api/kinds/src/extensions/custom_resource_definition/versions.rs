@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
-use kontiki_apimachinery::meta::names::dns1035_label;
+use kontiki_apimachinery::names::dns1035_label;
 use kontiki_scheme::custom::json_path::JsonPath;
-use kontiki_scheme::custom::structure;
-use kontiki_scheme::custom::structure::{each_distinct, schemas};
+use kontiki_scheme::custom::structural_validation;
+use kontiki_scheme::custom::structural_validation::{each_distinct, schemas};
 use serde_json::Value;
 
 use super::{bounds, joined_error, schema, text, versions_of};
@@ -91,7 +91,7 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
             has_status,
             &mut defaults,
         ));
-        errors.extend(structure::validate(&base_path, open_api_schema));
+        errors.extend(structural_validation::validate(&base_path, open_api_schema));
     }
     errors
 }

@@ -7,8 +7,8 @@ use k8s_openapi::api::networking::v1::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::meta::{Meta, names};
-use kontiki_apimachinery::{ip, names as field_names};
+use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::{ip, names, names as field_names};
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;

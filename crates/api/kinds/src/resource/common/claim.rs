@@ -7,7 +7,7 @@ use k8s_openapi::api::resource::v1::{
 };
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::{Fields, child, each, or, or_zero};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use serde_json::Value;
 
 use super::config;

@@ -3,7 +3,7 @@
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 use kontiki_apimachinery::field_path::{Errors, Path, to_value};
 use kontiki_apimachinery::json::{Fields, child};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 
 use super::names::{is_semver, validate_qualified_name};
 

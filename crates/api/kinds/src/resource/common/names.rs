@@ -1,8 +1,7 @@
 //! Names of pools, attributes and requests.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::meta::names::{dns1123_subdomain, regex_error};
-use kontiki_apimachinery::names::csi_driver;
+use kontiki_apimachinery::names::{csi_driver, dns1123_subdomain, regex_error};
 
 const MAX_POOL_BYTES: usize = 253;
 const MAX_ID_BYTES: usize = 32;

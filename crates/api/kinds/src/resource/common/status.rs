@@ -6,12 +6,11 @@ use k8s_openapi::api::resource::v1::{
     AllocatedDeviceStatus, AllocationResult, DeviceAllocationConfiguration, NetworkDeviceData,
     ResourceClaimConsumerReference, ResourceClaimStatus,
 };
-use kontiki_apimachinery::conditions;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::ip::interface_messages;
 use kontiki_apimachinery::json::{Fields, child, each, list};
-use kontiki_apimachinery::meta::names;
 use kontiki_apimachinery::names::csi_driver;
+use kontiki_apimachinery::{conditions, names};
 use serde_json::{Value, json};
 
 use super::claim::{MAX_CONFIGS, RequestNames};

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
+use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_runtime::{Container, ContainerResources, ContainerState, labels};
 
 use super::pod_containers::{ContainerExt as _, PodContainers};
@@ -129,8 +130,10 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
         return true;
     }
     let code = |spec: &Spec| pod_containers.newest(&spec.name)?.exit_code();
-    let failed =
-        |init: &Spec| code(init).is_some_and(|code| code != 0 && !restarts(pod, init, code));
+    let failed = |init: &Spec| {
+        code(init)
+            .is_some_and(|code| code != 0 && !should_restart(init, pod.restart_policy(), code))
+    };
     if pod
         .init_containers()
         .iter()
@@ -139,30 +142,10 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
         return true;
     }
     let containers = &pod.spec().containers;
-    let is_over = |spec: &Spec| code(spec).is_some_and(|code| !restarts(pod, spec, code));
+    let is_over = |spec: &Spec| {
+        code(spec).is_some_and(|code| !should_restart(spec, pod.restart_policy(), code))
+    };
     containers.iter().all(is_over)
-}
-
-/// Whether a container restarts after this exit code, according to its restart rules, its own policy or the pod's.
-fn restarts(pod: &Pod, spec: &Spec, code: i32) -> bool {
-    for rule in spec.restart_policy_rules.iter().flatten() {
-        let Some(codes) = &rule.exit_codes else {
-            continue;
-        };
-        let listed = codes.values.iter().flatten().any(|value| *value == code);
-        if listed == (codes.operator == "In") {
-            return true;
-        }
-    }
-    match spec
-        .restart_policy
-        .as_deref()
-        .unwrap_or(pod.restart_policy())
-    {
-        "Never" => false,
-        "OnFailure" => code != 0,
-        _ => true,
-    }
 }
 
 struct Planner<'a> {
@@ -337,7 +320,7 @@ impl Planner<'_> {
             Some(ContainerState::Exited {
                 code, finished_ms, ..
             }) => {
-                if restarts(self.pod, spec, *code) {
+                if should_restart(spec, self.pod.restart_policy(), *code) {
                     self.restart(spec, *finished_ms);
                 }
             }
