@@ -22,7 +22,7 @@ impl Backoff {
         }
     }
 
-    /// The delay to wait now: the current step with up to a fifth taken off or added, so that peers spread.
+    /// Returns the next delay: the current step with up to 20% of jitter, so that clients do not retry in lockstep.
     pub fn next_delay(&mut self, random: &dyn Random) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(self.cap);
@@ -31,7 +31,7 @@ impl Backoff {
         step.saturating_sub(Duration::from_millis(spread_ms)) + Duration::from_millis(offset_ms)
     }
 
-    /// Forgets past failures.
+    /// Starts over at the first delay, after a success.
     pub fn reset(&mut self) {
         self.next = self.first;
     }

@@ -1,4 +1,4 @@
-//! Time as a dependency: production code reads the system's clock, the simulation and tests control their own.
+//! Injectable time: production code reads the system clock, while the simulation and tests control their own.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,21 +8,18 @@ use std::time::Duration;
 pub trait Clock: Send + Sync + 'static {
     /// Milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
-    /// Time since an arbitrary fixed moment; never goes back.
+    /// Time since an arbitrary fixed moment; never decreases.
     fn monotonic(&self) -> Duration;
 }
 
-/// A shared clock.
 pub type SharedClock = Arc<dyn Clock>;
 
-/// The machine's clock.
 #[derive(Debug)]
 pub struct SystemClock {
     start: std::time::Instant,
 }
 
 impl SystemClock {
-    /// A handle on the machine's clock.
     #[expect(
         clippy::disallowed_methods,
         reason = "this is the one place that reads the clock"
@@ -49,21 +46,20 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that moves when told to.
+/// A clock for tests that only moves on `advance`.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     unix_ms: AtomicU64,
 }
 
 impl ManualClock {
-    /// A clock that shows `unix_ms`.
+    #[deprecated = "at=>new later 355980004"]
     pub fn at(unix_ms: u64) -> Arc<Self> {
         Arc::new(Self {
             unix_ms: AtomicU64::new(unix_ms),
         })
     }
 
-    /// Moves forward.
     pub fn advance(&self, by: Duration) {
         self.unix_ms
             .fetch_add(by.as_millis() as u64, Ordering::SeqCst);

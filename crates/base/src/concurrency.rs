@@ -1,4 +1,4 @@
-//! Limits how many of something (such as watches) a process may have, in total and per user.
+//! Limits the number of concurrent long-running requests (such as watches), in total and per user.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,70 +8,71 @@ use parking_lot::Mutex;
 use crate::metrics::Metric;
 use crate::status::{Reason, Status};
 
-/// The limits of one sort of thing.
 #[derive(Debug)]
+#[deprecated = "Places=>ConcurrencyLimiter later 355980001"]
 pub struct Places {
-    /// What takes them, in the plural.
-    what: &'static str,
+    /// Plural noun for error messages, such as "watches".
+    noun: &'static str,
     limit: usize,
-    limit_of_user: usize,
-    /// Shows how many are taken.
+    per_user_limit: usize,
+    /// Reports the number of permits in use.
     gauge: &'static Metric,
-    taken: Mutex<Taken>,
+    usage: Mutex<Usage>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct Usage {
     count: usize,
     by_user: HashMap<String, usize>,
 }
 
-/// One taken place. Dropping it frees the place.
+/// Counts against the limits until it is dropped.
 #[derive(Debug)]
+#[deprecated = "Place=>Permit later 355980002"]
 pub struct Place {
-    places: Arc<Places>,
+    limiter: Arc<Places>,
     user: Option<String>,
 }
 
 impl Places {
-    /// Allows `limit` places in total, and `limit_of_user` per user.
     pub fn new(
-        what: &'static str,
+        noun: &'static str,
         limit: usize,
-        limit_of_user: usize,
+        per_user_limit: usize,
         gauge: &'static Metric,
     ) -> Arc<Self> {
         Arc::new(Self {
-            what,
+            noun,
             limit,
-            limit_of_user,
+            per_user_limit,
             gauge,
-            taken: Mutex::default(),
+            usage: Mutex::default(),
         })
     }
 
-    /// Takes a place for a user. `None` if the caller counts users otherwise, or has only one.
+    /// Acquires a permit, or fails with `TooManyRequests`. Without a `user`, only the total limit applies.
+    #[deprecated = "take=>try_acquire later 355980003"]
     pub fn take(self: &Arc<Self>, user: Option<&str>) -> Result<Place, Status> {
-        let full = |where_: &str| {
-            let what = self.what;
-            let message = format!("too many {what} are open {where_}, please try again later");
+        let full = |scope: &str| {
+            let noun = self.noun;
+            let message = format!("too many {noun} are open {scope}, please try again later");
             Err(Status::new(Reason::TooManyRequests, message).with_retry_after(5))
         };
-        let mut taken = self.taken.lock();
-        if taken.count >= self.limit {
+        let mut usage = self.usage.lock();
+        if usage.count >= self.limit {
             return full("on this replica");
         }
         if let Some(user) = user {
-            let own = taken.by_user.entry(user.to_owned()).or_default();
-            if *own >= self.limit_of_user {
+            let user_count = usage.by_user.entry(user.to_owned()).or_default();
+            if *user_count >= self.per_user_limit {
                 return full("for this user");
             }
-            *own += 1;
+            *user_count += 1;
         }
-        taken.count += 1;
+        usage.count += 1;
         self.gauge.inc();
         Ok(Place {
-            places: Arc::clone(self),
+            limiter: Arc::clone(self),
             user: user.map(str::to_owned),
         })
     }
@@ -79,17 +80,17 @@ impl Places {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut taken = self.places.taken.lock();
-        taken.count -= 1;
+        let mut usage = self.limiter.usage.lock();
+        usage.count -= 1;
         if let Some(user) = &self.user
-            && let Some(own) = taken.by_user.get_mut(user)
+            && let Some(user_count) = usage.by_user.get_mut(user)
         {
-            *own -= 1;
-            if *own == 0 {
-                taken.by_user.remove(user);
+            *user_count -= 1;
+            if *user_count == 0 {
+                usage.by_user.remove(user);
             }
         }
-        self.places.gauge.sub(1);
+        self.limiter.gauge.sub(1);
     }
 }
 
@@ -99,20 +100,20 @@ mod tests {
     use crate::metrics::METRICS;
 
     #[test]
-    fn one_user_leaves_places_for_others_and_all_come_back() {
+    fn enforces_total_and_per_user_limits_and_releases_permits() {
         let gauge = &METRICS.tunnels;
-        let places = Places::new("things", 3, 2, gauge);
-        let mut held = vec![places.take(Some("ann")).unwrap()];
-        held.push(places.take(Some("ann")).unwrap());
-        let refused = places.take(Some("ann")).unwrap_err();
-        assert_eq!(refused.reason, Reason::TooManyRequests);
-        assert!(refused.message.contains("things are open for this user"));
-        held.push(places.take(Some("bob")).unwrap());
-        let refused = places.take(None).unwrap_err();
-        assert!(refused.message.contains("on this replica"));
+        let limiter = Places::new("things", 3, 2, gauge);
+        let mut permits = vec![limiter.take(Some("ann")).unwrap()];
+        permits.push(limiter.take(Some("ann")).unwrap());
+        let error = limiter.take(Some("ann")).unwrap_err();
+        assert_eq!(error.reason, Reason::TooManyRequests);
+        assert!(error.message.contains("things are open for this user"));
+        permits.push(limiter.take(Some("bob")).unwrap());
+        let error = limiter.take(None).unwrap_err();
+        assert!(error.message.contains("on this replica"));
         assert_eq!(gauge.get(), 3);
-        held.clear();
+        permits.clear();
         assert_eq!(gauge.get(), 0);
-        assert!(places.take(Some("ann")).is_ok());
+        assert!(limiter.take(Some("ann")).is_ok());
     }
 }

@@ -17,59 +17,56 @@ use crate::limits::HANDSHAKE_TIMEOUT;
 /// How long a write may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The guarded connection.
 pub struct GuardedIo<IO> {
     io: IO,
-    /// Until the headers of the first request, or HTTP/2's preface, have come.
-    opening: Option<Pin<Box<Sleep>>>,
-    line: Line,
-    stall: Option<Pin<Box<Sleep>>>,
+    /// Runs until the first request's headers, or the HTTP/2 preface, have arrived.
+    first_request_timer: Option<Pin<Box<Sleep>>>,
+    line: LineState,
+    stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<IO> GuardedIo<IO> {
-    /// Guards a fresh connection.
     pub fn new(io: IO) -> Self {
         Self {
             io,
-            opening: Some(Box::pin(sleep(HANDSHAKE_TIMEOUT))),
-            line: Line::Text,
-            stall: None,
+            first_request_timer: Some(Box::pin(sleep(HANDSHAKE_TIMEOUT))),
+            line: LineState::Text,
+            stall_timer: None,
         }
     }
 
-    /// The connection without its guard.
     pub fn into_inner(self) -> IO {
         self.io
     }
 
-    /// Passes on the outcome of a write, or an error if writes have made no progress for too long.
-    fn watch_write<T>(
+    /// Passes on the result of a write, or fails if writes have made no progress for too long.
+    fn check_stall<T>(
         &mut self,
         cx: &mut Context<'_>,
-        outcome: Poll<io::Result<T>>,
+        result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if outcome.is_ready() {
-            self.stall = None;
-            return outcome;
+        if result.is_ready() {
+            self.stall_timer = None;
+            return result;
         }
-        let stall = self
-            .stall
+        let stall_timer = self
+            .stall_timer
             .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
-        ready!(stall.as_mut().poll(cx));
+        ready!(stall_timer.as_mut().poll(cx));
         Poll::Ready(Err(timed_out("the peer stopped reading")))
     }
 }
 
-/// Where in a line of headers the bytes so far end.
+/// The position in the current header line after the bytes read so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Line {
+enum LineState {
     Text,
     Start,
     /// After a carriage return at the start.
     Return,
 }
 
-impl Line {
+impl LineState {
     /// Processes further bytes. Returns whether they contained an empty line, which ends the headers. HTTP/2's preface contains
     /// one too.
     fn ends_headers(&mut self, bytes: &[u8]) -> bool {
@@ -85,8 +82,8 @@ impl Line {
     }
 }
 
-fn timed_out(why: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, why)
+fn timed_out(message: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, message)
 }
 
 impl<IO: AsyncRead + Unpin> AsyncRead for GuardedIo<IO> {
@@ -96,18 +93,18 @@ impl<IO: AsyncRead + Unpin> AsyncRead for GuardedIo<IO> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        let outcome = Pin::new(&mut self.io).poll_read(cx, buf);
-        let Some(opening) = &mut self.opening else {
-            return outcome;
+        let result = Pin::new(&mut self.io).poll_read(cx, buf);
+        let Some(first_request_timer) = &mut self.first_request_timer else {
+            return result;
         };
-        if outcome.is_pending() {
-            ready!(opening.as_mut().poll(cx));
-            return Poll::Ready(Err(timed_out("no request came")));
+        if result.is_pending() {
+            ready!(first_request_timer.as_mut().poll(cx));
+            return Poll::Ready(Err(timed_out("timed out waiting for the first request")));
         }
         if self.line.ends_headers(&buf.filled()[before..]) {
-            self.opening = None;
+            self.first_request_timer = None;
         }
-        outcome
+        result
     }
 }
 
@@ -117,8 +114,8 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for GuardedIo<IO> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let outcome = Pin::new(&mut self.io).poll_write(cx, buf);
-        self.watch_write(cx, outcome)
+        let result = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.check_stall(cx, result)
     }
 
     fn poll_write_vectored(
@@ -126,8 +123,8 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for GuardedIo<IO> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let outcome = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
-        self.watch_write(cx, outcome)
+        let result = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.check_stall(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -135,8 +132,8 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for GuardedIo<IO> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let outcome = Pin::new(&mut self.io).poll_flush(cx);
-        self.watch_write(cx, outcome)
+        let result = Pin::new(&mut self.io).poll_flush(cx);
+        self.check_stall(cx, result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -146,17 +143,17 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for GuardedIo<IO> {
 
 #[cfg(test)]
 mod tests {
-    use super::Line;
+    use super::LineState;
 
     #[test]
-    fn headers_end_with_an_empty_line_however_they_are_cut() {
+    fn detects_end_of_headers_across_reads() {
         let whole = b"GET / HTTP/1.1\r\nhost: x\r\nx: \r\r\n\r\n";
         for cut in 0..whole.len() {
-            let mut line = Line::Text;
+            let mut line = LineState::Text;
             assert!(!line.ends_headers(&whole[..cut]), "cut at {cut}");
             assert!(line.ends_headers(&whole[cut..]), "cut at {cut}");
         }
-        assert!(Line::Text.ends_headers(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"));
-        assert!(Line::Text.ends_headers(b"GET / HTTP/1.1\n\n"));
+        assert!(LineState::Text.ends_headers(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"));
+        assert!(LineState::Text.ends_headers(b"GET / HTTP/1.1\n\n"));
     }
 }

@@ -1,7 +1,7 @@
-//! What all other crates share: limits, the errors that clients see, clock, randomness, back-off, background tasks, tracing,
-//! metrics, quotas of limited things such as watches (`places`), and connections with time-outs.
+//! Shared by all other crates: limits, client-facing errors, resource names, clock, randomness, back-off, background tasks,
+//! tracing, metrics, concurrency limits and connection time-outs.
 //!
-//! Not here: Kubernetes kinds (`kontiki-api`), I/O.
+//! Not here: Kubernetes kinds (`kontiki-kinds`), disk and network access.
 
 pub mod backoff;
 pub mod clock;

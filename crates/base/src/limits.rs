@@ -1,4 +1,5 @@
-//! Every limit of the system, with the relations between them checked at compile time.
+//! Limits that several crates share or that depend on each other; their relations are checked at compile time. A limit that
+//! concerns a single module is a constant in that module.
 
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ pub const PATCH_OPS: usize = 10_000;
 pub const CONNECTIONS: usize = 16 * KIB;
 /// Further connections that a replica or a gateway accepts from clients with a certificate: one for each node, and some more.
 pub const CERTIFIED_CONNECTIONS: usize = SESSIONS + TUNNELS;
-/// Open files that the connections of clients leave to the rest of a process: its databases, peers and webhooks.
+/// File descriptors reserved for databases, peers and webhooks, which client connections must not use up.
 pub const RESERVED_FILES: usize = 2 * KIB;
 /// Concurrent HTTP/2 streams of one connection.
 pub const STREAMS_PER_CONNECTION: u32 = 256;
@@ -69,9 +70,9 @@ pub const STREAM_WINDOW_BYTES: u32 = 512 * KIB as u32;
 pub const REQUESTS_IN_FLIGHT: u32 = 1024;
 /// Longest wait for a TLS handshake and for request headers.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Agents' sessions on one replica.
+/// Agent sessions on one replica.
 pub const SESSIONS: usize = 120_000;
-/// Messages waiting towards one agent.
+/// Messages queued for one agent.
 pub const SESSION_QUEUE: usize = 256;
 /// Tunnels open on one replica.
 pub const TUNNELS: usize = 4096;
@@ -97,9 +98,9 @@ pub const BINDINGS_PER_PROPOSAL: usize = 500;
 pub const CONTAINER_LOG_BYTES: usize = 10 * MIB;
 /// Records waiting to be written to the audit log (upstream's `--audit-log-batch-buffer-size`).
 pub const AUDIT_QUEUE_ENTRIES: usize = 10_000;
-/// Bytes of such records.
+/// Total bytes of the waiting audit records.
 pub const AUDIT_QUEUE_BYTES: usize = 32 * MIB;
-/// Largest object in a record of the audit log; a larger one is left out, and the record says so.
+/// Largest object in an audit record. A larger one is omitted, and the record notes that.
 pub const AUDIT_OBJECT_BYTES: usize = 4 * MIB;
 /// Annotations of one object, in bytes (upstream `TotalAnnotationSizeLimitB`).
 pub const ANNOTATION_BYTES: usize = 256 * KIB;
@@ -109,7 +110,7 @@ pub const WEBHOOK_REPLY_BYTES: usize = 4 * MIB;
 pub const CONVERTED_OBJECTS: usize = 500;
 /// Bytes of the discovery document of an aggregated API server.
 pub const EXTENSION_DISCOVERY_BYTES: usize = 4 * MIB;
-/// Connections to extensions that are kept open without a request.
+/// Idle connections to webhooks and aggregated API servers that are kept open.
 pub const OUTBOUND_IDLE_CONNECTIONS: usize = 64;
 /// Longest wait for a connection to an extension, its TLS handshake included.
 pub const OUTBOUND_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

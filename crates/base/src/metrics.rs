@@ -1,179 +1,343 @@
 //! All metrics, one line each. Their names appear nowhere else in the code.
 //!
-//! Plain atomics, rendered in Prometheus' text format. There is no registry, and labels never come from URLs (the lesson of
-//! CVE-2020-8552). Families with labels take them from the names of objects, use Kubernetes' own metric names, and are limited
-//! in size.
+//! Label values never come from URLs (see CVE-2020-8552). They come from fixed lists or from the names of API objects, and each
+//! family is limited in size. The flow control metrics have the same names as in Kubernetes.
 
 mod family;
 
-use std::fmt::Write as _;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
-pub use family::{Family, Histogram};
+pub use family::Family;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeMetric, MetricEncoder, prometheus_text,
+};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::{MetricType, histogram};
+use prometheus_client::registry::Registry;
 
-/// A number that only grows, or a gauge that is set.
-#[derive(Debug, Default)]
-pub struct Metric(AtomicU64);
+/// Upstream's buckets for the wait in flow control, in seconds.
+const WAIT_BUCKETS: [f64; 13] = [
+    0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0,
+];
+/// From a read out of memory up to the request time-out, in seconds.
+const LATENCY_BUCKETS: [f64; 14] = [
+    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
+];
+/// The values of the label `verb`. The last one stands for all that are not listed.
+const VERBS: [&str; 9] = [
+    "get",
+    "list",
+    "create",
+    "update",
+    "patch",
+    "delete",
+    "deletecollection",
+    "post",
+    "other",
+];
+
+/// A counter or a gauge.
+#[derive(Debug)]
+pub enum Metric {
+    Counter(Counter),
+    Gauge(Gauge<u64, AtomicU64>),
+}
 
 impl Metric {
-    /// Adds one.
+    fn counter() -> Self {
+        Self::Counter(Counter::default())
+    }
+
+    fn gauge() -> Self {
+        Self::Gauge(Gauge::default())
+    }
+
     pub fn inc(&self) {
         self.add(1);
     }
 
-    /// Adds.
     pub fn add(&self, n: u64) {
-        self.0.fetch_add(n, Ordering::Relaxed);
+        match self {
+            Self::Counter(counter) => counter.inc_by(n),
+            Self::Gauge(gauge) => gauge.inc_by(n),
+        };
     }
 
-    /// Takes away, for gauges.
+    /// Panics if this is a counter.
     pub fn sub(&self, n: u64) {
-        self.0.fetch_sub(n, Ordering::Relaxed);
+        self.as_gauge().dec_by(n);
     }
 
-    /// Sets, for gauges.
+    /// Panics if this is a counter.
     pub fn set(&self, n: u64) {
-        self.0.store(n, Ordering::Relaxed);
+        self.as_gauge().set(n);
     }
 
-    /// The present value.
     pub fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        match self {
+            Self::Counter(counter) => counter.get(),
+            Self::Gauge(gauge) => gauge.get(),
+        }
+    }
+
+    fn as_gauge(&self) -> &Gauge<u64, AtomicU64> {
+        match self {
+            Self::Counter(_) => panic!("a counter can only be increased"),
+            Self::Gauge(gauge) => gauge,
+        }
     }
 }
 
-macro_rules! families {
-    ($($field:ident $cell:ident $kind:literal $name:literal [$($label:literal),*] $help:literal,)*) => {
-        /// All families of a process.
-        #[derive(Debug)]
-        pub struct Families { $(#[doc = $help] pub $field: Family<$cell>,)* }
+impl EncodeMetric for Metric {
+    fn encode(&self, encoder: MetricEncoder) -> fmt::Result {
+        match self {
+            Self::Counter(counter) => counter.encode(encoder),
+            Self::Gauge(gauge) => gauge.encode(encoder),
+        }
+    }
 
-        /// The process's families.
+    fn metric_type(&self) -> MetricType {
+        match self {
+            Self::Counter(_) => MetricType::Counter,
+            Self::Gauge(_) => MetricType::Gauge,
+        }
+    }
+}
+
+/// A histogram of durations, exported in seconds.
+#[derive(Debug)]
+pub struct Histogram(histogram::Histogram);
+
+impl Histogram {
+    fn wait() -> Self {
+        Self(histogram::Histogram::new(WAIT_BUCKETS))
+    }
+
+    fn latency() -> Self {
+        Self(histogram::Histogram::new(LATENCY_BUCKETS))
+    }
+
+    pub fn observe(&self, duration: Duration) {
+        self.0.observe(duration.as_secs_f64());
+    }
+}
+
+impl EncodeMetric for Histogram {
+    fn encode(&self, encoder: MetricEncoder) -> fmt::Result {
+        self.0.encode(encoder)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}
+
+/// Records the latency of an API request that is not long-running.
+pub fn observe_request(verb: &str, latency: Duration) {
+    static BY_VERB: LazyLock<[Arc<Histogram>; VERBS.len()]> =
+        LazyLock::new(|| VERBS.map(|verb| FAMILIES.request_duration.with(&[verb])));
+    let verb_idx = VERBS.iter().position(|known| *known == verb);
+    BY_VERB[verb_idx.unwrap_or(VERBS.len() - 1)].observe(latency);
+}
+
+/// Writes the `HELP` and `TYPE` lines. The encoder appends `_total` to the names of counters itself.
+fn describe<'a>(
+    encoder: &'a mut DescriptorEncoder,
+    name: &'a str,
+    help: &str,
+    metric_type: MetricType,
+) -> Result<MetricEncoder<'a>, fmt::Error> {
+    encoder.encode_descriptor(name.trim_end_matches("_total"), help, None, metric_type)
+}
+
+macro_rules! families {
+    ($($field:ident $type:ident::$new:ident $name:literal [$($label:literal),*] $help:literal,)*) => {
+        /// The metrics that have labels.
+        #[derive(Debug)]
+        pub struct Families { $(#[doc = $help] pub $field: Family<$type>,)* }
+
         pub static FAMILIES: Families = Families {
-            $($field: Family::new($name, $kind, $help, &[$($label),*]),)*
+            $($field: Family::new(&[$($label),*], $type::$new),)*
         };
 
-        impl Families {
-            fn render(&self, text: &mut String) {
-                $(self.$field.render(text);)*
+        impl Collector for &'static Families {
+            fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+                $(self.$field.encode(&mut encoder, $name, $help)?;)*
+                Ok(())
             }
         }
     };
 }
 
 families! {
-    flow_dispatched Metric "counter" "apiserver_flowcontrol_dispatched_requests_total" ["priority_level", "flow_schema"]
-        "Requests that flow control let through.",
-    flow_rejected Metric "counter" "apiserver_flowcontrol_rejected_requests_total" ["priority_level", "flow_schema", "reason"]
-        "Requests that flow control refused.",
-    flow_executing Metric "gauge" "apiserver_flowcontrol_current_executing_requests" ["priority_level", "flow_schema"]
-        "Requests that are served now, long ones until their start.",
-    flow_seats Metric "gauge" "apiserver_flowcontrol_current_executing_seats" ["priority_level"]
-        "Seats taken now.",
-    flow_inqueue Metric "gauge" "apiserver_flowcontrol_current_inqueue_requests" ["priority_level", "flow_schema"]
-        "Requests that wait now.",
-    flow_wait Histogram "histogram" "apiserver_flowcontrol_request_wait_duration_seconds" ["priority_level", "flow_schema", "execute"]
+    request_duration Histogram::latency "kontiki_api_request_duration_seconds" ["verb"]
+        "Latency of REST and gRPC requests, excluding long-running ones such as watches.",
+    commit_duration Histogram::latency "kontiki_commit_duration_seconds" ["lane"]
+        "Time from proposing a write until this replica has applied it.",
+    flow_dispatched Metric::counter "apiserver_flowcontrol_dispatched_requests_total" ["priority_level", "flow_schema"]
+        "Requests that flow control dispatched.",
+    flow_rejected Metric::counter "apiserver_flowcontrol_rejected_requests_total" ["priority_level", "flow_schema", "reason"]
+        "Requests that flow control rejected.",
+    flow_executing Metric::gauge "apiserver_flowcontrol_current_executing_requests" ["priority_level", "flow_schema"]
+        "Requests currently executing. Long-running ones count only until they have started.",
+    flow_seats Metric::gauge "apiserver_flowcontrol_current_executing_seats" ["priority_level"]
+        "Seats currently occupied.",
+    flow_inqueue Metric::gauge "apiserver_flowcontrol_current_inqueue_requests" ["priority_level", "flow_schema"]
+        "Requests currently queued.",
+    flow_wait Histogram::wait "apiserver_flowcontrol_request_wait_duration_seconds" ["priority_level", "flow_schema", "execute"]
         "How long requests waited for a seat, and whether they got one.",
-    flow_nominal Metric "gauge" "apiserver_flowcontrol_nominal_limit_seats" ["priority_level"]
-        "Seats that are a level's by its shares.",
-    flow_lower Metric "gauge" "apiserver_flowcontrol_lower_limit_seats" ["priority_level"]
-        "Seats that a level never lends.",
-    flow_upper Metric "gauge" "apiserver_flowcontrol_upper_limit_seats" ["priority_level"]
-        "Seats that a level may have with what others lend.",
+    flow_nominal Metric::gauge "apiserver_flowcontrol_nominal_limit_seats" ["priority_level"]
+        "Seats that a priority level is entitled to by its shares.",
+    flow_lower Metric::gauge "apiserver_flowcontrol_lower_limit_seats" ["priority_level"]
+        "Seats that a priority level never lends.",
+    flow_upper Metric::gauge "apiserver_flowcontrol_upper_limit_seats" ["priority_level"]
+        "Most seats that a priority level may use, including borrowed ones.",
 }
 
 macro_rules! catalog {
-    ($($field:ident $kind:literal $help:literal,)*) => {
-        /// All metrics of a process.
+    ($($field:ident $type:ident $help:literal,)*) => {
+        /// The metrics without labels.
         #[derive(Debug)]
         pub struct Metrics { $(#[doc = $help] pub $field: Metric,)* }
 
-        /// The process's metrics.
-        pub static METRICS: Metrics = Metrics { $($field: Metric(AtomicU64::new(0)),)* };
+        pub static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics { $($field: Metric::$type(),)* });
 
-        /// Names (without prefix), types and help of all metrics.
-        pub const CATALOG: &[(&str, &str, &str)] = &[$((stringify!($field), $kind, $help),)*];
+        /// Name (without the prefix `kontiki_`), type and help text of each of `METRICS`.
+        pub const CATALOG: &[(&str, &str, &str)] = &[$((stringify!($field), stringify!($type), $help),)*];
 
-        impl Metrics {
-            /// Prometheus' text exposition of all metrics.
-            pub fn render(&self) -> String {
-                let mut text = String::new();
+        impl Collector for &'static Metrics {
+            fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
                 $(
-                    let name = concat!("kontiki_", stringify!($field));
-                    let _ = writeln!(text, "# HELP {name} {}", $help);
-                    let _ = writeln!(text, "# TYPE {name} {}", $kind);
-                    let _ = writeln!(text, "{name} {}", self.$field.get());
+                    let (name, metric) = (concat!("kontiki_", stringify!($field)), &self.$field);
+                    metric.encode(describe(&mut encoder, name, $help, metric.metric_type())?)?;
                 )*
-                FAMILIES.render(&mut text);
-                text
+                Ok(())
             }
         }
     };
 }
 
 catalog! {
-    api_requests_total "counter" "REST and gRPC requests answered.",
-    api_errors_total "counter" "Requests answered with a server error.",
-    api_throttled_total "counter" "Requests refused with 429.",
-    audit_events_total "counter" "Records made for the audit log.",
-    audit_dropped_total "counter" "Records dropped because the audit log did not keep up.",
-    audit_errors_total "counter" "Failures to write the audit log.",
-    watches "gauge" "Watches open on this replica.",
-    gateway_forwarded_total "counter" "Requests that this gateway passed on to a replica.",
-    gateway_unreachable_total "counter" "Times that this gateway left a replica because it could not be reached.",
-    gateway_rings "gauge" "Kinds that this gateway follows for its watchers.",
-    watch_events_total "counter" "Watch events sent.",
-    proposals_total "counter" "Proposals committed for this replica's clients.",
-    proposals_refused_total "counter" "Proposals refused because a lane was full.",
-    entries_total "counter" "Log entries applied.",
-    operations_total "counter" "Operations applied.",
-    log_syncs_total "counter" "Syncs of the log.",
-    log_bytes_total "counter" "Bytes appended to the log.",
-    disk_free_bytes "gauge" "Free space on the file system of this replica's data directory.",
-    snapshots_total "counter" "Snapshots built.",
-    snapshots_installed_total "counter" "Snapshots installed.",
-    leader "gauge" "1 on the leader.",
-    term "gauge" "Raft term.",
-    applied_index "gauge" "Last log index applied.",
-    revision "gauge" "Store revision.",
-    sessions "gauge" "Agents' sessions on this replica.",
-    heartbeats_total "counter" "Heartbeats received.",
-    statuses_total "counter" "Pod statuses received.",
-    events_shed_total "counter" "Normal events of nodes that were dropped because commits were slow.",
-    assignments_total "counter" "Assignment changes sent.",
-    tunnels "gauge" "Tunnels open on this replica.",
-    bindings_total "counter" "Pods bound.",
-    pods_unschedulable "gauge" "Pods that fit no node now.",
-    reconciles_total "counter" "Controller reconciles.",
-    reconcile_errors_total "counter" "Controller reconciles that failed and were queued again.",
-    fenced_total "counter" "Proposals refused by the term fence.",
-    certificate_expires_seconds "gauge" "When the first certificate of this process ends, in Unix seconds.",
-    authentication_file_errors "gauge" "Token and authentication config files whose current content cannot be used.",
-    oidc_key_fetch_failures_total "counter" "Failed attempts to fetch the signing keys of an OIDC provider.",
-    backup_interval_seconds "gauge" "Time between scheduled backups; 0 on a replica that takes none.",
-    backup_last_success_seconds "gauge" "When the last scheduled backup of the cluster was taken, in Unix seconds.",
-    backup_failures_total "counter" "Scheduled backups that failed on this replica.",
-    agent_pods "gauge" "Pods on this node.",
-    agent_containers_started_total "counter" "Containers started.",
-    agent_container_restarts_total "counter" "Containers restarted.",
-    agent_probe_failures_total "counter" "Failed probes.",
+    api_requests_total counter "REST and gRPC requests answered.",
+    api_errors_total counter "Requests answered with a server error.",
+    api_throttled_total counter "Requests rejected with 429.",
+    audit_events_total counter "Audit events generated.",
+    audit_dropped_total counter "Audit events dropped because the audit log did not keep up.",
+    audit_errors_total counter "Failures to write the audit log.",
+    watches gauge "Watches open on this replica.",
+    gateway_forwarded_total counter "Requests that this gateway forwarded to a replica.",
+    gateway_unreachable_total counter "Times that this gateway switched away from an unreachable replica.",
+    gateway_rings gauge "Kinds whose events this gateway caches for its watchers.",
+    watch_events_total counter "Watch events sent.",
+    proposals_total counter "Proposals committed for this replica's clients.",
+    proposals_refused_total counter "Proposals rejected because a lane was full.",
+    entries_total counter "Log entries applied.",
+    operations_total counter "Operations applied.",
+    log_syncs_total counter "Syncs of the log.",
+    log_bytes_total counter "Bytes appended to the log.",
+    disk_free_bytes gauge "Free space on the file system of this replica's data directory.",
+    snapshots_total counter "Snapshots built.",
+    snapshots_installed_total counter "Snapshots installed.",
+    leader gauge "1 on the leader.",
+    term gauge "Raft term.",
+    applied_index gauge "Last log index applied.",
+    revision gauge "Store revision.",
+    sessions gauge "Agent sessions on this replica.",
+    heartbeats_total counter "Heartbeats received.",
+    statuses_total counter "Pod statuses received.",
+    events_shed_total counter "Normal events of nodes that were dropped because commits were slow.",
+    assignments_total counter "Assignment changes sent.",
+    tunnels gauge "Tunnels open on this replica.",
+    bindings_total counter "Pods bound.",
+    pods_unschedulable gauge "Pods that are currently unschedulable.",
+    reconciles_total counter "Controller reconciles.",
+    reconcile_errors_total counter "Controller reconciles that failed and were queued again.",
+    fenced_total counter "Proposals rejected by the term fence.",
+    certificate_expires_seconds gauge "Earliest expiry of this process's certificates, in Unix seconds.",
+    authentication_file_errors gauge "Token and authentication config files whose current content cannot be used.",
+    oidc_key_fetch_failures_total counter "Failed attempts to fetch the signing keys of an OIDC provider.",
+    backup_interval_seconds gauge "Time between scheduled backups; 0 on a replica that takes none.",
+    backup_last_success_seconds gauge "Time of the cluster's last scheduled backup, in Unix seconds.",
+    backup_failures_total counter "Scheduled backups that failed on this replica.",
+    agent_pods gauge "Pods on this node.",
+    agent_containers_started_total counter "Containers started.",
+    agent_container_restarts_total counter "Containers restarted.",
+    agent_probe_failures_total counter "Failed probes.",
+}
+
+impl Metrics {
+    /// Renders these metrics and `FAMILIES` in the Prometheus text format 0.0.4.
+    pub fn render(&'static self) -> String {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        registry.register_collector(Box::new(&FAMILIES));
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &registry).expect("writing to memory cannot fail");
+        text
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn every_metric_of_the_catalog_is_rendered_once() {
-        METRICS.leader.set(1);
+    #[track_caller]
+    fn assert_renders(expected: &str) {
         let text = METRICS.render();
-        assert!(text.contains("kontiki_leader 1\n"));
-        for (name, kind, _) in CATALOG {
-            assert_eq!(
-                text.matches(&format!("# TYPE kontiki_{name} {kind}\n"))
-                    .count(),
-                1
-            );
+        assert_eq!(text.matches(expected).count(), 1, "{expected} in {text}");
+    }
+
+    #[test]
+    fn every_metric_is_rendered_once_in_the_classic_text_format() {
+        METRICS.leader.set(1);
+        assert_renders("\nkontiki_leader 1\n");
+        for (name, kind, help) in CATALOG {
+            let name = format!("kontiki_{name}");
+            assert_renders(&format!(
+                "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} "
+            ));
         }
+        assert!(!METRICS.render().contains("# EOF"));
+    }
+
+    #[test]
+    fn label_values_are_escaped() {
+        FAMILIES.flow_dispatched.with(&["a", "b\"\n\\"]).add(2);
+        FAMILIES.flow_dispatched.with(&["c", "d"]).inc();
+        let name = "apiserver_flowcontrol_dispatched_requests_total";
+        assert_renders(&format!(
+            r#"# TYPE {name} counter
+{name}{{priority_level="a",flow_schema="b\"\n\\"}} 2
+{name}{{priority_level="c",flow_schema="d"}} 1
+"#
+        ));
+    }
+
+    #[test]
+    fn histogram_buckets_are_cumulative() {
+        let histogram = FAMILIES.flow_wait.with(&["a", "b", "true"]);
+        for ms in [0, 3, 5, 6, 40_000] {
+            histogram.observe(Duration::from_millis(ms));
+        }
+        let labels = r#"priority_level="a",flow_schema="b",execute="true""#;
+        for (bound, count) in [("0", 1), ("0.005", 3), ("0.02", 4), ("30", 4), ("+Inf", 5)] {
+            assert_renders(&format!("_bucket{{{labels},le=\"{bound}\"}} {count}\n"));
+        }
+        assert_renders(&format!("_sum{{{labels}}} 40.014\n"));
+        assert_renders(&format!("_count{{{labels}}} 5\n"));
+    }
+
+    #[test]
+    fn unknown_verbs_share_one_label_value() {
+        for verb in ["list", "propfind", ""] {
+            observe_request(verb, Duration::ZERO);
+        }
+        assert_renders("kontiki_api_request_duration_seconds_count{verb=\"list\"} 1\n");
+        assert_renders("kontiki_api_request_duration_seconds_count{verb=\"other\"} 2\n");
     }
 }

@@ -1,4 +1,4 @@
-//! Randomness as a dependency, for the same reason as the clock.
+//! Injectable randomness, so that the simulation and tests are reproducible.
 
 use std::fmt::Write as _;
 use std::sync::Mutex;
@@ -6,23 +6,21 @@ use std::sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-/// A source of random numbers.
 pub trait Random: Send + Sync + 'static {
     /// 64 random bits.
     fn bits(&self) -> u64;
 
-    /// A number below `bound`; 0 when `bound` is 0.
+    /// A number in `0..bound`; 0 if `bound` is 0.
     fn below(&self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.bits() % bound }
     }
 
-    /// A random UUID.
     fn uuid(&self) -> String {
         uuid(self.bits(), self.bits())
     }
 }
 
-/// The UUID (version 4, RFC 9562) of random bits.
+/// Formats random bits as a version 4 UUID (RFC 9562).
 pub fn uuid(high: u64, low: u64) -> String {
     let high = (high & !0xf000) | 0x4000;
     let low = (low & !(0xc0 << 56)) | (0x80 << 56);
@@ -40,7 +38,7 @@ pub fn uuid(high: u64, low: u64) -> String {
     uuid
 }
 
-/// The operating system's seeded generator of each thread.
+/// The thread-local generator, seeded by the operating system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SystemRandom;
 
@@ -54,12 +52,11 @@ impl Random for SystemRandom {
     }
 }
 
-/// A generator that repeats itself for the same seed.
+/// A deterministic generator: the same seed gives the same sequence.
 #[derive(Debug)]
 pub struct SeededRandom(Mutex<SmallRng>);
 
 impl SeededRandom {
-    /// A generator for `seed`.
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(SmallRng::seed_from_u64(seed)))
     }
@@ -77,7 +74,7 @@ impl Random for SeededRandom {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_uuid_says_that_it_is_random() {
+    fn uuid_has_version_and_variant_bits() {
         let uuid = super::uuid(0x0123_4567_89ab_cdef, u64::MAX);
         assert_eq!(uuid, "01234567-89ab-4def-bfff-ffffffffffff");
         assert_eq!(super::uuid(0, 0), "00000000-0000-4000-8000-000000000000");

@@ -7,20 +7,18 @@ use serde::{Deserialize, Serialize};
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident $http:literal $grpc:literal,)*) => {
-        /// Why a request failed, as clients read it.
+        /// The `reason` of a `Status`.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum Reason { $($(#[$doc])* $name,)* }
 
         impl Reason {
-            /// All reasons.
             pub const ALL: &'static [Reason] = &[$(Reason::$name,)*];
 
-            /// The word in `Status.reason`.
+            /// The value of `Status.reason`.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Reason::$name => stringify!($name),)* }
             }
 
-            /// HTTP status code.
             pub const fn http_code(self) -> u16 {
                 match self { $(Reason::$name => $http,)* }
             }
@@ -34,41 +32,37 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Malformed request.
     BadRequest 400 3,
-    /// No valid credentials.
+    /// Authentication failed.
     Unauthorized 401 16,
-    /// Credentials without the right.
+    /// Authenticated, but not authorized.
     Forbidden 403 7,
     /// No such object, or no such URL.
     NotFound 404 5,
-    /// The verb is not for this resource.
+    /// The resource does not support the verb.
     MethodNotAllowed 405 12,
-    /// No answer type that the client accepts.
+    /// No media type in the `Accept` header is supported.
     NotAcceptable 406 3,
-    /// The name is taken.
     AlreadyExists 409 6,
-    /// The object changed meanwhile.
+    /// The object was modified concurrently.
     Conflict 409 10,
-    /// History before that revision is gone, for watches.
+    /// A watch started at a revision that has been compacted.
     Gone 410 11,
-    /// History before that revision is gone, for lists.
+    /// A list continued at a revision that has been compacted.
     Expired 410 11,
-    /// Body or result too large.
     RequestEntityTooLarge 413 8,
-    /// Content type not understood.
     UnsupportedMediaType 415 3,
-    /// Well formed, but against the kind's rules.
+    /// The object failed validation.
     Invalid 422 3,
     /// Overloaded; try later.
     TooManyRequests 429 8,
-    /// A defect of ours.
+    /// A bug in the server.
     InternalError 500 13,
-    /// Not now: no leader, stopping.
+    /// Temporarily unable to serve: there is no leader, or the replica is stopping.
     ServiceUnavailable 503 14,
     /// The server gave up waiting; the outcome of a write is unknown.
     Timeout 504 4,
-    /// As `Timeout`, the client may retry.
+    /// Like `Timeout`, but the client may retry.
     ServerTimeout 500 14,
 }
 
@@ -78,30 +72,25 @@ pub struct Cause {
     /// `FieldValueInvalid`, `FieldValueRequired`, `FieldManagerConflict`, ...; empty when none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// What is wrong, in words.
     pub message: String,
     /// Path of the field, such as `spec.replicas`; empty when none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub field: String,
 }
 
-/// What the failure is about.
+/// `Status.details`: the object that the failure concerns, and its causes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {
-    /// Object name.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// API group.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub group: String,
     /// Resource (plural), as upstream fills it, or kind for `Invalid`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    /// Object uid.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// Single causes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
     /// Seconds to wait before a retry; 0 for none.
@@ -112,8 +101,9 @@ pub struct Details {
     pub continue_: String,
     /// The whole `Status` as a webhook or an aggregated API server sent it. It may contain any code, reason and details.
     #[serde(skip)]
+    #[deprecated = "given=>passthrough later 904"]
     pub given: Option<Box<serde_json::Value>>,
-    /// Warnings that go with the answer, in its headers.
+    /// Warnings to send as `Warning` headers of the response.
     #[serde(skip)]
     pub warnings: Vec<String>,
 }
@@ -123,20 +113,16 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-/// A failure as a client sees it; the body of every error answer.
+/// A failure as a client sees it: the body of every error response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}", reason.as_str())]
 pub struct Status {
-    /// Machine-readable reason.
     pub reason: Reason,
-    /// What happened and what to do, for people.
     pub message: String,
-    /// Further facts.
     pub details: Option<Box<Details>>,
 }
 
 impl Status {
-    /// A failure without details.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {
             reason,
@@ -145,14 +131,13 @@ impl Status {
         }
     }
 
-    /// With details.
     pub fn with_details(mut self, details: Details) -> Self {
         self.details = Some(Box::new(details));
         self
     }
 
-    /// With what a client was to be warned of before the request failed: a field that nobody knows is often why another
-    /// one is missing. A failure without details says all itself.
+    /// Attaches the warnings collected before the request failed: an unknown field often explains why a required one is
+    /// missing. A status without details is left unchanged.
     pub fn with_warnings(mut self, warnings: &[String]) -> Self {
         if let Some(details) = &mut self.details {
             details.warnings.extend_from_slice(warnings);
@@ -160,41 +145,34 @@ impl Status {
         self
     }
 
-    /// With a pause before the next attempt, in seconds.
     pub fn with_retry_after(mut self, seconds: u32) -> Self {
         self.details.get_or_insert_default().retry_after_seconds = seconds;
         self
     }
 
-    /// `NotFound` as upstream words it: `pods "x" not found`.
+    /// `NotFound` with upstream's message: `pods "x" not found`.
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} \"{name}\" not found", qualified(group, resource));
-        Self::new(Reason::NotFound, message).with_details(Details {
-            name: name.into(),
-            group: group.into(),
-            kind: resource.into(),
-            ..Details::default()
-        })
+        Self::new(Reason::NotFound, message).with_object(group, resource, name)
     }
 
-    /// `AlreadyExists` as upstream words it.
+    /// `AlreadyExists` with upstream's message.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} \"{name}\" already exists", qualified(group, resource));
-        Self::new(Reason::AlreadyExists, message).with_details(Details {
-            name: name.into(),
-            group: group.into(),
-            kind: resource.into(),
-            ..Details::default()
-        })
+        Self::new(Reason::AlreadyExists, message).with_object(group, resource, name)
     }
 
-    /// `Conflict` as upstream words it, `why` being the last part.
-    pub fn conflict(group: &str, resource: &str, name: &str, why: &str) -> Self {
+    /// `Conflict` with upstream's message, which ends with `detail`.
+    pub fn conflict(group: &str, resource: &str, name: &str, detail: &str) -> Self {
         let message = format!(
-            "Operation cannot be fulfilled on {} \"{name}\": {why}",
+            "Operation cannot be fulfilled on {} \"{name}\": {detail}",
             qualified(group, resource)
         );
-        Self::new(Reason::Conflict, message).with_details(Details {
+        Self::new(Reason::Conflict, message).with_object(group, resource, name)
+    }
+
+    fn with_object(self, group: &str, resource: &str, name: &str) -> Self {
+        self.with_details(Details {
             name: name.into(),
             group: group.into(),
             kind: resource.into(),
@@ -202,36 +180,35 @@ impl Status {
         })
     }
 
-    /// `BadRequest`.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(Reason::BadRequest, message)
     }
 
-    /// A defect of ours.
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Reason::InternalError, message)
     }
 
-    fn given(&self) -> Option<&serde_json::Value> {
+    fn passthrough(&self) -> Option<&serde_json::Value> {
         self.details.as_ref()?.given.as_deref()
     }
 
-    /// Whether this is our own error with that reason. Errors of extensions may claim any reason.
+    /// Whether this server itself failed with `reason`. Errors passed through from extensions may claim any reason.
+    #[deprecated = "is_own=>has_local_reason later 355980007"]
     pub fn is_own(&self, reason: Reason) -> bool {
-        self.reason == reason && self.given().is_none()
+        self.reason == reason && self.passthrough().is_none()
     }
 
-    /// HTTP status code: the reason's, or the one that an extension gave.
+    /// The HTTP status code of the reason, or the one that an extension sent.
     pub fn http_code(&self) -> u16 {
-        let given = self.given().and_then(|given| given["code"].as_u64());
-        let given = given.and_then(|code| u16::try_from(code).ok());
-        given.unwrap_or(self.reason.http_code())
+        self.passthrough()
+            .and_then(|status| u16::try_from(status["code"].as_u64()?).ok())
+            .unwrap_or(self.reason.http_code())
     }
 
     /// The `v1.Status` object.
     pub fn to_json(&self) -> serde_json::Value {
-        if let Some(given) = self.given() {
-            return given.clone();
+        if let Some(status) = self.passthrough() {
+            return status.clone();
         }
         let mut status = serde_json::json!({
             "kind": "Status",
@@ -266,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_carry_reason_code_and_details() {
+    fn json_has_reason_code_and_details() {
         let body = Status::not_found("apps", "deployments", "web").to_json();
         assert_eq!(body["code"], 404);
         assert_eq!(body["reason"], "NotFound");
@@ -275,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_is_an_error_over_both_protocols() {
+    fn every_reason_maps_to_http_and_grpc_error_codes() {
         for reason in Reason::ALL {
             assert!(reason.http_code() >= 400, "{reason:?}");
             assert!((1..=16).contains(&reason.grpc_code()), "{reason:?}");

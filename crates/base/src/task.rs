@@ -1,8 +1,9 @@
-//! Named background tasks: no bare `tokio::spawn` anywhere else.
+//! Named background tasks, which replace `tokio::spawn` everywhere else, and `abort`.
 //!
-//! If a task panics, the process exits, rather than continue without one of its parts.
+//! If a task panics, the process aborts rather than continuing without one of its parts.
 
-use std::future::Future;
+use std::fmt::Display;
+use std::io::Write as _;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -16,7 +17,7 @@ macro_rules! kinds {
         pub enum TaskKind { $($(#[$doc])* $name,)* }
 
         impl TaskKind {
-            /// Name in logs.
+            /// The name that appears in logs.
             pub const fn label(self) -> &'static str {
                 match self { $(TaskKind::$name => $label,)* }
             }
@@ -29,7 +30,7 @@ kinds! {
     Listener => "listener",
     /// Serves one connection.
     Connection => "connection",
-    /// Serves one request or stream beyond its handler.
+    /// Serves a request or stream that outlives its handler.
     Request => "request",
     /// Groups and proposes writes.
     Proposer => "proposer",
@@ -43,7 +44,7 @@ kinds! {
     Controller => "controller",
     /// The scheduler's loop.
     Scheduler => "scheduler",
-    /// The agent's own loops.
+    /// The agent's main loops.
     Agent => "agent",
     /// One pod on a node.
     PodWorker => "pod-worker",
@@ -51,13 +52,24 @@ kinds! {
     Probe => "probe",
     /// The node's network rules.
     Network => "network",
-    /// Housekeeping: certificates, tokens, metrics.
+    /// Periodic work: certificates, tokens, metrics.
     Housekeeping => "housekeeping",
-    /// A load generator or another command's work.
+    /// The work of a CLI command, such as a load generator.
     Command => "command",
 }
 
-/// Starts a task of a kind.
+/// Logs a fatal error and aborts the process. If errors are not being logged, as in tests, the reason goes to stderr.
+pub fn abort(reason: impl Display) -> ! {
+    if tracing::enabled!(tracing::Level::ERROR) {
+        tracing::error!("{reason}; aborting the process");
+    } else {
+        // Not `eprintln!`: the test harness captures its output, and loses it on abort.
+        let _ = writeln!(std::io::stderr(), "{reason}; aborting the process");
+    }
+    std::process::abort()
+}
+
+/// Spawns a task on the current runtime. If it panics, the process aborts.
 #[expect(
     clippy::disallowed_methods,
     reason = "this is the one place that spawns"
@@ -89,14 +101,13 @@ impl<F: Future> Future for Guarded<F> {
     }
 }
 
-/// Ends the process when a panic unwinds through it.
+/// Aborts the process when a panic unwinds through it.
 struct PanicGuard(TaskKind);
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!(task = self.0.label(), "task panicked; ending the process");
-            std::process::abort();
+            abort(format_args!("a {} task panicked", self.0.label()));
         }
     }
 }

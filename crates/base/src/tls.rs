@@ -9,6 +9,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 /// Accepts every certificate. Signatures are not checked either: whoever can choose the certificate can also sign.
 #[derive(Debug)]
+#[deprecated = "AnyCertificate=>AcceptAnyCertificate later 355980006"]
 pub struct AnyCertificate(pub Arc<CryptoProvider>);
 
 impl ServerCertVerifier for AnyCertificate {
@@ -46,7 +47,8 @@ impl ServerCertVerifier for AnyCertificate {
     }
 }
 
-/// The configuration of a client that accepts every certificate, and shows none.
+/// A client configuration that skips server verification and presents no client certificate.
+#[deprecated = "to_anyone=>insecure_client_config later 355980005"]
 pub fn to_anyone() -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let verifier = Arc::new(AnyCertificate(Arc::clone(&provider)));

@@ -1,185 +1,98 @@
-//! Distributed tracing in the format of W3C and OpenTelemetry.
+//! Distributed tracing: `tracing` spans that belong to a W3C trace context.
 //!
-//! Tracing is off until someone collects spans; until then a span costs almost nothing. The context belongs to the task in
-//! which the span began, and is sent to other processes in the header `traceparent`.
+//! Only requests that arrive with a sampled `traceparent` header are traced. Until `kontiki-telemetry` installs a `Propagator`,
+//! no spans are created, and each function here costs one atomic load.
 
+use std::fmt::Display;
 use std::sync::OnceLock;
-use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::task_local;
+use tracing::field::{Empty, display};
+use tracing::instrument::Instrumented;
+use tracing::{Instrument as _, Span};
 
-use crate::clock::{SharedClock, SystemClock};
-use crate::random::{Random as _, SystemRandom};
-
-/// The header, and the key of gRPC's metadata, that carries a context.
+/// The HTTP header and gRPC metadata key that carries the trace context.
 pub const HEADER: &str = "traceparent";
-/// The annotation with the context of the request that created a pod. Its node starts the pod long after that request was
-/// answered.
+/// The annotation that carries the trace context of the request that created a pod. The node starts the pod long after that
+/// request has been answered.
 pub const ANNOTATION: &str = "kontiki.io/traceparent";
-/// Spans waiting for the collector. Further ones are dropped.
-const QUEUE: usize = 4096;
+/// The `tracing` target of all spans that are exported.
+pub const TARGET: &str = module_path!();
 
-/// A span of a trace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Context {
-    /// The trace.
-    pub trace_id: u128,
-    /// The span.
-    pub span_id: u64,
+/// Converts between `traceparent` values and spans. This trait keeps OpenTelemetry out of the crates that record spans.
+pub trait Propagator: Send + Sync {
+    /// Whether `traceparent` is valid and has the sampled flag.
+    fn is_sampled(&self, traceparent: &str) -> bool;
+
+    fn set_parent(&self, span: &Span, traceparent: &str);
+
+    /// The `traceparent` of the current span, if it is sampled.
+    fn current(&self) -> Option<String>;
 }
 
-/// A span that is over.
-#[derive(Debug, Clone)]
-pub struct Span {
-    /// Itself.
-    pub context: Context,
-    /// The span that it is part of.
-    pub parent: Option<u64>,
-    /// What was done.
-    pub name: &'static str,
-    /// To what.
-    pub about: String,
-    /// When, in nanoseconds since the Unix epoch.
-    pub begun_unix_ns: u64,
-    /// For how long.
-    pub lasted: Duration,
+static PROPAGATOR: OnceLock<&'static dyn Propagator> = OnceLock::new();
+
+/// Turns tracing on. Only the first call has an effect.
+pub fn enable(propagator: &'static dyn Propagator) {
+    PROPAGATOR.get_or_init(|| propagator);
 }
 
-struct Collector {
-    spans: mpsc::Sender<Span>,
-    clock: SharedClock,
-}
-
-static COLLECTOR: OnceLock<Collector> = OnceLock::new();
-
-task_local! {
-    static CURRENT: Context;
-}
-
-/// Turns tracing on; none if it was on already.
-pub fn collect() -> Option<mpsc::Receiver<Span>> {
-    let (spans, receiver) = mpsc::channel(QUEUE);
-    let clock = SystemClock::shared();
-    COLLECTOR.set(Collector { spans, clock }).ok()?;
-    Some(receiver)
-}
-
-/// The context of this task as a header; none while there is none.
+/// The `traceparent` to send to other processes; `None` outside of a trace.
+#[deprecated = "header=>traceparent later 355980008"]
 pub fn header() -> Option<String> {
-    COLLECTOR.get()?;
-    let Context { trace_id, span_id } = CURRENT.try_with(|context| *context).ok()?;
-    Some(format!("00-{trace_id:032x}-{span_id:016x}-01"))
+    PROPAGATOR.get()?.current()
 }
 
-/// Reads a header; none if it is malformed, or says that the trace is not wanted.
-fn parse(header: &str) -> Option<Context> {
-    let mut parts = header.trim().splitn(4, '-');
-    let (version, trace, span, flags) =
-        (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-    let sized = version == "00" && trace.len() == 32 && span.len() == 16 && flags.len() == 2;
-    let sampled = u8::from_str_radix(flags, 16).ok()? & 1 == 1;
-    let context = Context {
-        trace_id: u128::from_str_radix(trace, 16).ok()?,
-        span_id: u64::from_str_radix(span, 16).ok()?,
-    };
-    (sized && sampled && context.trace_id != 0 && context.span_id != 0).then_some(context)
-}
-
-/// Records a span around some work, if the task belongs to a trace.
-pub async fn span<T>(
+/// Runs `work` in a child of the current span. Outside of a trace, `describe` is not called and nothing is recorded.
+pub fn span<F: Future>(
     name: &'static str,
-    about: impl FnOnce() -> String,
-    work: impl Future<Output = T>,
-) -> T {
-    match (COLLECTOR.get(), CURRENT.try_with(|context| *context)) {
-        (Some(collector), Ok(parent)) => collector.watch(name, about(), parent, work).await,
-        _ => work.await,
-    }
+    describe: impl FnOnce() -> String,
+    work: F,
+) -> Instrumented<F> {
+    work.instrument(header().map_or_else(Span::none, |_| new_span(name, &describe())))
 }
 
-/// Records a span around some work that another process requested, as part of the trace in its header.
-pub async fn follow<T>(
-    header: Option<&str>,
+/// Runs `work` in a child of a span in another process, if `traceparent` names a sampled one.
+#[deprecated = "follow=>remote_child_span later 355980009"]
+pub fn follow<F: Future>(
+    traceparent: Option<&str>,
     name: &'static str,
-    about: impl FnOnce() -> String,
-    work: impl Future<Output = T>,
-) -> T {
-    match (COLLECTOR.get(), header.and_then(parse)) {
-        (Some(collector), Some(parent)) => collector.watch(name, about(), parent, work).await,
-        _ => work.await,
-    }
-}
-
-impl Collector {
-    async fn watch<T>(
-        &self,
-        name: &'static str,
-        about: String,
-        parent: Context,
-        work: impl Future<Output = T>,
-    ) -> T {
-        let context = Context {
-            span_id: SystemRandom.bits().max(1),
-            ..parent
-        };
-        let (begun_unix_ms, begun) = (self.clock.unix_ms(), self.clock.monotonic());
-        let done = CURRENT.scope(context, work).await;
-        let span = Span {
-            context,
-            parent: Some(parent.span_id),
-            name,
-            about,
-            begun_unix_ns: begun_unix_ms * 1_000_000,
-            lasted: self.clock.monotonic().saturating_sub(begun),
-        };
-        // A collector that does not keep up loses spans, not requests.
-        let _ = self.spans.try_send(span);
-        done
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn spans_belong_to_the_trace_that_the_header_names() {
-        let given = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let nothing = || async { header() };
-        assert_eq!(
-            follow(Some(given), "off", String::new, nothing()).await,
-            None
-        );
-        let mut spans = collect().unwrap();
-        assert!(collect().is_none());
-        let inner = span("inner", || "it".into(), nothing());
-        let seen = follow(Some(given), "outer", String::new, inner)
-            .await
-            .unwrap();
-        let (first, second) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
-        assert_eq!(
-            (first.name, first.about.as_str(), second.name),
-            ("inner", "it", "outer")
-        );
-        assert_eq!(parse(&seen), Some(first.context));
-        assert_eq!(first.parent, Some(second.context.span_id));
-        assert_eq!(second.parent, Some(0xb7ad_6b71_6920_3331));
-        assert_eq!(
-            second.context.trace_id,
-            0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c
-        );
-        for unwanted in [
-            "",
-            "00-0-0-01",
-            &given.replace("-01", "-00"),
-            &given.replace("00-0a", "01-0a"),
-        ] {
-            assert_eq!(
-                follow(Some(unwanted), "x", String::new, nothing()).await,
-                None
-            );
+    describe: impl FnOnce() -> String,
+    work: F,
+) -> Instrumented<F> {
+    let span = match (PROPAGATOR.get(), traceparent) {
+        (Some(propagator), Some(parent)) if propagator.is_sampled(parent) => {
+            let span = new_span(name, &describe());
+            propagator.set_parent(&span, parent);
+            span
         }
-        assert!(spans.try_recv().is_err());
+        _ => Span::none(),
+    };
+    work.instrument(span)
+}
+
+/// Sets the status of the current span to `Error`.
+pub fn record_error(error: impl Display) {
+    if PROPAGATOR.get().is_some() {
+        Span::current().record("otel.status_description", display(error));
     }
+}
+
+/// Records the HTTP status code of a response in the current span. A server error also fails the span.
+pub fn record_status_code(code: u16) {
+    if PROPAGATOR.get().is_some() {
+        Span::current().record("http.response.status_code", i64::from(code));
+        if code >= 500 {
+            record_error(format_args!("HTTP status {code}"));
+        }
+    }
+}
+
+fn new_span(name: &'static str, description: &str) -> Span {
+    tracing::info_span!(
+        "span",
+        otel.name = name,
+        kontiki.about = description,
+        otel.status_description = Empty,
+        http.response.status_code = Empty,
+    )
 }

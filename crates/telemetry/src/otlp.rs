@@ -1,141 +1,230 @@
-//! Sends spans to a collector by the OpenTelemetry protocol (OTLP), over HTTP as JSON.
+//! Exports the spans of `kontiki_base::trace` to an OpenTelemetry collector, by OTLP over HTTP.
+//!
+//! The standard `OTEL_*` environment variables apply. Unlike in OpenTelemetry's SDKs, nothing is exported unless an endpoint is
+//! set, and the default encoding is JSON.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use kontiki_base::task::{TaskKind, spawn};
-use kontiki_base::trace::{self, Span};
-use serde_json::{Value, json};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use anyhow::{Context as _, Result, ensure};
+use kontiki_base::trace;
+use opentelemetry::propagation::TextMapPropagator as _;
+use opentelemetry::trace::{TraceContextExt as _, TracerProvider as _};
+use opentelemetry::{Context, KeyValue};
+use opentelemetry_otlp::{Protocol, WithExportConfig as _, WithHttpConfig as _};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::resource::EnvResourceDetector;
+use opentelemetry_sdk::trace::{
+    BatchConfigBuilder, BatchSpanProcessor, SdkTracerProvider, SpanData, SpanExporter,
+};
+use tokio::sync::mpsc;
+use tracing::{Level, Span, Subscriber};
+use tracing_opentelemetry::OpenTelemetrySpanExt as _;
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
 
-/// Spans in one request.
-const BATCH: usize = 512;
-/// Spans are collected for this long before they are sent together.
-const GATHER: Duration = Duration::from_secs(1);
-const ANSWER: Duration = Duration::from_secs(5);
-/// Standard name of the collector's address.
-const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
+use crate::http_client::CollectorClient;
 
-/// Sends the spans of this process to the collector that the environment names, if it names one.
-pub fn start(service: &'static str, host: &str) -> Result<()> {
-    let Ok(endpoint) = std::env::var(ENDPOINT) else {
-        return Ok(());
-    };
-    let Some(address) = endpoint.strip_prefix("http://") else {
-        bail!(
-            "{ENDPOINT} is {endpoint:?}; only http:// is spoken, to a collector on this machine or network"
-        );
-    };
-    let address = address.trim_end_matches('/').to_owned();
-    let host = host.to_owned();
-    let Some(mut spans) = trace::collect() else {
-        return Ok(());
-    };
-    spawn(TaskKind::Housekeeping, async move {
-        let mut batch = Vec::new();
-        while spans.recv_many(&mut batch, BATCH).await > 0 {
-            tokio::time::sleep(GATHER).await;
-            while batch.len() < BATCH
-                && let Ok(span) = spans.try_recv()
-            {
-                batch.push(span);
-            }
-            let body = body(service, &host, &batch).to_string();
-            batch.clear();
-            match timeout(ANSWER, send(&address, body.into())).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(address, "spans are lost: {error:#}"),
-                Err(_) => tracing::warn!(
-                    address,
-                    "spans are lost, because the collector does not respond"
-                ),
-            }
-        }
-    });
-    Ok(())
+/// Spans waiting for export. Further ones are dropped, so a slow collector never delays requests.
+const DEFAULT_QUEUE_SPANS: usize = 4096;
+const DEFAULT_BATCH_DELAY: Duration = Duration::from_secs(1);
+const DEFAULT_EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reads an environment variable. As OpenTelemetry specifies, an empty one counts as unset.
+fn env(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn body(service: &str, host: &str, spans: &[Span]) -> Value {
-    let text = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
-    let span = |span: &Span| {
-        let lasted = u64::try_from(span.lasted.as_nanos()).unwrap_or(u64::MAX);
-        json!({
-            "traceId": format!("{:032x}", span.context.trace_id),
-            "spanId": format!("{:016x}", span.context.span_id),
-            "parentSpanId": span.parent.map_or_else(String::new, |id| format!("{id:016x}")),
-            "name": span.name,
-            "kind": 1,
-            "startTimeUnixNano": span.begun_unix_ns.to_string(),
-            "endTimeUnixNano": span.begun_unix_ns.saturating_add(lasted).to_string(),
-            "attributes": [text("kontiki.about", &span.about)],
-        })
-    };
-    let resource = json!({"attributes": [
-        text("service.name", service),
-        text("service.version", env!("CARGO_PKG_VERSION")),
-        text("host.name", host),
-        {"key": "process.pid", "value": {"intValue": std::process::id().to_string()}},
-    ]});
-    let scope =
-        json!({"scope": {"name": "kontiki"}, "spans": spans.iter().map(span).collect::<Vec<_>>()});
-    json!({"resourceSpans": [{"resource": resource, "scopeSpans": [scope]}]})
+/// Reads an option of the exporter. The variable for traces takes precedence over the one for all signals.
+fn exporter_option(name: &str) -> Option<String> {
+    env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
+        .or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
-async fn send(address: &str, body: Bytes) -> Result<()> {
-    let stream = TcpStream::connect(address)
-        .await
-        .context("cannot connect")?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    spawn(TaskKind::Connection, async move {
-        // The sender sees the error of a broken connection.
-        let _ = connection.await;
-    });
-    let request = http::Request::post("/v1/traces")
-        .header("host", address)
-        .header("content-type", "application/json")
-        .body(Full::new(body))?;
-    let code = sender.send_request(request).await?.status();
-    if !code.is_success() {
-        bail!("the collector answers {code}");
+/// Starts the exporter that the environment configures, if any.
+pub(crate) fn provider_from_env(
+    service: &'static str,
+    host: &str,
+) -> Result<Option<SdkTracerProvider>> {
+    let is_set_to = |name, value| env(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
+    let is_disabled =
+        is_set_to("OTEL_SDK_DISABLED", "true") || is_set_to("OTEL_TRACES_EXPORTER", "none");
+    let Some(endpoint) = exporter_option("ENDPOINT").filter(|_| !is_disabled) else {
+        return Ok(None);
+    };
+    ensure!(
+        endpoint.starts_with("http://") || endpoint.starts_with("https://"),
+        "invalid OTEL_EXPORTER_OTLP_ENDPOINT {endpoint:?}: expected an http:// or https:// URL"
+    );
+    let timeout = match exporter_option("TIMEOUT") {
+        Some(ms) => Duration::from_millis(
+            ms.parse()
+                .context("invalid OTEL_EXPORTER_OTLP_TIMEOUT: expected milliseconds")?,
+        ),
+        None => DEFAULT_EXPORT_TIMEOUT,
+    };
+    let protocol = match exporter_option("PROTOCOL").as_deref() {
+        Some("http/protobuf") => Protocol::HttpBinary,
+        _ => Protocol::HttpJson,
+    };
+    let client = CollectorClient::new(&endpoint, exporter_option("CERTIFICATE"), timeout)?;
+    let exporter = opentelemetry_otlp::SpanExporter::builder()
+        .with_http()
+        .with_http_client(client)
+        .with_protocol(protocol)
+        .with_timeout(timeout)
+        .build()
+        .context("failed to set up the OTLP exporter")?;
+
+    let mut batch = BatchConfigBuilder::default();
+    if env("OTEL_BSP_MAX_QUEUE_SIZE").is_none() {
+        batch = batch.with_max_queue_size(DEFAULT_QUEUE_SPANS);
     }
-    Ok(())
+    if env("OTEL_BSP_SCHEDULE_DELAY").is_none() {
+        batch = batch.with_scheduled_delay(DEFAULT_BATCH_DELAY);
+    }
+    let processor = BatchSpanProcessor::builder(exporter).with_batch_config(batch.build());
+    let resource = Resource::builder_empty()
+        .with_attributes([
+            KeyValue::new("service.name", service),
+            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+            KeyValue::new("host.name", host.to_owned()),
+            KeyValue::new("process.pid", i64::from(std::process::id())),
+        ])
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(env("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)));
+    let provider = SdkTracerProvider::builder()
+        .with_span_processor(processor.build())
+        .with_resource(resource.build());
+    Ok(Some(provider.build()))
+}
+
+/// Turns on `kontiki_base::trace`, and returns a layer that passes its spans, and no others, to `provider`.
+pub(crate) fn layer<S>(provider: &SdkTracerProvider) -> impl Layer<S> + use<S>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+{
+    trace::enable(&W3cPropagator);
+    tracing_opentelemetry::layer()
+        .with_tracer(provider.tracer("kontiki"))
+        .with_location(false)
+        .with_threads(false)
+        .with_target(false)
+        .with_filter(Targets::new().with_target(trace::TARGET, Level::INFO))
+}
+
+struct W3cPropagator;
+
+impl trace::Propagator for W3cPropagator {
+    fn is_sampled(&self, traceparent: &str) -> bool {
+        traceparent.trim().starts_with("00-")
+            && extract(traceparent).span().span_context().is_sampled()
+    }
+
+    fn set_parent(&self, span: &Span, traceparent: &str) {
+        // This only fails for a span that is disabled or has been entered already.
+        let _ = span.set_parent(extract(traceparent));
+    }
+
+    fn current(&self) -> Option<String> {
+        Context::map_current(|context| {
+            if !context.span().span_context().is_sampled() {
+                return None;
+            }
+            let mut headers = HashMap::<String, String>::new();
+            TraceContextPropagator::new().inject_context(context, &mut headers);
+            headers.remove(trace::HEADER)
+        })
+    }
+}
+
+fn extract(traceparent: &str) -> Context {
+    let headers = HashMap::from([(trace::HEADER.to_owned(), traceparent.to_owned())]);
+    TraceContextPropagator::new().extract_with_context(&Context::new(), &headers)
+}
+
+/// For tests: installs a global subscriber that sends finished spans to a channel. `None` if there is a subscriber already.
+pub fn collect_spans() -> Option<mpsc::Receiver<SpanData>> {
+    let (sender, spans) = mpsc::channel(DEFAULT_QUEUE_SPANS);
+    let provider = SdkTracerProvider::builder().with_simple_exporter(ChannelExporter(sender));
+    let subscriber = tracing_subscriber::registry().with(layer(&provider.build()));
+    tracing::subscriber::set_global_default(subscriber).ok()?;
+    Some(spans)
+}
+
+#[derive(Debug)]
+struct ChannelExporter(mpsc::Sender<SpanData>);
+
+impl SpanExporter for ChannelExporter {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        for span in batch {
+            let _ = self.0.try_send(span);
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_base::trace::Context;
+    use opentelemetry::trace::Status;
 
     use super::*;
 
-    #[test]
-    fn a_span_has_the_fields_of_the_protocol() {
-        let context = Context {
-            trace_id: 0xabc,
-            span_id: 0xd,
-        };
-        let span = Span {
-            context,
-            parent: Some(0xe),
-            name: "propose",
-            about: "1 operations".into(),
-            begun_unix_ns: 5,
-            lasted: Duration::from_nanos(7),
-        };
-        let body = body("kontiki-server", "a", &[span]);
-        let sent = &body["resourceSpans"][0]["scopeSpans"][0]["spans"][0];
-        assert_eq!(sent["traceId"], "00000000000000000000000000000abc");
+    const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+    #[tokio::test]
+    async fn spans_join_the_trace_of_a_sampled_traceparent_only() {
+        let header = || async { trace::header() };
         assert_eq!(
-            (&sent["spanId"], &sent["parentSpanId"]),
-            (&json!("000000000000000d"), &json!("000000000000000e"))
+            trace::follow(Some(PARENT), "off", String::new, header()).await,
+            None
         );
+
+        let mut spans = collect_spans().unwrap();
+        assert!(collect_spans().is_none());
+        let request = async {
+            trace::record_status_code(503);
+            trace::span("inner", || "details".into(), header()).await
+        };
+        let inner_header = trace::follow(Some(PARENT), "outer", String::new, request).await;
+        let (inner, outer) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
+        assert_eq!((&*inner.name, &*outer.name), ("inner", "outer"));
+        assert!(
+            inner
+                .attributes
+                .contains(&KeyValue::new("kontiki.about", "details"))
+        );
+        assert!(
+            outer
+                .attributes
+                .contains(&KeyValue::new("http.response.status_code", 503))
+        );
+        assert_eq!(inner.status, Status::Unset);
+        assert_eq!(outer.status, Status::error("HTTP status 503"));
+        let inner_id = inner.span_context.span_id().to_string();
         assert_eq!(
-            (&sent["startTimeUnixNano"], &sent["endTimeUnixNano"]),
-            (&json!("5"), &json!("12"))
+            inner_header,
+            Some(PARENT.replace("b7ad6b7169203331", &inner_id))
         );
+        assert_eq!(inner.parent_span_id, outer.span_context.span_id());
+        assert_eq!(outer.parent_span_id.to_string(), "b7ad6b7169203331");
+        assert_eq!(outer.span_context.trace_id().to_string(), PARENT[3..35]);
+
+        let (unsampled, future_version) = (
+            PARENT.replace("-01", "-00"),
+            PARENT.replace("00-0a", "01-0a"),
+        );
+        for ignored in ["", "00-0-0-01", &unsampled, &future_version] {
+            assert_eq!(
+                trace::follow(Some(ignored), "x", String::new, header()).await,
+                None
+            );
+        }
+        assert_eq!(trace::span("untraced", String::new, header()).await, None);
+        assert!(spans.try_recv().is_err());
     }
 }
