@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_apiserver::audit::Trail;
 use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_apiserver::{ApiServer, Context, Impersonation, Seat, Target, User};
-use kontiki_base::metrics::METRICS;
+use kontiki_base::metrics::{METRICS, observe_request};
 use kontiki_base::status::{Reason, Status};
 use kontiki_kinds::Kinds;
 use kontiki_proto::api as proto;
@@ -182,7 +182,9 @@ impl Face {
         asked: &Asked,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<Response<T>, tonic::Status> {
+        let start = tokio::time::Instant::now();
         let outcome = self.limited(context, asked, call).await;
+        observe_request(asked.verb, start.elapsed());
         context.audit.complete_with(outcome.as_ref().map(|_| 200));
         if let Err(status) = &outcome {
             match status.reason {

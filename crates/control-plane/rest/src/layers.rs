@@ -20,7 +20,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Uri};
 use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_apiserver::{Context, Impersonation, User};
-use kontiki_base::metrics::METRICS;
+use kontiki_base::metrics::{METRICS, observe_request};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::trace;
 
@@ -88,6 +88,7 @@ async fn enclose(line: &Line, answer: impl Future<Output = Response>) -> Respons
     let (method, path) = (&line.method, line.uri.path());
     let parent = line.parent.as_ref().and_then(|it| it.to_str().ok());
     let about = || format!("{method} {path}");
+    let answer = answer.inspect(|response| trace::record_status_code(response.status().as_u16()));
     let answer = AssertUnwindSafe(answer).catch_unwind();
     let answered = trace::follow(parent, "request", about, answer).await;
     answered.unwrap_or_else(|_| {
@@ -105,6 +106,7 @@ pub async fn enclosed(request: Request, next: Next) -> Response {
 }
 
 async fn admit(gateway: &Arc<Gateway>, id: &HeaderValue, mut parts: Parts, body: Body) -> Response {
+    let start = tokio::time::Instant::now();
     // Before authentication, because some routes need none.
     let parsed = Parsed::of(&gateway.api.kinds(), &parts.method, &parts.uri);
     // Before flow control, so that unauthenticated requests cannot use up the seats of users.
@@ -118,12 +120,16 @@ async fn admit(gateway: &Arc<Gateway>, id: &HeaderValue, mut parts: Parts, body:
     // Before everything that may refuse an authenticated user's request, so that refusals are recorded too.
     let trail = audit::begin(gateway, id, &parts, &parsed, &mut context);
     let is_long = parsed.is_long_running;
+    let verb = parsed.verb(&parts.method);
     // After the audit record has begun, because it contains both users.
     let response = match impersonate(gateway, &parts.headers, &mut context) {
         // After the user is known, because flow control depends on it.
         Ok(()) => take_seat(gateway, parsed, context, parts, body).await,
         Err(status) => respond::status(&status),
     };
+    if !is_long {
+        observe_request(verb, start.elapsed());
+    }
     audit::finish(trail, response, is_long)
 }
 

@@ -330,7 +330,7 @@ async fn metrics_are_the_gateways_own_and_need_the_right() {
 
 #[tokio::test]
 async fn the_span_of_a_replica_is_part_of_that_of_the_gateway() {
-    let mut spans = trace::collect().expect("no other test of this crate collects spans");
+    let mut spans = kontiki_telemetry::collect_spans().expect("another test set a subscriber");
     let gateway = Gateway::new().await;
     let mut traced = get(PODS, "*/*", ADMIN_TOKEN);
     let client = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -338,7 +338,10 @@ async fn the_span_of_a_replica_is_part_of_that_of_the_gateway() {
     headers.insert(trace::HEADER, client.parse().unwrap());
     assert_eq!(gateway.send(traced).await.status(), StatusCode::OK);
     let (replica, outer) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
-    assert_eq!(outer.parent, Some(0xb7ad_6b71_6920_3331));
-    assert_eq!(replica.parent, Some(outer.context.span_id));
-    assert_eq!(replica.context.trace_id, outer.context.trace_id);
+    assert_eq!(outer.parent_span_id.to_string(), "b7ad6b7169203331");
+    assert_eq!(replica.parent_span_id, outer.span_context.span_id());
+    assert_eq!(
+        replica.span_context.trace_id(),
+        outer.span_context.trace_id()
+    );
 }
