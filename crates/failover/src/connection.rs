@@ -16,21 +16,20 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::ReplicaPicker;
 
-/// The head start of one attempt before the next replica is tried as well. A paused replica accepts connections and never answers.
+/// How long an attempt runs before the next replica is tried in parallel. A paused replica accepts connections but never answers.
 const HEAD_START: Duration = Duration::from_secs(2);
-/// How late a replica's next message may be. It doubles with each connection in a row that is given up for silence, because on a
-/// slow link the messages can queue behind a large transfer, which would otherwise start over for ever.
+/// How late a replica's next message may be. It doubles with each consecutive connection that times out, because on a slow link
+/// the messages can queue behind a large transfer, which would otherwise restart forever.
 const SILENCE_GRACE: Duration = Duration::from_secs(3);
 const MAX_DOUBLINGS: u32 = 4;
-/// Messages after which a connection has proved that the link is fast enough.
+/// After this many messages the link counts as fast enough, and the grace period is reset.
 const STEADY_MESSAGES: u32 = 3;
 
-/// A channel to a replica that served when it was opened.
+/// A channel to a replica that was serving when the channel was opened.
 #[derive(Debug)]
 pub struct Connection {
     /// `host:port` of the replica.
     pub endpoint: String,
-    /// The channel that the caller's function has dialled.
     pub channel: Channel,
     /// The replica's latest list and the stream of further ones; `None` if it did not answer `WatchReplicas`.
     watch: Option<(WatchReplicasResponse, Streaming<WatchReplicasResponse>)>,
@@ -53,7 +52,7 @@ pub enum Failure {
     Superseded(Option<PathBuf>),
 }
 
-/// Every endpoint that was tried, with the reason why it failed.
+/// Every endpoint that was tried, with the reason for its failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct NoReplica(pub Vec<(String, Failure)>);
 
@@ -106,19 +105,19 @@ impl ReplicaPicker {
     async fn attempt<E: Display>(
         &self,
         endpoint: String,
-        dialling: impl Future<Output = Result<Channel, E>>,
+        dialing: impl Future<Output = Result<Channel, E>>,
     ) -> Result<Connection, (String, Failure)> {
         let attempt = async {
-            let channel = dialling.await;
+            let channel = dialing.await;
             let channel = channel.map_err(|error| Failure::Unreachable(format!("{error:#}")))?;
             self.verify(&endpoint, channel).await
         };
         let outcome = timeout(HANDSHAKE_TIMEOUT, attempt).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(silent(HANDSHAKE_TIMEOUT)));
+        let outcome = outcome.unwrap_or_else(|_| Err(timed_out(HANDSHAKE_TIMEOUT)));
         outcome.map_err(|failure| (endpoint, failure))
     }
 
-    /// Asks the replica behind a channel whether it serves, and learns the members from it. The caller limits the time.
+    /// Checks that the replica behind a channel is serving, and fetches the members from it. The caller must apply a time-out.
     pub async fn verify(&self, endpoint: &str, channel: Channel) -> Result<Connection, Failure> {
         let mut request = Request::new(WatchReplicasRequest {});
         if let Some(value) = &self.authorization {
@@ -132,7 +131,7 @@ impl ReplicaPicker {
                 Some((self.next_list(&mut lists).await?, lists))
             }
             // An older replica or a gateway, or one that refuses the credentials. The caller's own request gets the better message.
-            Err(status) if is_answer(&status) => None,
+            Err(status) if proves_reachable(&status) => None,
             Err(status) => return Err(not_serving(&status)),
         };
         Ok(Connection {
@@ -142,7 +141,7 @@ impl ReplicaPicker {
         })
     }
 
-    /// Learns of changes from a connection until its replica no longer serves. Never returns if that replica sends no lists.
+    /// Tracks membership changes until the replica stops serving. Never returns if the replica does not support `WatchReplicas`.
     pub async fn follow(&self, connection: &mut Connection) -> Failure {
         let Some((list, lists)) = &mut connection.watch else {
             return std::future::pending().await;
@@ -151,13 +150,13 @@ impl ReplicaPicker {
         let failure = loop {
             let n_doublings = self.n_silent.load(Ordering::Relaxed).min(MAX_DOUBLINGS);
             let interval = Duration::from_millis(list.interval_ms.into());
-            let patience = interval + SILENCE_GRACE * (1 << n_doublings);
-            match timeout(patience, self.next_list(lists)).await {
+            let limit = interval + SILENCE_GRACE * (1 << n_doublings);
+            match timeout(limit, self.next_list(lists)).await {
                 Ok(Ok(next)) => *list = next,
                 Ok(Err(failure)) => break failure,
                 Err(_) => {
                     self.n_silent.store(n_doublings + 1, Ordering::Relaxed);
-                    break silent(patience);
+                    break timed_out(limit);
                 }
             }
             n_messages = n_messages.saturating_add(1);
@@ -173,21 +172,25 @@ impl ReplicaPicker {
         &self,
         lists: &mut Streaming<WatchReplicasResponse>,
     ) -> Result<WatchReplicasResponse, Failure> {
-        let list = lists.message().await.map_err(|it| not_serving(&it))?;
-        let list = list.ok_or_else(|| Failure::NotServing("it has closed the stream".into()))?;
+        let list = lists
+            .message()
+            .await
+            .map_err(|status| not_serving(&status))?;
+        let list =
+            list.ok_or_else(|| Failure::NotServing("the replica closed the stream".into()))?;
         self.accept(&list)?;
         Ok(list)
     }
 }
 
-fn is_answer(status: &Status) -> bool {
+fn proves_reachable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied
     )
 }
 
-fn silent(waited: Duration) -> Failure {
+fn timed_out(waited: Duration) -> Failure {
     Failure::Unreachable(format!("no answer within {waited:?}"))
 }
 
@@ -200,6 +203,7 @@ fn not_serving(status: &Status) -> Failure {
 }
 
 /// The root cause of an error. tonic's own text is only "transport error".
+#[deprecated = "describe=>root_cause later 355980012"]
 pub fn describe(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes

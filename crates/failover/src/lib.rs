@@ -1,8 +1,8 @@
-//! Finds a serving replica for everything that calls one: agents, gateways, certificate renewal and commands.
+//! Finds a serving replica for agents, gateways, certificate renewal and CLI commands.
 //!
-//! A [`ReplicaPicker`] knows the cluster's members, keeps them on disk, and tries them in the order in which they are likely to
-//! serve. A [`Connection`] is a channel to a replica that has said that it serves. While its owner follows it, the picker learns of
-//! changes, and the owner learns when to leave.
+//! A [`ReplicaPicker`] knows the cluster's members, caches them on disk, and tries the most promising ones first. A
+//! [`Connection`] is a channel to a replica that has confirmed that it is serving. `ReplicaPicker::follow` keeps the members up
+//! to date, and returns when the client should switch to another replica.
 //!
 //! Not here: TLS and the settings of connections, which each caller supplies as a function that dials one endpoint.
 

@@ -1,4 +1,4 @@
-//! The members of a cluster as a client remembers them, and the file that keeps them across restarts.
+//! A client's cached list of cluster members, and the file that keeps it across restarts.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -18,7 +18,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Reads the file. A missing or damaged one only means that the configured endpoints have to do.
+    /// Reads the file. If it is missing or corrupt, the list is empty and only the configured endpoints are tried.
     pub(crate) fn load(path: &Path) -> Self {
         let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         read.unwrap_or_else(|error: io::Error| {

@@ -1,4 +1,4 @@
-//! What a client knows about the replicas, and the order in which it tries them.
+//! Orders the replicas by how likely they are to be serving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub struct ReplicaPicker {
     state: Mutex<State>,
     /// The `authorization` header of a client that has no certificate.
     pub(crate) authorization: Option<MetadataValue<Ascii>>,
-    /// Connections in a row that were given up because the replica fell silent.
+    /// Consecutive connections that were dropped because the replica stopped sending.
     pub(crate) n_silent: AtomicU32,
 }
 
@@ -37,13 +37,13 @@ struct State {
     is_saved: bool,
     /// Members that the leader reports as not serving.
     not_serving: BTreeSet<String>,
-    /// When each endpoint failed last.
+    /// The time of each endpoint's last failure.
     failures: BTreeMap<String, Instant>,
     preferred: Option<String>,
 }
 
 impl ReplicaPicker {
-    /// A picker that starts with the given `host:port`s and keeps what it learns in memory.
+    /// Starts with the given `host:port` endpoints, and keeps discovered members in memory only.
     pub fn new(configured: Vec<String>) -> Self {
         Self {
             configured,
@@ -84,7 +84,9 @@ impl ReplicaPicker {
     /// All endpoints, the most promising first. Equally good ones are shuffled, so that clients spread over the replicas.
     pub fn candidates(&self) -> Vec<String> {
         let mut state = self.state.lock();
-        state.failures.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
+        state
+            .failures
+            .retain(|_, time| time.elapsed() < FAILURE_MEMORY);
         let members = &state.members.endpoints;
         let all: BTreeSet<&String> = members.iter().chain(&self.configured).collect();
         let mut all: Vec<String> = all.into_iter().cloned().collect();
@@ -99,8 +101,9 @@ impl ReplicaPicker {
         all
     }
 
-    /// Takes the members from an answer that lists them without a generation: that of a join, or of a replica which predates
-    /// `WatchReplicas`.
+    /// Updates the members from a response that has no generation: a join response, or one from a replica that does not
+    /// support `WatchReplicas`.
+    #[deprecated = "learn=>set_members later 355980013"]
     pub fn learn(&self, endpoints: &[String]) {
         if endpoints.is_empty() {
             return;
@@ -113,20 +116,24 @@ impl ReplicaPicker {
         self.replace(&mut state, members);
     }
 
-    /// Takes a replica's list, unless that replica has been superseded by a restore or a recovery.
+    /// Updates the members from a replica's list, unless a restore or a recovery has superseded that replica.
     pub(crate) fn accept(&self, list: &WatchReplicasResponse) -> Result<(), Failure> {
         let mut state = self.state.lock();
-        let known = &state.members;
-        if known.cluster_id == list.cluster_id && known.generation > list.generation {
+        let cached = &state.members;
+        if cached.cluster_id == list.cluster_id && cached.generation > list.generation {
             return Err(Failure::Superseded(self.file.clone()));
         }
         let replicas = list.replicas.iter();
         let not_serving = replicas.clone().filter(|replica| !replica.serving);
-        state.not_serving = not_serving.map(|it| it.api_endpoint.clone()).collect();
+        state.not_serving = not_serving
+            .map(|replica| replica.api_endpoint.clone())
+            .collect();
         let members = Members {
             cluster_id: list.cluster_id.clone(),
             generation: list.generation,
-            endpoints: replicas.map(|it| it.api_endpoint.clone()).collect(),
+            endpoints: replicas
+                .map(|replica| replica.api_endpoint.clone())
+                .collect(),
         };
         self.replace(&mut state, members);
         Ok(())

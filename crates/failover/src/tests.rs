@@ -1,4 +1,4 @@
-//! A picker against replicas on loopback that only answer `WatchReplicas`.
+//! Tests of the picker against fake replicas on loopback that only implement `WatchReplicas`.
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -13,13 +13,13 @@ use tonic::{Request, Response, Status};
 
 use super::*;
 
-type Answer = Result<WatchReplicasResponse, Status>;
+type WatchResult = Result<WatchReplicasResponse, Status>;
 
-struct Service(watch::Receiver<Answer>);
+struct Service(watch::Receiver<WatchResult>);
 
 #[tonic::async_trait]
 impl ReplicaService for Service {
-    type WatchReplicasStream = BoxStream<'static, Answer>;
+    type WatchReplicasStream = BoxStream<'static, WatchResult>;
 
     async fn watch_replicas(
         &self,
@@ -32,18 +32,18 @@ impl ReplicaService for Service {
 
 struct Replica {
     endpoint: String,
-    answer: watch::Sender<Answer>,
+    response: watch::Sender<WatchResult>,
 }
 
 impl Replica {
-    /// Starts one that does not serve yet.
+    /// Starts a replica that is not serving yet.
     async fn start() -> Self {
         let (listener, endpoint) = listen().await;
-        let (answer, answers) = watch::channel(Err(Status::unavailable("no leader")));
-        let server = Server::builder().add_service(ReplicaServiceServer::new(Service(answers)));
+        let (response, responses) = watch::channel(Err(Status::unavailable("no leader")));
+        let server = Server::builder().add_service(ReplicaServiceServer::new(Service(responses)));
         let serving = server.serve_with_incoming(TcpListenerStream::new(listener));
         spawn(TaskKind::Listener, serving);
-        Self { endpoint, answer }
+        Self { endpoint, response }
     }
 
     fn serve(&self, generation: u64, members: &[&Replica]) {
@@ -58,11 +58,12 @@ impl Replica {
             replicas: members.iter().map(entry).collect(),
             ..WatchReplicasResponse::default()
         };
-        self.answer.send_modify(|answer| *answer = Ok(list));
+        self.response.send_modify(|response| *response = Ok(list));
     }
 
     fn refuse(&self, status: Status) {
-        self.answer.send_modify(|answer| *answer = Err(status));
+        self.response
+            .send_modify(|response| *response = Err(status));
     }
 }
 
@@ -81,7 +82,7 @@ async fn connect(picker: &ReplicaPicker) -> Result<Connection, NoReplica> {
 }
 
 #[tokio::test]
-async fn replicas_that_are_down_paused_or_without_a_leader_are_skipped() {
+async fn skips_replicas_that_are_down_paused_or_leaderless() {
     let (_paused, paused) = listen().await;
     let (_, down) = listen().await;
     let (leaderless, serving) = (Replica::start().await, Replica::start().await);
@@ -96,7 +97,7 @@ async fn replicas_that_are_down_paused_or_without_a_leader_are_skipped() {
 }
 
 #[tokio::test]
-async fn members_that_join_later_are_learnt_and_survive_a_restart() {
+async fn discovers_new_members_and_remembers_them_across_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let (first, second) = (Replica::start().await, Replica::start().await);
     let start = || {
@@ -121,7 +122,7 @@ async fn members_that_join_later_are_learnt_and_survive_a_restart() {
 }
 
 #[tokio::test]
-async fn replicas_from_before_a_recovery_are_never_used_again() {
+async fn rejects_replicas_superseded_by_a_recovery() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("replicas.json");
     let (old, recovered) = (Replica::start().await, Replica::start().await);
@@ -138,7 +139,7 @@ async fn replicas_from_before_a_recovery_are_never_used_again() {
 }
 
 #[tokio::test]
-async fn a_replica_that_falls_silent_is_left() {
+async fn disconnects_from_a_silent_replica() {
     let replica = Replica::start().await;
     replica.serve(0, &[&replica]);
     let picker = ReplicaPicker::new(vec![replica.endpoint.clone()]);
@@ -148,7 +149,7 @@ async fn a_replica_that_falls_silent_is_left() {
 }
 
 #[tokio::test]
-async fn a_replica_of_an_older_release_and_a_damaged_file_are_no_obstacle() {
+async fn tolerates_a_corrupt_file_and_replicas_without_watch_support() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("replicas.json");
     std::fs::write(&file, "{\"endpoints\": [").unwrap();

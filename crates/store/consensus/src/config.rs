@@ -10,40 +10,34 @@ use kontiki_storage::Sealing;
 /// Settings of one replica.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Replicas of another cluster are refused.
+    /// Peers with a different cluster id are rejected.
     pub cluster_id: String,
-    /// This replica.
     pub replica_id: ReplicaId,
     /// Name for operators, usually the host's.
     pub name: String,
-    /// The first members, if this replica is one of several: see `replica_ids`.
+    /// The initial members, if this replica is one of several that found a cluster (see `replica_ids`).
     pub founders: Vec<Member>,
-    /// Where the log, the state and snapshots live; made with mode 0700.
+    /// Holds the log, the state and snapshots. It is created with mode 0700.
     pub data_dir: PathBuf,
-    /// Where peers are accepted.
     pub peer_listen: SocketAddr,
     /// `host:port` under which peers reach this replica.
     pub advertise_peer: String,
     /// `host:port` under which clients reach this replica.
     pub advertise_api: String,
-    /// Keys of the peer port.
     pub peer_tls: PeerTls,
-    /// Heartbeats and elections.
     pub timing: Timing,
-    /// How much history stays.
     pub retention: Retention,
-    /// What is sealed on the disk, and where its keys are.
+    /// Encryption at rest.
+    #[deprecated = "sealing=>encryption later 355980067"]
     pub sealing: Sealing,
 }
 
-/// Keys of the peer port, in PEM. The CA signs nothing but peers.
+/// TLS credentials of the peer port, in PEM. The CA signs only peer certificates.
 #[derive(Clone)]
 pub struct PeerTls {
-    /// Certificate of the peers' CA.
     pub ca_pem: String,
     /// This replica's certificate: CN `replica-<id>`, O `kontiki:peer`, SAN `kontiki-peer`.
     pub cert_pem: String,
-    /// Its key.
     pub key_pem: String,
 }
 
@@ -53,10 +47,10 @@ impl std::fmt::Debug for PeerTls {
     }
 }
 
-/// Time constants of Raft.
+/// Raft's heartbeat and election time-outs.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
-    /// Between two heartbeats of the leader.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// A follower that hears nothing from the leader for `election_max` (the leader's lease) becomes a candidate after a
     /// further random time between `election_min` and `election_max`.
@@ -79,7 +73,7 @@ impl Default for Timing {
     }
 }
 
-/// How much log stays.
+/// When snapshots are taken, and how much of the log is kept.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention {
     /// Entries between two snapshots.

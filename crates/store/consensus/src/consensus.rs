@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use kontiki_base::metrics::{FAMILIES, Histogram};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::{limits, trace};
 use kontiki_replication::{
@@ -24,42 +25,37 @@ use crate::disk::{Disk, files};
 use crate::grpc::{self, Keys};
 use crate::membership::address::Addresses;
 use crate::membership::redirects::Redirects;
-use crate::membership::{self, Change, checks, probe, upkeep};
+use crate::membership::{self, Change, checks, leader_duties, probe, replica_ids};
 use crate::replica::Replica;
 use crate::transport::{Inbound, Peer, Transport};
 use crate::types::{LogId, PeerNode};
 use crate::{
-    Config, Encryption, MembershipError, MoveError, PeerTls, StartError, reads, replica_ids,
-    sealing, start,
+    Config, Encryption, MembershipError, MoveError, PeerTls, StartError, encryption, reads, start,
 };
 
 /// Writing the first membership needs no other replica, so it should be quick.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a replica fares.
+/// Commit latency, indexed by `Lane`.
+static COMMIT_DURATION: LazyLock<[Arc<Histogram>; 3]> = LazyLock::new(|| {
+    ["system", "user", "events"].map(|lane| FAMILIES.commit_duration.with(&[lane]))
+});
+
+/// A point-in-time view of a replica's Raft state. An index is 0 if there is no such entry yet.
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// Its cluster.
     pub cluster_id: String,
-    /// Its id.
     pub replica_id: ReplicaId,
-    /// Its name.
     pub name: String,
-    /// Who leads.
     pub leadership: Leadership,
-    /// All replicas.
     pub members: Vec<Member>,
-    /// Last index in its log.
     pub last_log_index: u64,
-    /// Last index it knows to be committed.
     pub committed_index: u64,
-    /// Last index it has applied.
     pub applied_index: u64,
-    /// Last index that left its log.
+    /// The last index that was purged from the log.
     pub purged_index: u64,
-    /// Last index in its newest snapshot.
+    /// The last index that the newest snapshot covers.
     pub snapshot_index: u64,
-    /// Revision of its store.
     pub revision: Revision,
 }
 
@@ -90,7 +86,7 @@ impl Consensus {
             .local_addr()
             .map_err(|e| StartError::Network(e.to_string()))?;
         let client = grpc::Client::new(&config.cluster_id, Arc::clone(&keys));
-        let transport = Arc::new(client.map_err(StartError::Config)?);
+        let transport = Arc::new(client?);
         let mut consensus = Self::start_with(config, transport).await?;
         replica_ids::serve(&consensus);
         let server = grpc::Server {
@@ -105,8 +101,8 @@ impl Consensus {
         (consensus.keys, consensus.peer_address) = (Some(keys), Some(address));
         replica_ids::admission(&consensus.replica).await?;
         if !consensus.replica.config.founders.is_empty() {
-            let entering = replica_ids::enter_founder(Arc::clone(&consensus.replica));
-            start::until_stopped(&consensus.replica, TaskKind::Housekeeping, entering);
+            let registering = replica_ids::register_founder(Arc::clone(&consensus.replica));
+            start::until_stopped(&consensus.replica, TaskKind::Housekeeping, registering);
         }
         Ok(consensus)
     }
@@ -129,8 +125,8 @@ impl Consensus {
         let redirects = Arc::new(Redirects::new(transport));
         let (replica, readers) = start::replica(config, redirects.clone(), disk).await?;
         let addresses = Addresses::serve(&replica, redirects);
-        let upkeep = upkeep::run(Arc::clone(&replica));
-        start::until_stopped(&replica, TaskKind::Housekeeping, upkeep);
+        let leader_duties = leader_duties::run(Arc::clone(&replica));
+        start::until_stopped(&replica, TaskKind::Housekeeping, leader_duties);
         Ok(Self {
             replica,
             readers,
@@ -140,22 +136,22 @@ impl Consensus {
         })
     }
 
-    /// Receives the messages of other replicas.
+    /// The handler for messages from other replicas.
     pub fn inbound(&self) -> Arc<dyn Inbound> {
         Arc::new(Arc::clone(&self.replica))
     }
 
-    /// The peer port that was bound.
+    /// The address to which the peer port was bound.
     pub fn peer_address(&self) -> Option<SocketAddr> {
         self.peer_address
     }
 
-    /// Hands leadership over, stops, flushes, closes.
+    /// Transfers leadership if this replica is the leader, stops Raft, and flushes and closes storage.
     pub async fn shutdown(&self) {
         start::stop(&self.replica).await;
     }
 
-    /// Makes the first membership. Idempotent; needed on one replica only.
+    /// Writes the initial membership. Idempotent, and needed on one replica only.
     pub async fn bootstrap(&self, members: Vec<Member>) -> Result<(), MembershipError> {
         if self.is_bootstrapped().await {
             return Ok(());
@@ -169,15 +165,15 @@ impl Consensus {
         {
             return Err(MembershipError::Refused(error.to_string()));
         }
-        let known = self.replica.raft.wait(Some(BOOTSTRAP_TIMEOUT));
-        let known = known
+        self.replica
+            .raft
+            .wait(Some(BOOTSTRAP_TIMEOUT))
             .metrics(
                 |metrics| metrics.membership_config.nodes().count() > 0,
                 "bootstrap",
             )
-            .await;
-        known
-            .map(|_| ())
+            .await
+            .map(drop)
             .map_err(|error| MembershipError::Timeout(error.to_string()))
     }
 
@@ -186,29 +182,35 @@ impl Consensus {
         self.replica.raft.is_initialized().await.unwrap_or(false)
     }
 
-    /// Commits a proposal and returns after this replica applied it too. Its `id` is chosen here.
+    /// Commits a proposal, and returns once this replica has applied it. The proposal's `id` is assigned here.
     pub async fn propose(
         &self,
         proposal: Proposal,
         lane: Lane,
     ) -> Result<Vec<OpResult>, ProposeError> {
-        let about = || format!("{} operations", proposal.ops.len());
-        let about = trace::header().map_or_else(String::new, |_| about());
-        // Boxed, because the future of a span contains the future of its work three times.
-        let proposing = Box::pin(self.replica.propose(proposal, lane));
-        trace::span("propose", || about, proposing).await
+        let (n_ops, start) = (proposal.ops.len(), Instant::now());
+        // Boxed, so that the futures of callers stay small.
+        let proposing = Box::pin(async move {
+            let result = self.replica.propose(proposal, lane).await;
+            match &result {
+                Ok(_) => COMMIT_DURATION[lane as usize].observe(start.elapsed()),
+                Err(error) => trace::record_error(error),
+            }
+            result
+        });
+        trace::span("propose", || format!("{n_ops} operations"), proposing).await
     }
 
-    /// Returns once this replica has applied all that was committed anywhere before the call.
+    /// Returns once this replica has applied everything that was committed before the call.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let deadline = Instant::now() + limits::READ_TIMEOUT;
-        let (answer, answered) = oneshot::channel();
-        let reader = reads::Reader { deadline, answer };
+        let (response, response_rx) = oneshot::channel();
+        let reader = reads::Reader { deadline, response };
         self.readers
             .send(reader)
             .await
             .map_err(|_| ReadError::Stopping)?;
-        answered.await.unwrap_or(Err(ReadError::Stopping))
+        response_rx.await.unwrap_or(Err(ReadError::Stopping))
     }
 
     /// Waits until this replica has applied a revision.
@@ -222,45 +224,45 @@ impl Consensus {
             .await
     }
 
-    /// The store that this replica applies to.
+    /// The store to which this replica applies committed entries.
     pub fn store(&self) -> &Store {
         &self.replica.machine.store
     }
 
-    /// Who leads, as it changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.replica.leadership.subscribe_unordered()
     }
 
     /// Reserves an id for a new replica. Ids are never reused.
     pub async fn next_replica_id(&self) -> Result<ReplicaId, ProposeError> {
-        let barrier = self.read_barrier().await;
-        barrier.map_err(|_| ProposeError::NoLeader)?;
+        self.read_barrier()
+            .await
+            .map_err(|_| ProposeError::NoLeader)?;
         replica_ids::next_id(&self.replica).await
     }
 
-    /// Adds a replica as a learner, which has no vote, and waits until it has caught up, if it answers.
+    /// Adds a replica as a learner. If the learner is reachable, this waits until it has caught up.
     pub async fn add_learner(&self, member: Member) -> Result<(), MembershipError> {
         membership::change(&self.replica, Change::AddLearner(member))
             .await
             .map(|_| ())
     }
 
-    /// Gives a learner its vote. Refused unless it has caught up, and it and the running voters reach each other.
+    /// Promotes a learner to voter. Fails unless it has caught up, and it and all running voters can reach each other.
     pub async fn promote(&self, id: ReplicaId) -> Result<(), MembershipError> {
         membership::change(&self.replica, Change::Promote(id))
             .await
             .map(|_| ())
     }
 
-    /// Takes a replica out. Refused if the remaining voters that run would not be a quorum.
+    /// Removes a member. Fails if the remaining running voters would not form a quorum.
     pub async fn remove(&self, id: ReplicaId) -> Result<(), MembershipError> {
         membership::change(&self.replica, Change::Remove(id))
             .await
             .map(|_| ())
     }
 
-    /// Makes another replica lead: the named one, or a voter that is up to date and has free space. Returns the new leader.
+    /// Transfers leadership to `to`, or else to any voter that is up to date and has free disk space. Returns the new leader.
     pub async fn transfer_leader(
         &self,
         to: Option<ReplicaId>,
@@ -277,37 +279,36 @@ impl Consensus {
         checks::connections(&self.replica, candidate, others).await
     }
 
-    /// Free space on the disk of a member; `None` if it does not answer, or is of a version that does not tell.
+    /// Free space on a member's disk; `None` if the member does not respond, or its version does not report it.
     pub async fn free_bytes(&self, id: ReplicaId) -> Option<u64> {
         probe::member(&self.replica, id).await.ok()??.free_bytes
     }
 
     /// Whether this replica or another member reaches this very process at a peer endpoint.
+    #[deprecated = "answers_at=>is_reachable_at later 355980069"]
     pub async fn answers_at(&self, endpoint: &str) -> bool {
-        self.addresses.answers_at(&self.replica, endpoint).await
+        self.addresses
+            .is_reachable_at(&self.replica, endpoint)
+            .await
     }
 
-    /// Tells the cluster where this replica is, and returns once the membership has these endpoints.
+    /// Announces this replica's endpoints to the cluster, and returns once the membership records them.
     pub async fn announce_addresses(&self, peer: &str, api: &str) -> Result<(), MoveError> {
         self.addresses.announce(&self.replica, peer, api).await
     }
 
-    /// This replica's id.
     pub fn id(&self) -> ReplicaId {
         self.replica.config.replica_id
     }
 
-    /// This replica's cluster.
     pub fn cluster_id(&self) -> &str {
         &self.replica.config.cluster_id
     }
 
-    /// All replicas.
     pub fn members(&self) -> Vec<Member> {
         membership::members(&self.replica)
     }
 
-    /// How this replica fares.
     pub fn status(&self) -> Status {
         let config = &self.replica.config;
         let metrics = self.replica.raft.data_metrics().borrow_watched().clone();
@@ -360,20 +361,21 @@ impl Consensus {
         self.read_barrier()
             .await
             .map_err(|_| ProposeError::NoLeader)?;
-        sealing::rotate(&self.replica).await
+        encryption::rotate(&self.replica).await
     }
 
-    /// The last rotation that was asked for, as far as this replica knows.
+    /// The number of the latest requested key rotation that this replica has applied.
+    #[deprecated = "wanted_rotation=>requested_rotation later 355980068"]
     pub fn wanted_rotation(&self) -> u64 {
-        sealing::wanted_rotation(&self.store().snapshot())
+        encryption::requested_rotation(&self.store().snapshot())
     }
 
     /// The state of encryption at rest on this replica. This reads every encrypted record.
     pub async fn encryption(&self) -> Result<Encryption, ReadError> {
-        sealing::status(&self.replica).await
+        encryption::status(&self.replica).await
     }
 
-    /// Makes a snapshot now and lets the log go behind it.
+    /// Builds a snapshot now, so that the log can be purged up to it.
     pub async fn trigger_snapshot(&self) {
         let _ = self.replica.raft.trigger().snapshot().await;
     }
@@ -393,7 +395,7 @@ impl Consensus {
             .map_err(|error| refused(&error))?
             .map_err(|error| refused(&error))?;
         // Exported after the snapshot was built: while the snapshot exists, none of the keys that it needs is deleted.
-        let keyring = self.replica.machine.sealer.export();
+        let keyring = self.replica.machine.encryptor.export();
         keys.insert(KEYRING.to_owned(), keyring);
         let pieces = archive::pieces(&snapshot, self.cluster_id(), now_unix_ms, keys);
         let pieces = pieces.map(|piece| match piece {

@@ -1,4 +1,4 @@
-//! Tells whether this replica is in contact with a leader that has a quorum.
+//! Monitors whether this replica is in contact with a leader that has a quorum.
 //!
 //! Raft's own state does not say so: with pre-vote, a follower that is cut off keeps the leader it knew last. So the replica asks
 //! for a read index once a second, and checks that its state keeps moving towards that index.
@@ -49,10 +49,10 @@ async fn monitor(replica: Arc<Replica>, contact: watch::Sender<Contact>) {
             .await
             .is_err()
         {
-            tracing::warn!("this replica has no contact with a leader and stops serving");
+            tracing::warn!("lost contact with the leader; this replica stops serving");
             set(Contact::Lost);
             confirm(&replica, None).await;
-            tracing::info!("this replica has a leader and serves");
+            tracing::info!("in contact with a leader again; this replica is serving");
         }
         set(Contact::Confirmed);
         reached = Some(replica.machine.progress.borrow().next_index);
@@ -60,16 +60,16 @@ async fn monitor(replica: Arc<Replica>, contact: watch::Sender<Contact>) {
     }
 }
 
-/// Returns once a leader has confirmed its quorum and this replica has caught up with it. For a replica that serves already, any
-/// progress beyond `reached` is enough: to drop its clients because it lags under load would only add to the load of the others.
+/// Returns once a leader has confirmed its quorum and this replica has caught up with it. If the replica is serving already, any
+/// progress beyond `reached` is enough: dropping its clients because it lags under load would only add load to the others.
 async fn confirm(replica: &Replica, reached: Option<u64>) {
     let mut leadership = replica.leadership.subscribe();
     loop {
         drop(leadership.borrow_and_update());
         let check = async {
             let next = reads::round(replica).await?;
-            let wanted = reached.map_or(next, |reached| next.min(reached + 1));
-            let applied = replica.await_progress(READ_TIMEOUT, |now| now.next_index >= wanted);
+            let target = reached.map_or(next, |reached| next.min(reached + 1));
+            let applied = replica.await_progress(READ_TIMEOUT, |now| now.next_index >= target);
             applied.await.ok()
         };
         tokio::select! {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use files::Files;
 use futures::future::BoxFuture;
 use kontiki_state::{Applied, Object, Store};
-use kontiki_storage::{Done, Entry, Error, LogId, Manifest, Meta, Sealer, Vote};
+use kontiki_storage::{Done, Encryptor, Entry, Error, LogId, Manifest, Meta, Vote};
 use tokio::sync::oneshot;
 
 use crate::transport::Chunk;
@@ -26,7 +26,7 @@ pub struct Disk {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) store: Store,
     pub(crate) snapshot: Option<Snapshot>,
-    pub(crate) sealer: Sealer,
+    pub(crate) encryptor: Encryptor,
     /// The databases behind `log` and `state`, whose records a key rotation rewrites. `None` if the disk is not encrypted.
     pub(crate) files: Option<Files>,
 }
@@ -46,29 +46,24 @@ impl Disk {
             host,
             store,
             snapshot,
-            sealer: Sealer::off(),
+            encryptor: Encryptor::disabled(),
             files: None,
         }
     }
 }
 
-/// Raft's log and vote. Readers see a change immediately. Changes become durable in order, and each calls its `done` then.
+/// Raft's log and vote. Readers see a change immediately. Changes become durable in order, and each then calls its `done`.
 pub trait LogStorage: Send + Sync + 'static {
-    /// The last entry that was purged.
     fn purged(&self) -> Option<LogId>;
     /// The last entry, or the last purged one if the log is empty.
     fn last(&self) -> Option<LogId>;
-    /// The last saved vote.
     fn vote(&self) -> Option<Vote>;
-    /// The last saved committed index.
     fn committed(&self) -> Option<LogId>;
     /// The entries of a range that the log contains. Reading stops after `max_bytes`.
     fn entries(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error>;
-    /// Bytes appended since the log was opened.
     fn bytes_appended(&self) -> u64;
     /// Duration of the current sync, if one is running.
     fn sync_running_for(&self) -> Option<Duration>;
-    /// Replaces the vote.
     fn save_vote(&self, vote: Vote, done: Done);
     /// Records the committed index. After a crash it may be outdated, but it never names a missing entry.
     fn save_committed(&self, committed: Option<LogId>);
@@ -78,7 +73,7 @@ pub trait LogStorage: Send + Sync + 'static {
     fn truncate_after(&self, after: Option<LogId>, done: Done);
     /// Removes the entries up to and including `upto`.
     fn purge(&self, upto: LogId, done: Done);
-    /// Closes the log. Later changes are never answered.
+    /// Closes the log. The callbacks of later changes are never called.
     fn close(&self);
 }
 
@@ -120,9 +115,7 @@ impl Iterator for Chunks {
     }
 }
 
-/// The operations of a `Snapshot`.
 pub trait StoredSnapshot: Any + Send + Sync {
-    /// Its position and its files.
     fn manifest(&self) -> &Manifest;
     /// Reads its files, to send them to another replica. The snapshot is not deleted meanwhile.
     fn chunks(&self) -> Chunks;
@@ -140,13 +133,13 @@ pub trait SnapshotReceiver: Send + 'static {
     fn finish(self: Box<Self>) -> Result<Snapshot, Error>;
 }
 
-/// The services of the operating system that a replica needs beside its storage.
+/// The operating system services that a replica needs besides storage.
 pub trait Host: Send + Sync + 'static {
     /// Runs work that waits for the disk, without blocking Raft's threads.
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;
     /// Free space on the file system of the data directory.
     fn free_bytes(&self) -> Result<u64, Error>;
-    /// Ends the replica's process, because it cannot continue safely.
+    /// Aborts the replica's process, because it cannot continue safely.
     fn abort(&self, reason: &str);
 }
 

@@ -5,22 +5,21 @@ use kontiki_replication::ReplicaId;
 /// A replica could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Log or state cannot be used.
+    /// The log or the state cannot be opened.
     #[error("storage: {0}")]
     Storage(String),
     /// The peer port or its keys cannot be used.
     #[error("peer network: {0}")]
     Network(String),
-    /// The settings contradict themselves or the data directory.
+    /// The settings are inconsistent, or do not match the data directory.
     #[error("configuration: {0}")]
     Config(String),
-    /// A founder that has lost its data.
+    /// An initial member has lost its data.
     #[error(
         "it took part in this cluster and has lost its data, so it must not vote again under its id; remove it \
          (`kontiki member remove {0}`) and let this machine join as a new replica (`kontiki token create --role server`)"
     )]
-    Forgotten(ReplicaId),
-    /// Raft refused to start.
+    DataLost(ReplicaId),
     #[error("raft: {0}")]
     Raft(String),
 }
@@ -28,16 +27,15 @@ pub enum StartError {
 /// A change of membership or leadership failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum MembershipError {
-    /// Nobody leads.
     #[error("no leader")]
     NoLeader,
-    /// Another change is under way; wait for it.
+    /// Another change is in progress; retry when it has finished.
     #[error("another membership change is under way")]
     InProgress,
     /// No such replica, or it has the wrong role.
     #[error("{0}")]
     Refused(String),
-    /// It did not finish in time; look at the members before trying again.
+    /// The change may still complete; check the members before retrying.
     #[error("timed out: {0}")]
     Timeout(String),
 }

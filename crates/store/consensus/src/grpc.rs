@@ -5,13 +5,13 @@
 
 mod client;
 mod exchange;
+mod foreign_peers;
 mod server;
-mod strangers;
 mod tls;
 
 pub(crate) use client::Client;
+pub use foreign_peers::await_peer_call;
 pub(crate) use server::{Server, bind};
-pub use strangers::await_peer_call;
 pub(crate) use tls::Keys;
 use tonic::metadata::{Ascii, MetadataValue};
 

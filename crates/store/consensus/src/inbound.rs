@@ -15,17 +15,18 @@ use serde::Serialize;
 
 use crate::disk::Snapshot;
 use crate::membership::{self, Change};
+use crate::proposer::forward;
 use crate::replica::Replica;
 use crate::transport::{Chunk, Inbound, Messages, Request, RequestKind, TransportError};
 use crate::types::TypeConfig;
-use crate::{MembershipError, forward, machine, reads, types};
+use crate::{MembershipError, machine, reads, types};
 
-type Answer = Result<Bytes, TransportError>;
+type Reply = Result<Bytes, TransportError>;
 
 impl Inbound for Arc<Replica> {
-    fn request(&self, _from: ReplicaId, request: Request) -> BoxFuture<'static, Answer> {
+    fn request(&self, _from: ReplicaId, request: Request) -> BoxFuture<'static, Reply> {
         let replica = Arc::clone(self);
-        async move { answer(&replica, request).await }.boxed()
+        async move { handle_request(&replica, request).await }.boxed()
     }
 
     fn append_stream(&self, _from: ReplicaId, mut requests: Messages) -> Messages {
@@ -38,8 +39,8 @@ impl Inbound for Arc<Replica> {
                 yield request;
             }
         };
-        news(self.raft.stream_append(decoded))
-            .map(|answer| encode(answer.map_err(refused)?))
+        skip_repeats(self.raft.stream_append(decoded))
+            .map(|response| encode(response.map_err(refused)?))
             .boxed()
     }
 
@@ -50,7 +51,7 @@ impl Inbound for Arc<Replica> {
         keyring: Bytes,
         manifest: Manifest,
         chunks: BoxStream<'static, Result<Chunk, TransportError>>,
-    ) -> BoxFuture<'static, Answer> {
+    ) -> BoxFuture<'static, Reply> {
         let replica = Arc::clone(self);
         async move {
             check_admitted(&replica)?;
@@ -58,8 +59,8 @@ impl Inbound for Arc<Replica> {
             let meta = machine::snapshot_meta(&manifest).map_err(refused)?;
             tracing::info!(from, bytes = manifest.size_bytes(), "receiving a snapshot");
             // Keeps the snapshot's keys until the snapshot is installed.
-            let arriving = replica.machine.sealer.arriving(&keyring);
-            let _arriving = arriving.map_err(refused)?;
+            let guard = replica.machine.encryptor.add_incoming_keys(&keyring);
+            let _guard = guard.map_err(refused)?;
             let snapshot = receive(&replica, manifest, chunks).await?;
             let snapshot = openraft::Snapshot { meta, snapshot };
             let installed = replica.raft.install_full_snapshot(vote, snapshot).await;
@@ -82,36 +83,38 @@ impl Inbound for Arc<Replica> {
     }
 
     fn disconnected(&self, from: ReplicaId) {
-        // If the queue is full, the leader is going to be checked anyway.
+        // If the queue is full, a check of the leader is pending anyway.
         let _ = self.broken.try_send(from);
     }
 }
 
-/// Leaves out answers that repeat the previous one. The leader announces each commit immediately by a message without entries.
-/// Answering that too would cost it as much as an answer to entries, and tell it nothing new.
-fn news<E>(
-    answers: impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>>,
+/// Omits responses that repeat the previous one. The leader announces each commit immediately by a message without entries.
+/// Processing a response to that would cost the leader as much as a response to entries, and carry no new information.
+fn skip_repeats<E>(
+    responses: impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>>,
 ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> {
-    let mut told = None;
-    answers.filter(move |answer| {
-        let repeats = match answer {
-            Ok(Ok(matching)) => told.replace(*matching) == Some(*matching),
+    let mut previous = None;
+    responses.filter(move |response| {
+        let repeats = match response {
+            Ok(Ok(matching)) => previous.replace(*matching) == Some(*matching),
             _ => false,
         };
         futures::future::ready(!repeats)
     })
 }
 
-/// A founder with an empty disk must not vote or answer until it is certain that it never took part before (see `replica_ids`).
+/// An initial member with an empty disk must not vote or respond until it is certain that it is new (see `replica_ids`).
 fn check_admitted(replica: &Replica) -> Result<(), TransportError> {
     if replica.admitted.load(Ordering::Acquire) {
         Ok(())
     } else {
-        Err(refused("this replica takes no part yet"))
+        Err(refused(
+            "this replica has not been admitted to the cluster yet",
+        ))
     }
 }
 
-async fn answer(replica: &Arc<Replica>, request: Request) -> Answer {
+async fn handle_request(replica: &Arc<Replica>, request: Request) -> Reply {
     check_admitted(replica)?;
     let payload = &request.payload;
     let raft = &replica.raft;
@@ -138,9 +141,9 @@ async fn answer(replica: &Arc<Replica>, request: Request) -> Answer {
         RequestKind::ReadIndex => encode(reads::confirm(replica).await),
         RequestKind::ChangeMembership => {
             let change: Change = types::decode(payload).map_err(refused)?;
-            let leads = replica.leadership.borrow().leader == Some(replica.config.replica_id);
-            encode(if leads {
-                membership::change_here(replica, &change).await
+            let is_leader = replica.leadership.borrow().leader == Some(replica.config.replica_id);
+            encode(if is_leader {
+                membership::change_as_leader(replica, &change).await
             } else {
                 Err(MembershipError::NoLeader)
             })
@@ -165,12 +168,12 @@ async fn receive(
     }
     let finished = host.blocking(move || receiver.finish()).await;
     finished.map_err(refused)?.map_err(|error| {
-        tracing::warn!(%error, "a received snapshot was refused");
+        tracing::warn!(%error, "rejected a received snapshot");
         refused(error)
     })
 }
 
-fn encode<T: Serialize>(value: T) -> Answer {
+fn encode<T: Serialize>(value: T) -> Reply {
     Ok(types::encode(&value).into())
 }
 
@@ -185,12 +188,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_told_is_not_told_again() {
-        let at = |index| Some(types::log_id(LogId { term: 1, index }));
-        let answers = [None, None, at(3), at(3), at(5), at(5)];
-        let answers = answers.map(|matching| Ok::<_, ()>(Ok(matching)));
-        let told = news(futures::stream::iter(answers));
-        let told: Vec<_> = told.map(|answer| answer.unwrap().unwrap()).collect().await;
-        assert_eq!(told, [None, at(3), at(5)]);
+    async fn repeated_append_responses_are_omitted() {
+        let log_id = |index| Some(types::log_id(LogId { term: 1, index }));
+        let responses = [None, None, log_id(3), log_id(3), log_id(5), log_id(5)];
+        let responses = responses.map(|matching| Ok::<_, ()>(Ok(matching)));
+        let previous = skip_repeats(futures::stream::iter(responses));
+        let previous: Vec<_> = previous
+            .map(|response| response.unwrap().unwrap())
+            .collect()
+            .await;
+        assert_eq!(previous, [None, log_id(3), log_id(5)]);
     }
 }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use kontiki_base::limits;
 use kontiki_storage::Done;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
+/// Also asserts what Raft's safety requires of the log. openraft has validated the messages of peers by then, so a failure
+/// is a bug.
 use openraft::{LogState, OptionalSend};
 use tokio::sync::oneshot;
 
@@ -88,12 +90,27 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = types::stored_vote(vote);
+        if let Some(previous) = self.log.vote() {
+            // Within a term, a vote only changes to acknowledge the elected leader.
+            let is_consistent = vote.voted_for == previous.voted_for || vote.committed;
+            assert!(
+                vote.term > previous.term || (vote.term == previous.term && is_consistent),
+                "vote {vote:?} contradicts the earlier {previous:?}"
+            );
+        }
         durable(|done| self.log.save_vote(vote, done)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.log
-            .save_committed(committed.as_ref().map(types::stored_id));
+        let (committed, previous) = (
+            committed.as_ref().map(types::stored_id),
+            self.log.committed(),
+        );
+        assert!(
+            committed >= previous,
+            "committed entry went back from {previous:?} to {committed:?}"
+        );
+        self.log.save_committed(committed);
         Ok(())
     }
 
@@ -110,17 +127,31 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries
+        let entries: Vec<_> = entries
             .into_iter()
             .map(|entry| types::stored_entry(&entry))
             .collect();
+        let ids = self
+            .log
+            .last()
+            .into_iter()
+            .chain(entries.iter().map(|entry| entry.id));
+        assert!(
+            ids.is_sorted_by(|previous, next| next.index == previous.index + 1),
+            "appended entries do not consecutively follow {:?}",
+            self.log.last()
+        );
         self.log
             .append(entries, Box::new(|| callback.io_completed(Ok(()))));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let after = last.as_ref().map(types::stored_id);
+        let (after, committed) = (last.as_ref().map(types::stored_id), self.log.committed());
+        assert!(
+            after >= committed,
+            "truncating after {after:?} would remove the committed entry {committed:?}"
+        );
         durable(|done| self.log.truncate_after(after, done)).await
     }
 
@@ -134,9 +165,10 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 }
 
-async fn durable(ask: impl FnOnce(Done)) -> io::Result<()> {
+/// Submits a change to the log and waits until it is durable.
+async fn durable(submit: impl FnOnce(Done)) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
-    ask(Box::new(move || {
+    submit(Box::new(move || {
         let _ = sender.send(());
     }));
     receiver

@@ -9,47 +9,44 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use kontiki_base::metrics::METRICS;
 use kontiki_state::{Applied, Command, OpResult, Revision, State, Store, Term};
-use kontiki_storage::{Meta, Sealer, SnapshotDir};
+use kontiki_storage::{Encryptor, Meta, SnapshotDir};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::disk::{Disk, Host, Snapshot, StateStorage, files};
+use crate::runtime::watch;
 use crate::types::{self, LogId, Membership, SnapshotMeta, TypeConfig};
-use crate::watch;
 
 type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, Snapshot>;
 
 /// How far this replica has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// Entries applied: the index after the last one.
+    /// The index after the last applied entry.
     pub next_index: u64,
-    /// Term of the last entry applied.
+    /// The term of the last applied entry.
     pub term: Term,
-    /// Revision of the store.
     pub revision: Revision,
-    /// Snapshots installed: entries may have been skipped.
+    /// The number of installed snapshots. Installing one skips entries, so their results are never seen.
     pub installs: u64,
 }
 
 /// The part of `Progress` that seldom changes. Waiting proposals and the leadership task watch this, as watching `Progress`
 /// would wake them for every entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Era {
-    /// Term of the last entry applied.
+pub(crate) struct TermProgress {
     pub term: Term,
-    /// Snapshots installed: entries may have been skipped.
     pub installs: u64,
 }
 
-/// Proposals of this replica's callers, by id, until their entry is applied here.
+/// The result channels of local proposals, by proposal id, until their entry is applied.
 #[derive(Default)]
 pub(crate) struct Waiters(Mutex<HashMap<u64, oneshot::Sender<Vec<OpResult>>>>);
 
 impl Waiters {
-    /// Waits for a proposal until the guard is dropped.
+    /// Registers a proposal until the returned `Waiter` is dropped.
     pub(crate) fn register(self: &Arc<Self>, id: u64) -> Waiter {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().insert(id, sender);
@@ -71,7 +68,6 @@ impl Waiters {
     }
 }
 
-/// One waiting caller.
 pub(crate) struct Waiter {
     id: u64,
     waiters: Arc<Waiters>,
@@ -84,16 +80,16 @@ impl Drop for Waiter {
     }
 }
 
-/// What the machine shares with the rest of the replica.
+/// The parts of the state machine that the rest of the replica uses.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub host: Arc<dyn Host>,
-    pub sealer: Sealer,
+    pub encryptor: Encryptor,
     pub store: Store,
     pub state: Arc<dyn StateStorage>,
     pub waiters: Arc<Waiters>,
     pub progress: Arc<watch::Sender<Progress>>,
-    pub era: Arc<watch::Sender<Era>>,
+    pub term_progress: Arc<watch::Sender<TermProgress>>,
     current: Arc<Mutex<Option<Snapshot>>>,
     /// Held while a snapshot is built and installed, so that a later snapshot always has the later state.
     building: Arc<Mutex<()>>,
@@ -103,22 +99,22 @@ pub(crate) struct Machine {
     shared: Shared,
     applied: Option<LogId>,
     membership: Membership,
-    /// The same, encoded for storage.
+    /// `membership`, encoded for storage.
     stored_membership: Bytes,
 }
 
 impl Machine {
-    /// The machine as it was stored. It takes the snapshot out of `disk`, because a snapshot that is held is never deleted.
+    /// Opens the stored state machine. Takes the snapshot out of `disk`, because a snapshot that is held is never deleted.
     pub(crate) fn open(disk: &mut Disk) -> io::Result<(Self, Shared)> {
         let meta = disk.state.meta();
         let shared = Shared {
             host: Arc::clone(&disk.host),
-            sealer: disk.sealer.clone(),
+            encryptor: disk.encryptor.clone(),
             store: disk.store.clone(),
             state: Arc::clone(&disk.state),
             waiters: Arc::default(),
             progress: Arc::new(watch::Sender::new(progress(&meta, 0))),
-            era: Arc::new(watch::Sender::new(era(&progress(&meta, 0)))),
+            term_progress: Arc::new(watch::Sender::new(term_progress(&progress(&meta, 0)))),
             current: Arc::new(Mutex::new(disk.snapshot.take())),
             building: Arc::default(),
         };
@@ -137,9 +133,9 @@ impl Machine {
         ))
     }
 
-    fn meta(&self, origin: kontiki_state::Origin) -> Meta {
+    fn meta(&self, position: kontiki_state::Origin) -> Meta {
         Meta {
-            origin,
+            origin: position,
             applied: self.applied.as_ref().map(types::stored_id),
             membership: self.stored_membership.clone(),
         }
@@ -151,6 +147,11 @@ impl Machine {
         id: LogId,
         payload: EntryPayload<types::EntryData, u64, types::PeerNode>,
     ) -> io::Result<Option<(Applied, Vec<u64>)>> {
+        assert!(
+            Some(id) > self.applied,
+            "entry {id} is not after the applied {:?}",
+            self.applied
+        );
         self.applied = Some(id);
         match payload {
             EntryPayload::Blank => Ok(None),
@@ -198,11 +199,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
             }
             responders.extend(responder);
         }
-        let origin = changes.last().map_or_else(
+        let position = changes.last().map_or_else(
             || self.shared.state.meta().origin,
             |applied: &Applied| applied.origin,
         );
-        let meta = self.meta(origin);
+        let meta = self.meta(position);
         self.shared.state.apply(&changes, meta.clone());
         for (ids, applied) in ids.into_iter().zip(changes) {
             for (id, results) in ids.into_iter().zip(applied.results) {
@@ -241,11 +242,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
         let current = self.shared.current.lock().clone();
-        current.map(snapshot_of).transpose()
+        current.map(to_raft_snapshot).transpose()
     }
 }
 
-/// Makes snapshots while the machine goes on.
+/// Builds snapshots while the state machine keeps applying entries.
 pub(crate) struct Builder(Shared);
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -256,23 +257,23 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let built = self.0.host.blocking(move || shared.rebuild_snapshot());
         let snapshot = built.await?.map_err(io::Error::other)?;
         METRICS.snapshots_total.inc();
-        snapshot_of(snapshot)
+        to_raft_snapshot(snapshot)
     }
 }
 
 impl Shared {
     fn publish(&self, now: Progress) {
-        let now_era = era(&now);
-        self.era.send_if_modified(|known| {
-            let changed = *known != now_era;
-            *known = now_era;
+        let new_term_progress = term_progress(&now);
+        self.term_progress.send_if_modified(|published| {
+            let changed = *published != new_term_progress;
+            *published = new_term_progress;
             changed
         });
         self.progress.send_replace(now);
     }
 
     /// Replaces the state on disk and in memory by a received snapshot, which from now on is also the one sent to other
-    /// replicas. Returns where that state stands.
+    /// replicas. Returns the position of the new state.
     fn install(&self, snapshot: &Snapshot) -> io::Result<Meta> {
         let (meta, objects) = self.state.install_snapshot(snapshot)?;
         self.make_current(snapshot);
@@ -281,7 +282,7 @@ impl Shared {
         Ok(meta)
     }
 
-    /// Makes this the current snapshot. The previous one is deleted as soon as nobody reads it any more.
+    /// Makes this the current snapshot. The previous one is deleted once its last reader is done.
     fn make_current(&self, snapshot: &Snapshot) {
         let mut current = self.current.lock();
         let applied = |snapshot: &Snapshot| snapshot.manifest().applied;
@@ -302,9 +303,11 @@ impl Shared {
             old.retire();
         }
     }
-}
+    /// Blocks until no snapshot is being built for Raft or for a key rotation.
+    pub(crate) fn wait_for_builder(&self) {
+        drop(self.building.lock());
+    }
 
-impl Shared {
     /// Builds a snapshot for an archive. It is deleted when it is dropped.
     pub(crate) fn archive(&self) -> io::Result<SnapshotDir> {
         let snapshot = self.build().map_err(io::Error::other)?;
@@ -313,19 +316,19 @@ impl Shared {
 
     /// Builds a new snapshot and makes it the current one.
     pub(crate) fn rebuild_snapshot(&self) -> Result<Snapshot, kontiki_storage::Error> {
-        let _alone = self.building.lock();
+        let _building = self.building.lock();
         let snapshot = self.build()?;
         self.make_current(&snapshot);
         Ok(snapshot)
     }
 
     fn build(&self) -> Result<Snapshot, kontiki_storage::Error> {
-        let before = self.current.lock().clone();
-        self.state.build_snapshot(before.as_ref())
+        let previous = self.current.lock().clone();
+        self.state.build_snapshot(previous.as_ref())
     }
 }
 
-fn snapshot_of(snapshot: Snapshot) -> io::Result<RaftSnapshot> {
+fn to_raft_snapshot(snapshot: Snapshot) -> io::Result<RaftSnapshot> {
     Ok(RaftSnapshot {
         meta: snapshot_meta(snapshot.manifest())?,
         snapshot,
@@ -339,8 +342,8 @@ pub(crate) fn snapshot_meta(manifest: &kontiki_storage::Manifest) -> io::Result<
     })
 }
 
-fn era(progress: &Progress) -> Era {
-    Era {
+fn term_progress(progress: &Progress) -> TermProgress {
+    TermProgress {
         term: progress.term,
         installs: progress.installs,
     }

@@ -1,5 +1,5 @@
-//! Background tasks of a replica: publishing who leads, flushing the state, making snapshots, watching the disk, and exiting if
-//! Raft fails.
+//! Background tasks of a replica: publishing leadership, flushing the state, triggering snapshots, checking invariants,
+//! monitoring the disk, and aborting if Raft fails.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kontiki_base::metrics::METRICS;
-use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::task::{TaskKind, abort, spawn};
 use kontiki_replication::Leadership;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -24,32 +24,33 @@ const FLUSH_BYTES: u64 = 32 << 20;
 const SNAPSHOT_BYTES: u64 = 256 << 20;
 /// Log entries are deleted once this many newer snapshots exist, however few entries remain. They must not be deleted sooner,
 /// because a follower that is receiving a snapshot needs the entries after it.
-const SNAPSHOTS_OF_LOG: usize = 4;
-/// A disk is nearly full from when less space than this is free until twice as much is. Its replica then does not lead if
-/// another one can, and otherwise refuses writes.
+const LOG_RETENTION_SNAPSHOTS: usize = 4;
+/// A disk counts as nearly full when less than this is free, and until twice as much is. Its replica then hands leadership over
+/// if it can, and otherwise rejects writes.
 pub(crate) const DISK_RESERVE_BYTES: u64 = 128 << 20;
 
-/// Publishes who leads, until the replica stops.
-pub(crate) async fn follow_leadership(replica: Arc<Replica>) {
+/// Publishes leadership changes until the replica stops.
+pub(crate) async fn publish_leadership(replica: Arc<Replica>) {
     let mut server = replica.raft.server_metrics();
-    let mut era = replica.machine.era.subscribe();
+    let mut term_progress = replica.machine.term_progress.subscribe();
     let me = replica.config.replica_id;
     loop {
-        let applied_term = era.borrow_and_update().term;
+        let applied_term = term_progress.borrow_and_update().term;
         let now = {
             let metrics = server.borrow_watched();
             let term = metrics.vote.leader_id.term;
-            let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(me);
+            let is_leader =
+                metrics.state == ServerState::Leader && metrics.current_leader == Some(me);
             Leadership {
                 term,
                 leader: metrics.current_leader,
                 // Having applied an entry of its own term, it has applied all earlier ones too.
-                is_leader: leads && applied_term == term,
+                is_leader: is_leader && applied_term == term,
             }
         };
-        let changed = replica.leadership.send_if_modified(|known| {
-            let changed = *known != now;
-            *known = now;
+        let changed = replica.leadership.send_if_modified(|published| {
+            let changed = *published != now;
+            *published = now;
             changed
         });
         if changed {
@@ -65,7 +66,7 @@ pub(crate) async fn follow_leadership(replica: Arc<Replica>) {
         let ended = tokio::select! {
             biased;
             changed = server.changed() => changed.is_err(),
-            changed = era.changed() => changed.is_err(),
+            changed = term_progress.changed() => changed.is_err(),
         };
         if ended {
             replica.leadership.send_replace(Leadership::default());
@@ -74,7 +75,7 @@ pub(crate) async fn follow_leadership(replica: Arc<Replica>) {
     }
 }
 
-/// Flushes the state and makes snapshots when they are due.
+/// Flushes the state and triggers snapshots when they are due.
 pub(crate) async fn housekeeping(replica: Arc<Replica>) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -82,6 +83,7 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
     let mut snapshots = VecDeque::new();
     loop {
         ticks.tick().await;
+        assert_log_positions(&replica);
         let bytes = replica.log.bytes_appended();
         let next_index = replica.machine.progress.borrow().next_index;
         let behind = next_index.saturating_sub(replica.machine.state.needed_from());
@@ -94,7 +96,7 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
             snapshot_bytes = bytes;
             let _ = replica.raft.trigger().snapshot().await;
             snapshots.push_back(next_index.saturating_sub(1));
-            if snapshots.len() > SNAPSHOTS_OF_LOG
+            if snapshots.len() > LOG_RETENTION_SNAPSHOTS
                 && let Some(upto) = snapshots.pop_front()
             {
                 let _ = replica.raft.trigger().purge_log(upto).await;
@@ -103,25 +105,44 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
     }
 }
 
-/// Watches the disk. This is a task of its own because the others may be waiting for the disk.
-pub(crate) async fn watch_disk(replica: Arc<Replica>) {
+/// Asserts that purged, snapshot, applied <= committed <= last log entry.
+///
+/// The first three have no fixed order in the metrics: a snapshot may be reported before its entries are reported as applied,
+/// and a start after a crash may purge the log beyond the last snapshot.
+fn assert_log_positions(replica: &Replica) {
+    let metrics = replica.raft.data_metrics().borrow_watched().clone();
+    let positions = [
+        metrics
+            .purged
+            .max(metrics.snapshot)
+            .max(metrics.last_applied),
+        metrics.local_committed,
+        metrics.last_log,
+    ];
+    if !positions.is_sorted() {
+        // Through the host and not by a panic, so that the simulation can report it.
+        let reason = format!("Raft's log positions are out of order: {metrics:?}");
+        replica.machine.host.abort(&reason);
+    }
+}
+
+/// Monitors the disk. This is a task of its own because the others may be blocked on the disk.
+pub(crate) async fn monitor_disk(replica: Arc<Replica>) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        look_at_disk(&replica);
+        check_disk(&replica);
     }
 }
 
-fn look_at_disk(replica: &Replica) {
+fn check_disk(replica: &Replica) {
     if let Some(stalled) = replica.log.sync_running_for()
         && stalled > replica.config.timing.stalled_sync
     {
-        tracing::error!(
-            ?stalled,
-            "the disk does not finish a sync; ending the process"
-        );
-        std::process::abort();
+        abort(format_args!(
+            "the disk has not finished a sync of the log for {stalled:?}"
+        ));
     }
     let Ok(free) = replica.machine.host.free_bytes() else {
         return;
@@ -138,9 +159,9 @@ fn look_at_disk(replica: &Replica) {
     }
 }
 
-/// If Raft stops by itself, it has met a storage error or a bug. The process then exits instead of continuing with possibly
+/// If Raft stops by itself, it has hit a storage error or a bug. The process then aborts instead of continuing with possibly
 /// wrong data.
-pub(crate) async fn end_on_failure(replica: Arc<Replica>) {
+pub(crate) async fn abort_on_failure(replica: Arc<Replica>) {
     // These metrics change seldom, and the channel closes when Raft stops. The full metrics, which contain the reason, change
     // all the time.
     let mut server = replica.raft.server_metrics();
@@ -156,9 +177,9 @@ pub(crate) async fn end_on_failure(replica: Arc<Replica>) {
     if *replica.stopping.borrow() || matches!(error, Fatal::Stopped) {
         return;
     }
-    // A runtime that ends drops Raft's task, which looks like a panic from here. By then it no longer runs new tasks.
+    // A runtime that shuts down drops Raft's task, which looks like a panic from here. By then it no longer runs new tasks.
     if spawn(TaskKind::Housekeeping, async {}).await.is_err() {
         return;
     }
-    replica.machine.host.abort(&error.to_string());
+    replica.machine.host.abort(&format!("raft failed: {error}"));
 }

@@ -3,9 +3,10 @@
 pub(crate) mod address;
 pub(crate) mod checks;
 pub(crate) mod endpoint;
+pub(crate) mod leader_duties;
 pub(crate) mod probe;
 pub(crate) mod redirects;
-pub(crate) mod upkeep;
+pub(crate) mod replica_ids;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +33,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// While a learner catches up, the leader checks this often that it still answers.
 const LEARNER_PROBE_PERIOD: Duration = Duration::from_secs(2);
 
-/// What is to change.
+/// A requested change. It is sent between replicas, so only append variants.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Change {
     AddLearner(Member),
@@ -50,32 +51,32 @@ impl Change {
     }
 }
 
-type Answer = Result<ReplicaId, MembershipError>;
+type Reply = Result<ReplicaId, MembershipError>;
 
-/// Makes a change on the leader, wherever that is. Returns the id of the leader afterwards.
-pub(crate) async fn change(replica: &Replica, change: Change) -> Answer {
+/// Applies a change on the leader, forwarding it if necessary. Returns the id of the leader afterwards.
+pub(crate) async fn change(replica: &Replica, change: Change) -> Reply {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
         let leader = replica.leadership.borrow().leader;
-        let answer = match leader {
-            Some(id) if id == replica.config.replica_id => change_here(replica, &change).await,
+        let response = match leader {
+            Some(id) if id == replica.config.replica_id => change_as_leader(replica, &change).await,
             Some(id) => forward(replica, id, &change).await,
             None => Err(MembershipError::NoLeader),
         };
-        match answer {
+        match response {
             Err(MembershipError::NoLeader) if Instant::now() < deadline => {
                 sleep(Duration::from_millis(100)).await;
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }
 
-async fn forward(replica: &Replica, leader: ReplicaId, change: &Change) -> Answer {
+async fn forward(replica: &Replica, leader: ReplicaId, change: &Change) -> Reply {
     let Some(peer) = replica.peer(leader) else {
         return Err(MembershipError::NoLeader);
     };
-    // A leader that does not know the probe is of a version that makes every change unchecked.
+    // A leader that does not support probes is of a version that applies changes unchecked, so check here.
     if matches!(change, Change::Promote(_) | Change::Remove(_))
         && matches!(probe::member(replica, leader).await, Ok(None))
     {
@@ -88,15 +89,15 @@ async fn forward(replica: &Replica, leader: ReplicaId, change: &Change) -> Answe
     };
     let limit = change.timeout() + Duration::from_secs(1);
     match replica.transport.request(&peer, request, limit).await {
-        Ok(answer) => types::decode::<Answer>(&answer)
+        Ok(response) => types::decode::<Reply>(&response)
             .map_err(|error| MembershipError::Refused(error.to_string()))?,
-        Err(TransportError::Lost(why)) => Err(MembershipError::Timeout(why)),
+        Err(TransportError::Lost(reason)) => Err(MembershipError::Timeout(reason)),
         Err(_) => Err(MembershipError::NoLeader),
     }
 }
 
-/// Makes a change on this replica, which must lead.
-pub(crate) async fn change_here(replica: &Replica, change: &Change) -> Answer {
+/// Applies a change on this replica, which must be the leader.
+pub(crate) async fn change_as_leader(replica: &Replica, change: &Change) -> Reply {
     let limit = change.timeout();
     let work = async {
         let lock = begin_change(replica).await?;
@@ -114,8 +115,9 @@ pub(crate) async fn change_here(replica: &Replica, change: &Change) -> Answer {
         }?;
         Ok(replica.config.replica_id)
     };
-    let late = || MembershipError::Timeout(format!("{change:?} takes longer than {limit:?}"));
-    timeout(limit, work).await.map_err(|_| late())?
+    let timed_out =
+        || MembershipError::Timeout(format!("{change:?} did not complete within {limit:?}"));
+    timeout(limit, work).await.map_err(|_| timed_out())?
 }
 
 /// Takes the lock that allows one change at a time, and waits until the previous change is committed.
@@ -124,8 +126,8 @@ async fn begin_change(replica: &Replica) -> Result<MutexGuard<'_, ()>, Membershi
         .membership_change
         .try_lock()
         .map_err(|_| MembershipError::InProgress)?;
-    settled(replica).await?;
-    // A leader that was removed leads on for a moment. openraft panics if it is to change members then; its successor can.
+    wait_membership_committed(replica).await?;
+    // A removed leader stays leader for a moment. openraft would panic on a membership change then, so leave it to the successor.
     if !replica.nodes().contains_key(&replica.config.replica_id) {
         return Err(MembershipError::NoLeader);
     }
@@ -134,7 +136,7 @@ async fn begin_change(replica: &Replica) -> Result<MutexGuard<'_, ()>, Membershi
 
 /// Waits until the current membership is committed. A new leader may still have to finish its predecessor's last change, and
 /// only one change at a time is allowed.
-async fn settled(replica: &Replica) -> Result<(), MembershipError> {
+async fn wait_membership_committed(replica: &Replica) -> Result<(), MembershipError> {
     let mut metrics = replica.raft.data_metrics();
     loop {
         let effective = replica.raft.server_metrics();
@@ -159,17 +161,17 @@ async fn add_learner(replica: &Replica, member: &Member) -> Result<(), Membershi
             node.peer
         )));
     }
-    let Some(known) = nodes.get(&member.id) else {
+    let Some(existing) = nodes.get(&member.id) else {
         let added = replica.raft.add_learner(member.id, node, false).await;
-        return added.map(|_| ()).map_err(refusal);
+        return added.map(|_| ()).map_err(membership_error);
     };
-    if *known == node {
+    if *existing == node {
         return Ok(());
     }
     // A learner that was added under a wrong address may be added again under the right one.
     if is_voter(replica, member.id) || probe::member(replica, member.id).await.is_ok() {
-        let why = format!("replica {} is a member at {}", member.id, known.peer);
-        return Err(MembershipError::Refused(why));
+        let reason = format!("replica {} is a member at {}", member.id, existing.peer);
+        return Err(MembershipError::Refused(reason));
     }
     set_node(replica, member.id, node).await
 }
@@ -177,19 +179,19 @@ async fn add_learner(replica: &Replica, member: &Member) -> Result<(), Membershi
 /// Waits until a learner has caught up. A learner that does not answer is not waited for: it may be started later, and it
 /// cannot be promoted until then.
 async fn await_learner(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
-    let gone = async {
+    let unreachable = async {
         while probe::member(replica, id).await.is_ok() {
             sleep(LEARNER_PROBE_PERIOD).await;
         }
     };
     tokio::select! {
         biased;
-        result = caught_up(replica, id) => result,
-        () = gone => Ok(()),
+        result = wait_caught_up(replica, id) => result,
+        () = unreachable => Ok(()),
     }
 }
 
-/// Records new addresses of a member. This replica must lead.
+/// Records a member's new addresses. This replica must be the leader.
 async fn record_addresses(
     replica: &Replica,
     id: ReplicaId,
@@ -209,18 +211,18 @@ async fn record_addresses(
 async fn set_node(replica: &Replica, id: ReplicaId, node: PeerNode) -> Result<(), MembershipError> {
     let change = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
     let changed = replica.raft.change_membership(change, true).await;
-    changed.map(|_| ()).map_err(refusal)
+    changed.map(|_| ()).map_err(membership_error)
 }
 
 /// Takes the second step of a change of voters, from the joint configuration to the new one.
 async fn leave_joint_configuration(replica: &Replica) -> Result<(), MembershipError> {
     let _lock = begin_change(replica).await?;
-    let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-    let changed = replica.raft.change_membership(nothing, false).await;
-    changed.map(|_| ()).map_err(refusal)
+    let no_op = ChangeMembers::AddVoterIds(BTreeSet::new());
+    let changed = replica.raft.change_membership(no_op, false).await;
+    changed.map(|_| ()).map_err(membership_error)
 }
 
-/// The sets of voters of which each needs a majority: one, or two during a change of voters.
+/// The voter sets that each need a majority: one, or two in a joint configuration.
 fn voter_sets(replica: &Replica) -> Vec<BTreeSet<ReplicaId>> {
     let metrics = replica.raft.server_metrics();
     let metrics = metrics.borrow_watched();
@@ -232,7 +234,7 @@ fn is_voter(replica: &Replica, id: ReplicaId) -> bool {
     replica.raft.voter_ids().any(|voter| voter == id)
 }
 
-fn leads(replica: &Replica) -> bool {
+fn is_leader(replica: &Replica) -> bool {
     replica.leadership.borrow().leader == Some(replica.config.replica_id)
 }
 
@@ -243,7 +245,7 @@ fn not_a_member(id: ReplicaId) -> MembershipError {
 async fn promote(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
     if !replica.nodes().contains_key(&id) {
         return Err(MembershipError::Refused(format!(
-            "replica {id} is no member; add it first"
+            "replica {id} is not a member; add it first"
         )));
     }
     let change = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
@@ -252,7 +254,7 @@ async fn promote(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError
         .change_membership(change, true)
         .await
         .map(|_| ())
-        .map_err(refusal)
+        .map_err(membership_error)
 }
 
 async fn remove(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
@@ -276,11 +278,11 @@ async fn remove(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError>
         .change_membership(change, false)
         .await
         .map(|_| ())
-        .map_err(refusal)
+        .map_err(membership_error)
 }
 
-/// Moves leadership and waits until this replica follows the new leader.
-pub(crate) async fn transfer(replica: &Replica, to: Option<ReplicaId>) -> Answer {
+/// Transfers leadership, and waits until this replica follows the new leader.
+pub(crate) async fn transfer(replica: &Replica, to: Option<ReplicaId>) -> Reply {
     let me = replica.config.replica_id;
     let to = match to {
         Some(to) if to == me => return Ok(me),
@@ -300,15 +302,15 @@ pub(crate) async fn transfer(replica: &Replica, to: Option<ReplicaId>) -> Answer
         .await;
     match moved.map_err(|_| MembershipError::NoLeader)?.leader {
         Some(leader) if leader != to => {
-            let why = format!("replica {leader} was elected instead of {to}");
-            Err(MembershipError::Refused(why))
+            let reason = format!("replica {leader} was elected instead of {to}");
+            Err(MembershipError::Refused(reason))
         }
         _ => Ok(to),
     }
 }
 
-/// Waits until a replica has all entries that the leader, this replica, has now.
-async fn caught_up(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
+/// Waits until a replica has all entries that this replica, the leader, has now.
+async fn wait_caught_up(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
     if id == replica.config.replica_id {
         return Ok(());
     }
@@ -333,7 +335,7 @@ async fn caught_up(replica: &Replica, id: ReplicaId) -> Result<(), MembershipErr
 }
 
 /// The first other voter that is ready to lead.
-async fn successor(replica: &Replica) -> Answer {
+async fn successor(replica: &Replica) -> Reply {
     let candidates: Vec<_> = replica
         .raft
         .voter_ids()
@@ -347,9 +349,9 @@ async fn successor(replica: &Replica) -> Answer {
 }
 
 /// Returns `id` once that voter could win an election and accept writes.
-async fn ready_to_lead(replica: &Replica, id: ReplicaId) -> Answer {
-    checks::answers_with_free_space(replica, id).await?;
-    caught_up(replica, id).await?;
+async fn ready_to_lead(replica: &Replica, id: ReplicaId) -> Reply {
+    checks::check_reachable_with_free_space(replica, id).await?;
+    wait_caught_up(replica, id).await?;
     Ok(id)
 }
 
@@ -368,7 +370,7 @@ pub(crate) fn members(replica: &Replica) -> Vec<Member> {
     members
 }
 
-fn refusal(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MembershipError {
+fn membership_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MembershipError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => MembershipError::NoLeader,
         other => MembershipError::Refused(other.to_string()),

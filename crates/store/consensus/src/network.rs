@@ -1,6 +1,6 @@
 //! openraft's network over a `Transport`.
 
-mod unanswered;
+mod unacknowledged;
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use kontiki_replication::ReplicaId;
-use kontiki_storage::Sealer;
+use kontiki_storage::Encryptor;
 use openraft::OptionalSend;
 use openraft::alias::{SnapshotOf, WatchReceiverOf};
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -25,7 +25,7 @@ use openraft::raft::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use unanswered::Unanswered;
+use unacknowledged::Unacknowledged;
 
 use crate::disk::Snapshot;
 use crate::transport::{Peer, Request, RequestKind, Transport, TransportError};
@@ -45,23 +45,23 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Network {
     pub transport: Arc<dyn Transport>,
-    /// Snapshots are sent together with its keys.
-    pub sealer: Sealer,
+    /// Provides the keyring that is sent along with a snapshot.
+    pub encryptor: Encryptor,
     /// How long a follower supports a leader after hearing from it.
     pub lease: Duration,
-    /// Tells the current membership. It is set once Raft has started.
+    /// Provides the current membership. It is set once Raft has started.
     pub metrics: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Link;
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: ReplicaId, node: &PeerNode) -> Link {
+    async fn new_client(&mut self, target: ReplicaId, node: &PeerNode) -> PeerClient {
         let peer = Peer {
             id: target,
             endpoint: node.peer.clone(),
         };
-        Link {
+        PeerClient {
             network: self.clone(),
             peer,
             streams: true,
@@ -69,22 +69,22 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 
     /// Heartbeats are sent as single requests, which is cheaper than opening a stream for each.
-    async fn new_heartbeat_client(&mut self, target: ReplicaId, node: &PeerNode) -> Link {
-        Link {
+    async fn new_heartbeat_client(&mut self, target: ReplicaId, node: &PeerNode) -> PeerClient {
+        PeerClient {
             streams: false,
             ..self.new_client(target, node).await
         }
     }
 }
 
-/// The way to one peer.
-pub(crate) struct Link {
+/// openraft's client for one peer.
+pub(crate) struct PeerClient {
     network: Network,
     peer: Peer,
     streams: bool,
 }
 
-impl Link {
+impl PeerClient {
     /// The peer at its current address. openraft keeps its links when the address of a member changes.
     fn peer(&self) -> Peer {
         let id = self.peer.id;
@@ -101,26 +101,26 @@ impl Link {
         current.unwrap_or_else(|| self.peer.clone())
     }
 
-    async fn ask<Q: Serialize, A: DeserializeOwned>(
+    async fn send_request<Q: Serialize, A: DeserializeOwned>(
         &self,
         kind: RequestKind,
-        question: &Q,
+        message: &Q,
         timeout: Duration,
     ) -> Result<A, RpcError> {
         let request = Request {
             kind,
-            payload: types::encode(question).into(),
+            payload: types::encode(message).into(),
         };
-        let answer = self
+        let response = self
             .network
             .transport
             .request(&self.peer(), request, timeout)
             .await;
-        decode(answer)
+        decode(response)
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Link {
+impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = Snapshot;
 
     async fn append_entries(
@@ -128,7 +128,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        self.ask(RequestKind::Append, &rpc, option.hard_ttl()).await
+        self.send_request(RequestKind::Append, &rpc, option.hard_ttl())
+            .await
     }
 
     fn stream_append<'s, S>(
@@ -145,41 +146,41 @@ impl RaftNetworkV2<TypeConfig> for Link {
         if !self.streams {
             return openraft::network::stream_append_sequential(self, input, option);
         }
-        let unanswered = Arc::new(Unanswered::within(self.network.lease));
-        let requests = unanswered::paced(input, Arc::clone(&unanswered)).boxed();
+        let unacknowledged = Arc::new(Unacknowledged::new(self.network.lease));
+        let requests = unacknowledged::paced(input, Arc::clone(&unacknowledged)).boxed();
         Box::pin(async move {
-            let answers = self
+            let responses = self
                 .network
                 .transport
                 .append_stream(&self.peer(), requests)
                 .await;
             // openraft immediately reopens a broken stream. Without this pause, an unreachable peer would keep one of the
             // leader's cores busy.
-            let mut answers = match answers {
-                Ok(answers) => answers,
+            let mut responses = match responses {
+                Ok(responses) => responses,
                 Err(error) => {
                     tokio::time::sleep(REOPEN_PAUSE).await;
                     return Err(rpc_error(error));
                 }
             };
-            let answers = stream! {
-                while let Some(answer) = answers.next().await {
-                    if answer.is_err() {
+            let responses = stream! {
+                while let Some(response) = responses.next().await {
+                    if response.is_err() {
                         tokio::time::sleep(REOPEN_PAUSE).await;
                     }
-                    let answer = decode::<StreamAppendResult<TypeConfig>>(answer);
-                    let matching = match &answer {
+                    let response = decode::<StreamAppendResult<TypeConfig>>(response);
+                    let matching = match &response {
                         Ok(Ok(matching)) => *matching,
                         _ => None,
                     };
-                    yield answer;
-                    // openraft only asks for the next answer after it has processed this one.
+                    yield response;
+                    // openraft only asks for the next response after it has processed this one.
                     if let Some(matching) = matching {
-                        unanswered.answered(matching.index);
+                        unacknowledged.acknowledge(matching.index);
                     }
                 }
             };
-            Ok(answers.boxed())
+            Ok(responses.boxed())
         })
     }
 
@@ -188,7 +189,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask(RequestKind::Vote, &rpc, VOTE_TIMEOUT).await
+        self.send_request(RequestKind::Vote, &rpc, VOTE_TIMEOUT)
+            .await
     }
 
     async fn pre_vote(
@@ -196,7 +198,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask(RequestKind::PreVote, &rpc, VOTE_TIMEOUT).await
+        self.send_request(RequestKind::PreVote, &rpc, VOTE_TIMEOUT)
+            .await
     }
 
     async fn full_snapshot(
@@ -211,14 +214,14 @@ impl RaftNetworkV2<TypeConfig> for Link {
             SNAPSHOT_TIMEOUT + Duration::from_secs(size_bytes / SNAPSHOT_BYTES_PER_SECOND);
         let vote = types::encode(&vote).into();
         // As long as we hold the snapshot, none of the keys that it needs is deleted.
-        let keyring = self.network.sealer.export().into();
+        let keyring = self.network.encryptor.export().into();
         let transport = &self.network.transport;
         let send =
             transport.install_snapshot(&self.peer(), vote, keyring, snapshot.snapshot, timeout);
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            answer = send => match decode(answer) {
+            response = send => match decode(response) {
                 Ok(response) => Ok(response),
                 Err(error) => Err(Unreachable::new(&error).into()),
             },
@@ -230,13 +233,13 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.ask(RequestKind::TransferLeader, &request, VOTE_TIMEOUT)
+        self.send_request(RequestKind::TransferLeader, &request, VOTE_TIMEOUT)
             .await
     }
 }
 
-fn decode<A: DeserializeOwned>(answer: Result<Bytes, TransportError>) -> Result<A, RpcError> {
-    let bytes = answer.map_err(rpc_error)?;
+fn decode<A: DeserializeOwned>(response: Result<Bytes, TransportError>) -> Result<A, RpcError> {
+    let bytes = response.map_err(rpc_error)?;
     types::decode(&bytes).map_err(|error| NetworkError::new(&error).into())
 }
 

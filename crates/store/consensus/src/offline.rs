@@ -9,7 +9,7 @@ use kontiki_replication::{Member, ReplicaId};
 use kontiki_state::{Command, Origin, Revision, State};
 use kontiki_storage::archive::{self, Restore};
 pub use kontiki_storage::archive::{Keys, Summary, header, status};
-use kontiki_storage::{DataDir, Identity, LogStore, Meta, Sealer, Sealing, StateStore};
+use kontiki_storage::{DataDir, Encryptor, Identity, LogStore, Meta, Sealing, StateStore};
 pub use kontiki_storage::{Error, LogId};
 pub use salvage::is_damage;
 
@@ -24,8 +24,8 @@ const REPLAY_BYTES: usize = 16 << 20;
 /// represent exactly.
 pub const REVISION_STEP: u64 = 1 << 40;
 
-/// Makes an empty directory the data directory of a new cluster's only replica, with an archive's state. Answers what
-/// the archive says, and the keys in it.
+/// Restores an archive into an empty directory, as the data directory of a new cluster's only replica. Returns the archive's
+/// summary and its key files.
 pub fn restore(
     from: &Path,
     data_dir: &Path,
@@ -42,128 +42,127 @@ pub fn restore(
     };
     let node = PeerNode::from(member);
     let membership =
-        |since: LogId| Bytes::from(types::encode(&types::alone(member.id, node, since)));
+        |since: LogId| Bytes::from(types::encode(&types::single_voter(member.id, node, since)));
     archive::restore(from, data_dir, &restore, membership)
 }
 
 /// What a stopped replica has on disk. After the loss of a quorum, operators use this to choose the replica to recover from.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated = "Account=>DiskSummary later 355980075"]
 pub struct Account {
-    /// Its cluster.
     pub cluster_id: String,
-    /// Itself.
     pub replica_id: ReplicaId,
-    /// Highest term that it voted in.
+    /// The highest term in which the replica voted.
     pub term: u64,
-    /// Last entry of its log.
+    /// The last entry of the log.
     pub last: LogId,
-    /// Last entry that it knew to be committed; it learns of that late, so more may be.
+    /// The last index known to be committed. It is saved lazily, so later entries may be committed too.
     pub committed_index: u64,
-    /// Revision with all its entries applied.
+    /// The revision after applying the whole log.
     pub revision: Revision,
-    /// Objects then.
+    /// The number of objects at that revision.
     pub n_objects: usize,
-    /// The last membership in its log.
+    /// The last membership in the log.
     pub members: Vec<Member>,
-    /// Why the log could not be read whole, if it was salvaged. Acknowledged writes after `last` are lost then.
+    /// If the log was salvaged, why it could not be read completely. Acknowledged writes after `last` are then lost.
     pub log_damage: Option<String>,
 }
 
 /// What to do about a damaged log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnDamage {
-    /// Return the error.
     Fail,
     /// Use the stored state, and the log as far as it can be read.
     Salvage,
 }
 
 /// A stopped replica after applying its whole log, including entries that may not have been committed.
-struct Survivor {
-    sealer: Sealer,
-    account: Account,
+struct Replayed {
+    encryptor: Encryptor,
+    summary: Account,
     state: State,
 }
 
-/// Reads a stopped replica's directory and tells what is in it. Changes nothing.
-pub fn account(data_dir: &Path, sealing: &Sealing) -> Result<Account, Error> {
-    account_with(data_dir, sealing, OnDamage::Fail)
+/// Summarizes the data directory of a stopped replica, without changing it.
+#[deprecated = "account=>inspect later 355980076"]
+pub fn account(data_dir: &Path, encryption: &Sealing) -> Result<Account, Error> {
+    account_with(data_dir, encryption, OnDamage::Fail)
 }
 
-/// Like `account`, for a replica whose log may be damaged.
+/// Like `inspect`, for a replica whose log may be damaged.
+#[deprecated = "account_with=>inspect_with later 355980078"]
 pub fn account_with(
     data_dir: &Path,
-    sealing: &Sealing,
+    encryption: &Sealing,
     on_damage: OnDamage,
 ) -> Result<Account, Error> {
-    survivor(data_dir, sealing, on_damage).map(|survivor| survivor.account)
+    replay(data_dir, encryption, on_damage).map(|replay| replay.summary)
 }
 
-/// After a quorum is lost for good: makes `to`, which must be empty, the directory of a cluster with one voter, from what
-/// one stopped replica of the old cluster has. That one's directory stays as it is. Entries that only the lost
-/// replicas had are gone, and those that this one had are in force, acknowledged or not. The cluster gets another id, so
-/// that no replica of the old one, should it return, has a say.
+/// Recovers from the permanent loss of a quorum: creates a single-voter cluster in the empty directory `to`, from the data of one
+/// stopped replica, whose directory is not changed. Entries that only the lost replicas had are gone, and all entries of this one
+/// take effect, acknowledged or not. The cluster gets a new id, so that old replicas are rejected if they come back.
 pub fn recover(
     data_dir: &Path,
-    sealing: &Sealing,
+    encryption: &Sealing,
     to: &Path,
     cluster_id: &str,
 ) -> Result<Account, Error> {
-    recover_with(data_dir, sealing, to, cluster_id, OnDamage::Fail)
+    recover_with(data_dir, encryption, to, cluster_id, OnDamage::Fail)
 }
 
 /// Like `recover`, for a replica whose log may be damaged.
 pub fn recover_with(
     data_dir: &Path,
-    sealing: &Sealing,
+    encryption: &Sealing,
     to: &Path,
     cluster_id: &str,
     on_damage: OnDamage,
 ) -> Result<Account, Error> {
-    let Survivor {
-        sealer,
-        account,
+    let Replayed {
+        encryptor,
+        summary,
         state,
-    } = survivor(data_dir, sealing, on_damage)?;
-    let id = account.replica_id;
-    let me = account.members.iter().find(|member| member.id == id);
+    } = replay(data_dir, encryption, on_damage)?;
+    let id = summary.replica_id;
+    let me = summary.members.iter().find(|member| member.id == id);
     let node = me.map(PeerNode::from).unwrap_or_default();
     let identity = Identity {
         cluster_id: cluster_id.to_owned(),
         replica_id: id,
     };
-    let dir = DataDir::create(to, &identity)?.sealed_by(sealer);
-    let revision = account.revision + REVISION_STEP;
-    let origin = Origin {
+    let dir = DataDir::create(to, &identity)?.with_encryptor(encryptor);
+    let revision = summary.revision + REVISION_STEP;
+    let position = Origin {
         revision,
         compacted: revision,
         ..state.origin()
     };
     // Only lost replicas can have voted in a later term, and they no longer matter.
     let last = LogId {
-        term: account.term.max(account.last.term),
-        ..account.last
+        term: summary.term.max(summary.last.term),
+        ..summary.last
     };
     let meta = Meta {
-        origin,
+        origin: position,
         applied: Some(last),
-        membership: types::encode(&types::alone(id, node, last)).into(),
+        membership: types::encode(&types::single_voter(id, node, last)).into(),
     };
     let snapshot = state.snapshot();
     let objects = snapshot.objects().cloned();
     archive::found(&dir, &meta, last, objects.collect(), id)?;
-    Ok(account)
+    Ok(summary)
 }
 
-fn survivor(data_dir: &Path, sealing: &Sealing, on_damage: OnDamage) -> Result<Survivor, Error> {
+fn replay(data_dir: &Path, encryption: &Sealing, on_damage: OnDamage) -> Result<Replayed, Error> {
     let (dir, identity) = DataDir::existing(data_dir)?;
-    let sealer = Sealer::open(sealing)?;
-    let dir = dir.sealed_by(sealer.clone());
+    let encryptor = Encryptor::open(encryption)?;
+    let dir = dir.with_encryptor(encryptor.clone());
     let damaged = |reason: &dyn std::fmt::Display| Error::Damaged {
         path: data_dir.to_owned(),
         reason: reason.to_string(),
     };
-    // First the state: its lock shows a replica that still runs, which must not be mistaken for a damaged log.
+    // Open the state first: its lock detects a running replica, which must not be mistaken for a damaged log.
     let stored = StateStore::open(&dir)?;
     let (meta, objects) = (stored.meta(), stored.objects()?);
     stored.close();
@@ -206,7 +205,7 @@ fn survivor(data_dir: &Path, sealing: &Sealing, on_damage: OnDamage) -> Result<S
             next = id.index + 1;
         }
     }
-    let account = Account {
+    let summary = Account {
         cluster_id: identity.cluster_id,
         replica_id: identity.replica_id,
         term: log.vote().map_or(last.term, |vote| vote.term),
@@ -218,9 +217,9 @@ fn survivor(data_dir: &Path, sealing: &Sealing, on_damage: OnDamage) -> Result<S
         log_damage: salvaged.as_ref().map(|salvaged| salvaged.damage.clone()),
     };
     log.close();
-    Ok(Survivor {
-        sealer,
-        account,
+    Ok(Replayed {
+        encryptor,
+        summary,
         state,
     })
 }

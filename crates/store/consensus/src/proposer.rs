@@ -4,6 +4,8 @@
 //! A proposal is bound to the term in which it was accepted: it enters the log in that term or never. So a replica that has
 //! applied an entry of a later term without seeing the proposal knows that it can safely propose it again (see `replica`).
 
+pub(crate) mod forward;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,27 +29,25 @@ use crate::types::{EntryData, Raft};
 
 /// Batches that are being written at the same time: one is synced to disk while the next one fills.
 const BATCHES_IN_FLIGHT: usize = 2;
-/// Proposals of one batch.
+/// Most proposals in one batch.
 const BATCH_PROPOSALS: usize = 4096;
 /// Largest batch in bytes. A batch is full at `ENTRY_SOFT_BYTES`, but its last proposal may exceed that.
 pub(crate) const BATCH_BYTES: usize = limits::ENTRY_SOFT_BYTES + limits::PROPOSAL_BYTES;
 /// Each lane's share of a batch in eighths, while other lanes have proposals too.
 const SHARES: [usize; 3] = [5, 2, 1];
-/// When a client may try a full lane again.
+/// How long a client should wait before it retries a full lane.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What became of a proposal on its way into the log.
+/// The outcome of submitting a proposal to the log. It is sent between replicas, so only append variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     /// Committed, and applied by the leader.
     Committed,
-    /// It is not in the log and never will be.
+    /// The proposal is not in the log and never will be.
     NotProposed,
-    /// Perhaps in the log.
+    /// The proposal may or may not be in the log.
     Unknown,
-    /// Too many wait.
     LaneFull {
-        /// When to try again.
         retry_after_ms: u32,
     },
     /// The leader's disk is nearly full.
@@ -55,13 +55,13 @@ pub(crate) enum Outcome {
 }
 
 struct Item {
-    /// Encoded.
+    /// An encoded `Proposal`.
     proposal: Bytes,
     term: Term,
     outcome: oneshot::Sender<Outcome>,
 }
 
-/// Proposals that wait.
+/// The queues of waiting proposals, one for each `Lane`.
 #[derive(Default)]
 pub(crate) struct Lanes {
     lanes: Mutex<[Queue; 3]>,
@@ -104,7 +104,7 @@ impl Lanes {
         Ok(receiver)
     }
 
-    /// The next batch: first each lane's share, then whatever fits, most urgent first.
+    /// Takes the next batch: first each lane's share, then whatever else fits, in order of priority.
     fn take(&self) -> Vec<Item> {
         let mut lanes = self.lanes.lock();
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -131,7 +131,7 @@ impl Queue {
                 return;
             };
             self.bytes -= item.proposal.len();
-            // Nobody waits for this proposal any more, and it was never in the log, so it can be dropped.
+            // The caller has stopped waiting, and the proposal was never in the log, so it can be dropped.
             if item.outcome.is_closed() {
                 continue;
             }
@@ -144,22 +144,22 @@ impl Queue {
 /// Writes proposals from the lanes to the log and reports their outcomes. All of this happens in one task: starting another
 /// task for each batch would delay Raft's own task, which is about to run.
 pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft) {
-    let mut on_their_way = FuturesUnordered::<BoxFuture<'static, ()>>::new();
+    let mut in_flight = FuturesUnordered::<BoxFuture<'static, ()>>::new();
     loop {
         tokio::select! {
             biased;
-            Some(()) = on_their_way.next() => {}
-            () = lanes.filled.notified(), if on_their_way.len() < BATCHES_IN_FLIGHT => {}
+            Some(()) = in_flight.next() => {}
+            () = lanes.filled.notified(), if in_flight.len() < BATCHES_IN_FLIGHT => {}
         }
         // A single proposal is written immediately. If another batch is already being written, tasks that are ready to run go
         // first: they may add proposals, and a batch costs far more than the proposals in it.
-        if !on_their_way.is_empty() {
+        if !in_flight.is_empty() {
             yield_now().await;
         }
         let batch = lanes.take();
         if !batch.is_empty() {
             let submitted = submit(&raft, batch).await;
-            on_their_way.push(submitted.boxed());
+            in_flight.push(submitted.boxed());
         }
     }
 }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_lanes_go_first_but_starve_nobody() {
+    fn higher_priority_lanes_go_first_without_starving_others() {
         let lanes = Lanes::default();
         let mut outcomes = Vec::new();
         for lane in [Lane::Events, Lane::User, Lane::System] {
@@ -230,7 +230,7 @@ mod tests {
             let name = format!("{lane:?}");
             let proposals = batch.iter().map(|item| Proposal::decode(&item.proposal));
             proposals
-                .filter(|it| *it.as_ref().unwrap().ops[0].key().resource == *name)
+                .filter(|item| *item.as_ref().unwrap().ops[0].key().resource == *name)
                 .count()
         };
         let counts = [count(Lane::System), count(Lane::User), count(Lane::Events)];
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_overrun_by_one_proposal_at_most() {
+    fn batch_exceeds_its_size_by_at_most_one_proposal() {
         let lanes = Lanes::default();
         let mut outcomes = Vec::new();
         for lane in [Lane::Events, Lane::User, Lane::System] {
@@ -252,14 +252,14 @@ mod tests {
             outcomes.push(lanes.push(lane, 1, largest).unwrap());
         }
         for _ in &outcomes {
-            let proposals: Vec<_> = lanes.take().into_iter().map(|it| it.proposal).collect();
+            let proposals: Vec<_> = lanes.take().into_iter().map(|item| item.proposal).collect();
             assert_eq!(proposals.len(), 1);
             assert!(EntryData::batch(&proposals).command().len() <= BATCH_BYTES);
         }
     }
 
     #[test]
-    fn a_lane_is_full_by_count_and_by_bytes_and_the_others_are_not() {
+    fn each_lane_is_limited_by_count_and_bytes() {
         let lanes = Lanes::default();
         let mut outcomes = Vec::new();
         for _ in 0..limits::LANE_PROPOSALS {
@@ -273,6 +273,9 @@ mod tests {
         assert!(lanes.push(Lane::User, 1, proposal("u", 1 << 20)).is_err());
         assert!(lanes.push(Lane::System, 1, proposal("s", 1)).is_ok());
         drop(outcomes);
-        assert!(lanes.take().is_empty(), "nobody waits for these any more");
+        assert!(
+            lanes.take().is_empty(),
+            "abandoned proposals must be dropped"
+        );
     }
 }

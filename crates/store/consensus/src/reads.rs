@@ -10,15 +10,15 @@ use openraft::ReadPolicy;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::random::ThreadRandom;
 use crate::replica::Replica;
+use crate::runtime::random::ThreadRandom;
 use crate::transport::{Request, RequestKind};
 use crate::types;
 
-/// One waiting reader.
+/// A caller of `read_barrier`.
 pub(crate) struct Reader {
     pub deadline: Instant,
-    pub answer: oneshot::Sender<Result<(), ReadError>>,
+    pub response: oneshot::Sender<Result<(), ReadError>>,
 }
 
 /// Capacity of the queue. If it is full, readers wait to enter it.
@@ -47,46 +47,46 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Reader>
             spawn(TaskKind::Request, serve(replica, next, readers));
             backoff.reset();
         } else {
-            dismiss_late(&mut readers, &ReadError::NoLeader);
+            fail_expired(&mut readers, &ReadError::NoLeader);
             sleep(backoff.next_delay(&ThreadRandom)).await;
         }
     }
 }
 
-/// Asks the leader up to which index readers must have applied the log; `None` if no leader is known.
+/// Runs one ReadIndex round, and returns the index below which the log must be applied; `None` if no leader confirms one.
 pub(crate) async fn round(replica: &Replica) -> Option<u64> {
     let leader = replica.leadership.borrow().leader?;
     if leader == replica.config.replica_id {
         confirm(replica).await
     } else {
-        ask(replica, leader).await
+        ask_leader(replica, leader).await
     }
 }
 
-/// Answers readers once everything below an index is applied here.
+/// Completes the readers once all entries below `next` are applied locally.
 async fn serve(replica: Arc<Replica>, next: u64, mut readers: Vec<Reader>) {
     while let Some(deadline) = readers.iter().map(|reader| reader.deadline).min() {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let applied = replica.await_progress(left, |now| now.next_index >= next);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let applied = replica.await_progress(remaining, |now| now.next_index >= next);
         match applied.await {
-            Err(ReadError::Timeout) => dismiss_late(&mut readers, &ReadError::Timeout),
+            Err(ReadError::Timeout) => fail_expired(&mut readers, &ReadError::Timeout),
             result => {
                 for reader in readers.drain(..) {
-                    let _ = reader.answer.send(result.clone());
+                    let _ = reader.response.send(result.clone());
                 }
             }
         }
     }
 }
 
-fn dismiss_late(readers: &mut Vec<Reader>, why: &ReadError) {
+fn fail_expired(readers: &mut Vec<Reader>, reason: &ReadError) {
     let now = Instant::now();
-    for late in readers.extract_if(.., |reader| reader.deadline <= now) {
-        let _ = late.answer.send(Err(why.clone()));
+    for expired in readers.extract_if(.., |reader| reader.deadline <= now) {
+        let _ = expired.response.send(Err(reason.clone()));
     }
 }
 
-/// On the leader: a quorum confirms that it still leads. `None` when it does not.
+/// Confirms leadership with a quorum and returns the read index plus one; `None` if this replica is no longer the leader.
 pub(crate) async fn confirm(replica: &Replica) -> Option<u64> {
     let round = replica.raft.get_read_linearizer(ReadPolicy::ReadIndex);
     let linearizer = tokio::time::timeout(ROUND_TIMEOUT, round)
@@ -96,16 +96,16 @@ pub(crate) async fn confirm(replica: &Replica) -> Option<u64> {
     Some(linearizer.read_log_id().index() + 1)
 }
 
-async fn ask(replica: &Replica, leader: u64) -> Option<u64> {
+async fn ask_leader(replica: &Replica, leader: u64) -> Option<u64> {
     let peer = replica.peer(leader)?;
     let request = Request {
         kind: RequestKind::ReadIndex,
         payload: bytes::Bytes::new(),
     };
-    let answer = replica
+    let response = replica
         .transport
         .request(&peer, request, ROUND_TIMEOUT)
         .await
         .ok()?;
-    types::decode::<Option<u64>>(&answer).ok()?
+    types::decode::<Option<u64>>(&response).ok()?
 }

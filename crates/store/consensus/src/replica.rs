@@ -15,16 +15,17 @@ use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::Config;
 use crate::disk::LogStorage;
 use crate::disk::files::Files;
 use crate::machine::{self, Progress, Waiter};
-use crate::proposer::{Lanes, Outcome};
-use crate::random::ThreadRandom;
+use crate::proposer::{Lanes, Outcome, forward};
+use crate::runtime::random::ThreadRandom;
+use crate::runtime::watch;
 use crate::transport::{Peer, Transport};
 use crate::types::{PeerNode, Raft};
-use crate::{Config, forward, watch};
 
-/// Delays between attempts to find a leader that takes a request.
+/// Delays between attempts to find a leader that accepts a proposal.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(200));
 
 pub(crate) struct Replica {
@@ -42,14 +43,14 @@ pub(crate) struct Replica {
     pub next_id: AtomicU64,
     pub stopping: watch::Sender<bool>,
     pub disk_full: AtomicBool,
-    /// Whether this replica may vote and answer others (see `replica_ids`).
+    /// Whether this replica may vote and respond to others (see `replica_ids`).
     pub admitted: AtomicBool,
     pub membership_change: tokio::sync::Mutex<()>,
-    /// Replicas whose connections broke; `succession` checks whether the leader is among them.
+    /// Replicas whose connections broke; `fast_failover` checks whether the leader is among them.
     pub broken: mpsc::Sender<ReplicaId>,
 }
 
-/// How one attempt ended.
+/// The result of one attempt to commit a proposal.
 enum Attempt {
     Results(Vec<OpResult>),
     /// The proposal was definitely not accepted, so another attempt is safe.
@@ -58,7 +59,7 @@ enum Attempt {
 }
 
 impl Replica {
-    /// Commits a proposal and waits until this replica applied it.
+    /// Commits a proposal and waits until this replica has applied it.
     pub(crate) async fn propose(
         &self,
         mut proposal: Proposal,
@@ -91,8 +92,8 @@ impl Replica {
     /// Waits before the next attempt, or until there is a new leader.
     async fn pause(&self, (term, _): (Term, ReplicaId), delay: Duration) {
         let mut leadership = self.leadership.subscribe();
-        let another = leadership.wait_for(|now| now.leader.is_some() && now.term > term);
-        let _ = timeout(delay, another).await;
+        let new_leader = leadership.wait_for(|now| now.leader.is_some() && now.term > term);
+        let _ = timeout(delay, new_leader).await;
     }
 
     /// Tries to commit a proposal through one leader. If this returns `Retry`, the proposal is not in the log and never will
@@ -105,10 +106,10 @@ impl Replica {
         waiter: &mut Waiter,
         deadline: Instant,
     ) -> Attempt {
-        let mut era = self.machine.era.subscribe();
-        let installs = era.borrow().installs;
+        let mut term_progress = self.machine.term_progress.subscribe();
+        let installs = term_progress.borrow().installs;
         // A later term may have been applied already.
-        era.mark_changed();
+        term_progress.mark_changed();
         let send = self.send(term, leader, proposal, lane, deadline);
         tokio::pin!(send);
         let mut outcome = None;
@@ -127,13 +128,13 @@ impl Replica {
                     Outcome::DiskFull => return Attempt::Fail(ProposeError::DiskFull),
                     sent => outcome = Some(sent),
                 },
-                changed = era.changed() => {
-                    let now = *era.borrow_and_update();
+                changed = term_progress.changed() => {
+                    let now = *term_progress.borrow_and_update();
                     if changed.is_err() || now.installs != installs {
                         return Attempt::Fail(ProposeError::Unknown);
                     }
-                    // Results are sent before the era changes, so check for them once more. If an entry of a later term was
-                    // applied and our results are still missing, our proposal is not in the log and never will be.
+                    // Results are sent before the term progress changes, so check for them once more. If an entry of a later
+                    // term was applied and our results are still missing, our proposal is not in the log and never will be.
                     if now.term > term {
                         return match waiter.receiver.try_recv() {
                             Ok(results) => Attempt::Results(results),
@@ -189,7 +190,7 @@ impl Replica {
         }
     }
 
-    /// The term and its leader, `None` when nobody was found in time.
+    /// Waits for a leader, and returns its term and id; `None` if there is none by the deadline.
     async fn await_leader(
         &self,
         deadline: Instant,
@@ -215,14 +216,14 @@ impl Replica {
         }
     }
 
-    /// Whether its log is empty, apart from the first membership.
+    /// Whether the log is empty, apart from the initial membership.
     pub(crate) fn is_new(&self) -> bool {
         let applied = self.machine.state.meta().applied;
-        let known = [self.log.last(), applied];
-        known.iter().flatten().all(|id| id.index == 0)
+        let ids = [self.log.last(), applied];
+        ids.iter().flatten().all(|id| id.index == 0)
     }
 
-    /// Where a member is, by the membership that this replica knows.
+    /// Looks up a member in the membership that this replica knows.
     pub(crate) fn peer(&self, id: ReplicaId) -> Option<Peer> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -238,17 +239,17 @@ impl Replica {
         nodes.map(|(id, node)| (*id, node.clone())).collect()
     }
 
-    /// Waits until the progress of this replica is as asked for.
+    /// Waits until this replica's progress satisfies a condition.
     pub(crate) async fn await_progress(
         &self,
         limit: Duration,
-        enough: impl FnMut(&Progress) -> bool,
+        condition: impl FnMut(&Progress) -> bool,
     ) -> Result<(), ReadError> {
         let mut progress = self.machine.progress.subscribe();
         let mut stopping = self.stopping.subscribe();
         tokio::select! {
             biased;
-            reached = timeout(limit, progress.wait_for(enough)) => match reached {
+            reached = timeout(limit, progress.wait_for(condition)) => match reached {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_)) => Err(ReadError::Stopping),
                 Err(_) => Err(ReadError::Timeout),

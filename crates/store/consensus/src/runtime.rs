@@ -1,4 +1,7 @@
-//! openraft's async runtime: tokio's, except for the two parts that draw random numbers which no seed can reach.
+//! openraft's async runtime: tokio's, except for the two parts whose randomness cannot be seeded.
+
+pub(crate) mod random;
+pub(crate) mod watch;
 
 use std::time::Duration;
 
@@ -8,8 +11,8 @@ use openraft_rt_tokio::TokioRuntime;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-use crate::random::ThreadRandom;
-use crate::watch::OrderedWatch;
+use crate::runtime::random::ThreadRandom;
+use crate::runtime::watch::OrderedWatch;
 
 /// tokio's runtime with this crate's `random` and `watch`.
 #[derive(Debug)]

@@ -15,25 +15,24 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::disk::Disk;
+use crate::election::{fast_failover, lease_release};
 use crate::log::RaftLog;
 use crate::machine::Machine;
 use crate::network::Network;
-use crate::proposer::{self, Lanes};
-use crate::random::ThreadRandom;
+use crate::proposer::{self, Lanes, forward};
 use crate::replica::Replica;
+use crate::runtime::random::ThreadRandom;
+use crate::runtime::watch;
 use crate::transport::Transport;
 use crate::types::Raft;
-use crate::{
-    Config, StartError, forward, lease_release, maintenance, membership, reads, sealing,
-    succession, watch,
-};
+use crate::{Config, StartError, encryption, maintenance, membership, reads};
 
-/// A leader that stops waits this long for a successor.
+/// How long a stopping leader waits for a successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A leader that hears no quorum stops sending for this many leases before it tries again. That is enough for the others' lease
 /// to run out, for their longest wait before an election, and for the election itself.
-const SILENT_LEASES: u64 = 3;
+const QUORUM_LOSS_LEASES: u64 = 3;
 
 /// A running replica and the queue of its readers.
 type Started = (Arc<Replica>, mpsc::Sender<reads::Reader>);
@@ -57,12 +56,15 @@ async fn start(
     let (machine, shared) =
         Machine::open(&mut disk).map_err(|error| StartError::Storage(error.to_string()))?;
     let Disk {
-        log, sealer, files, ..
+        log,
+        encryptor,
+        files,
+        ..
     } = disk;
     let metrics = Arc::new(std::sync::OnceLock::new());
     let network = Network {
         transport: Arc::clone(&transport),
-        sealer,
+        encryptor,
         lease: config.timing.election_max,
         metrics: Arc::clone(&metrics),
     };
@@ -73,7 +75,7 @@ async fn start(
     metrics.get_or_init(|| raft.server_metrics());
     let (readers, waiting_readers) = mpsc::channel(reads::QUEUE);
     let (forwards, to_forward) = mpsc::channel(forward::QUEUE);
-    let (broken, broken_connections) = mpsc::channel(succession::QUEUE);
+    let (broken, broken_connections) = mpsc::channel(fast_failover::QUEUE);
     let replica = Arc::new(Replica {
         config,
         raft,
@@ -105,28 +107,35 @@ fn start_tasks(
     to_forward: mpsc::Receiver<forward::Item>,
     broken_connections: mpsc::Receiver<ReplicaId>,
 ) {
-    let own = || Arc::clone(replica);
+    let handle = || Arc::clone(replica);
     let proposer = proposer::run(Arc::clone(&replica.lanes), replica.raft.clone());
     until_stopped(replica, TaskKind::Proposer, proposer);
-    until_stopped(replica, TaskKind::Proposer, forward::run(own(), to_forward));
-    until_stopped(replica, TaskKind::Request, reads::run(own(), readers));
-    let leadership = maintenance::follow_leadership(own());
+    until_stopped(
+        replica,
+        TaskKind::Proposer,
+        forward::run(handle(), to_forward),
+    );
+    until_stopped(replica, TaskKind::Request, reads::run(handle(), readers));
+    let leadership = maintenance::publish_leadership(handle());
     until_stopped(replica, TaskKind::Peer, leadership);
     until_stopped(
         replica,
         TaskKind::Peer,
-        succession::run(own(), broken_connections),
+        fast_failover::run(handle(), broken_connections),
     );
-    until_stopped(replica, TaskKind::Peer, lease_release::run(own()));
+    until_stopped(replica, TaskKind::Peer, lease_release::run(handle()));
     if let Some(files) = replica.files.clone() {
-        until_stopped(replica, TaskKind::Storage, sealing::run(own(), files));
+        until_stopped(replica, TaskKind::Storage, encryption::run(handle(), files));
     }
-    let disk = maintenance::watch_disk(own());
+    let disk = maintenance::monitor_disk(handle());
     until_stopped(replica, TaskKind::Housekeeping, disk);
-    let housekeeping = maintenance::housekeeping(own());
+    let housekeeping = maintenance::housekeeping(handle());
     until_stopped(replica, TaskKind::Housekeeping, housekeeping);
-    // Not `until_stopped`: it has to see how Raft ends.
-    spawn(TaskKind::Housekeeping, maintenance::end_on_failure(own()));
+    // Not `until_stopped`, because it has to observe Raft's exit.
+    spawn(
+        TaskKind::Housekeeping,
+        maintenance::abort_on_failure(handle()),
+    );
 }
 
 /// Runs a task until the replica stops, and then drops it together with its reference to the replica.
@@ -150,14 +159,16 @@ pub(crate) async fn stop(replica: &Replica) {
     if *replica.stopping.borrow() {
         return;
     }
-    let leads = replica.leadership.borrow().leader == Some(replica.config.replica_id);
-    if leads && replica.raft.voter_ids().count() > 1 {
+    let is_leader = replica.leadership.borrow().leader == Some(replica.config.replica_id);
+    if is_leader && replica.raft.voter_ids().count() > 1 {
         let _ = timeout(HANDOVER_TIMEOUT, membership::transfer(replica, None)).await;
     }
     replica.stopping.send_replace(true);
     let _ = timeout(STOP_TIMEOUT, replica.raft.shutdown()).await;
     replica.log.close();
     replica.machine.state.close();
+    // No new snapshot can be started now, but a running builder would still rename and delete directories.
+    replica.machine.wait_for_builder();
     replica.calls.write().clear();
 }
 
@@ -170,7 +181,7 @@ fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
         heartbeat_min_interval: Some(ms(config.timing.heartbeat)),
         election_timeout_min: ms(config.timing.election_min),
         election_timeout_max: ms(config.timing.election_max),
-        quorum_loss_probe_interval: Some(SILENT_LEASES * ms(config.timing.election_max)),
+        quorum_loss_probe_interval: Some(QUORUM_LOSS_LEASES * ms(config.timing.election_max)),
         enable_pre_vote: Some(true),
         // A restarted leader must be elected again. If it continued in its old term, it could reuse log ids, and its read index
         // would miss entries that it acknowledged before the restart.

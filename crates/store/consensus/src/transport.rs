@@ -1,4 +1,4 @@
-//! The network between replicas as a trait. In production it is gRPC; the simulation has its own.
+//! The network between replicas as a trait. In production it is gRPC; the simulation and some tests implement it in memory.
 //!
 //! Payloads are opaque. A transport delivers a message at most once, and messages of a stream in order. It must only report
 //! `TransportError::NotSent` if the request was definitely not sent, because proposals are retried in that case.
@@ -13,44 +13,39 @@ use kontiki_storage::Manifest;
 
 use crate::disk::Snapshot;
 
-/// Another replica and where it is.
+/// The id and address of another replica.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Peer {
-    /// Its id, to be proven by its certificate.
+    /// The id that the peer's certificate must prove.
     pub id: ReplicaId,
     /// `host:port`.
     pub endpoint: String,
 }
 
-/// What a request asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RequestKind {
     /// Entries or a heartbeat, outside of a stream.
     Append,
-    /// A vote.
     Vote,
-    /// Whether a vote would be given.
     PreVote,
-    /// To start an election now.
+    /// Tells the receiver to start an election now.
     TransferLeader,
-    /// A proposal for the leader.
+    /// Proposals forwarded to the leader.
     Propose,
-    /// One ReadIndex round of the leader.
+    /// Asks the leader for a read index.
     ReadIndex,
-    /// A membership change for the leader.
+    /// A membership change forwarded to the leader.
     ChangeMembership,
 }
 
-/// A question to a replica.
+/// A unary request to a replica.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// What it asks.
     pub kind: RequestKind,
-    /// Encoded by this crate.
     pub payload: Bytes,
 }
 
-/// No answer.
+/// Why a request got no successful response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// Definitely not delivered.
@@ -67,22 +62,19 @@ pub enum TransportError {
 /// A piece of a snapshot.
 #[derive(Debug, Clone)]
 pub struct Chunk {
-    /// File in the manifest.
+    /// The name of a file in the manifest.
     pub file: String,
-    /// Where it goes.
     pub offset: u64,
-    /// The bytes.
     pub data: Bytes,
-    /// Their CRC-32.
+    /// CRC-32 of `data`.
     pub sum: u32,
 }
 
-/// Messages of a stream.
 pub type Messages = BoxStream<'static, Result<Bytes, TransportError>>;
 
 /// Sends to other replicas.
 pub trait Transport: Send + Sync + 'static {
-    /// One question, one answer.
+    /// Sends a unary request.
     fn request(
         &self,
         to: &Peer,
@@ -97,7 +89,7 @@ pub trait Transport: Send + Sync + 'static {
         requests: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<Messages, TransportError>>;
 
-    /// Sends a whole snapshot, with the keys that its sealed records open with, and waits until it is installed.
+    /// Sends a snapshot together with the keys that decrypt it, and waits until it is installed.
     fn install_snapshot(
         &self,
         to: &Peer,
@@ -107,11 +99,12 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Whether nobody listens at a peer's address, which means that its process has ended. Returns false for slow or
-    /// unreachable peers, and in all cases of doubt.
+    /// Whether a peer's address refuses connections, which means that its process has exited. Returns false for slow or
+    /// unreachable peers, and whenever in doubt.
+    #[deprecated = "has_ended=>has_exited later 355980080"]
     fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool>;
 
-    /// A call for a handler of the other replica.
+    /// Calls a method that the peer has registered with `Consensus::handle_calls`.
     fn call(
         &self,
         to: &Peer,
@@ -120,19 +113,16 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<CallStream, CallError>>;
 }
 
-/// Receives from other replicas. `from` is proven by the transport.
+/// The receiving side of `Transport`. The transport has authenticated `from`.
 pub trait Inbound: Send + Sync + 'static {
-    /// Answers a question.
     fn request(
         &self,
         from: ReplicaId,
         request: Request,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Takes entries.
     fn append_stream(&self, from: ReplicaId, requests: Messages) -> Messages;
 
-    /// Takes a snapshot.
     fn install_snapshot(
         &self,
         from: ReplicaId,
@@ -142,7 +132,6 @@ pub trait Inbound: Send + Sync + 'static {
         chunks: BoxStream<'static, Result<Chunk, TransportError>>,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Serves a call.
     fn call(
         &self,
         from: ReplicaId,
@@ -150,6 +139,6 @@ pub trait Inbound: Send + Sync + 'static {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<CallStream, CallError>>;
 
-    /// A connection that another replica had made is gone.
+    /// Reports that a connection from another replica has closed.
     fn disconnected(&self, from: ReplicaId);
 }

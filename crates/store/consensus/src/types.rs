@@ -15,7 +15,6 @@ use openraft::{EntryPayload, StoredMembership, alias};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 openraft::declare_raft_types!(
-    /// Types of this Raft.
     pub(crate) TypeConfig:
         D = EntryData,
         R = (),
@@ -38,36 +37,35 @@ pub(crate) type Payload = EntryPayload<EntryData, ReplicaId, PeerNode>;
 /// machine all share these bytes, because a command may be large.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct EntryData {
-    /// `Payload::Normal`, encoded: its head, then the command.
+    /// An encoded `Payload::Normal`: the header, followed by the command.
     payload: Bytes,
-    head_bytes: usize,
+    header_bytes: usize,
 }
 
 /// The encoded tag of `Payload::Normal`. Its header consists of this tag and the length of the command.
 const NORMAL: u32 = 1;
 /// The longest possible header: 1 byte for the tag, and up to 10 for the length.
-const HEAD_BYTES: usize = 11;
+const HEADER_BYTES: usize = 11;
 
 impl EntryData {
     /// The command of a batch of encoded proposals.
     pub(crate) fn batch(proposals: &[Bytes]) -> Self {
-        Self::headed(Command::encode_batch(proposals, HEAD_BYTES))
+        Self::with_header(Command::encode_batch(proposals, HEADER_BYTES))
     }
 
-    /// Writes the header in front of a command that begins at `HEAD_BYTES`.
-    fn headed(mut bytes: Vec<u8>) -> Self {
-        let head = encode(&(NORMAL, bytes.len() - HEAD_BYTES));
-        let begin = HEAD_BYTES - head.len();
-        bytes[begin..HEAD_BYTES].copy_from_slice(&head);
+    /// Writes the header in front of a command that begins at `HEADER_BYTES`.
+    fn with_header(mut bytes: Vec<u8>) -> Self {
+        let header = encode(&(NORMAL, bytes.len() - HEADER_BYTES));
+        let begin = HEADER_BYTES - header.len();
+        bytes[begin..HEADER_BYTES].copy_from_slice(&header);
         Self {
             payload: Bytes::from(bytes).slice(begin..),
-            head_bytes: head.len(),
+            header_bytes: header.len(),
         }
     }
 
-    /// The command's bytes.
     pub(crate) fn command(&self) -> &[u8] {
-        &self.payload[self.head_bytes..]
+        &self.payload[self.header_bytes..]
     }
 }
 
@@ -80,7 +78,9 @@ impl Serialize for EntryData {
 impl<'de> Deserialize<'de> for EntryData {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let command = <&[u8]>::deserialize(from)?;
-        Ok(Self::headed([&[0; HEAD_BYTES][..], command].concat()))
+        Ok(Self::with_header(
+            [&[0; HEADER_BYTES][..], command].concat(),
+        ))
     }
 }
 
@@ -96,7 +96,7 @@ impl fmt::Display for EntryData {
     }
 }
 
-/// What the membership keeps of a replica.
+/// The part of a `Member` that Raft's membership stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerNode {
     pub name: String,
@@ -171,10 +171,10 @@ fn payload(bytes: &Bytes, rest: &mut &[u8]) -> io::Result<Payload> {
     let from_here = *rest;
     if let Borrowed::Normal(command) = next(rest)? {
         let payload = bytes.slice_ref(&from_here[..from_here.len() - rest.len()]);
-        let head_bytes = payload.len() - command.len();
+        let header_bytes = payload.len() - command.len();
         return Ok(Payload::Normal(EntryData {
             payload,
-            head_bytes,
+            header_bytes,
         }));
     }
     *rest = from_here;
@@ -186,7 +186,7 @@ pub(crate) fn entry(stored: &storage::Entry) -> io::Result<Entry> {
     Ok(Entry::new(log_id(stored.id), payload))
 }
 
-/// Reads an encoded request field by field, so that its commands share the message's bytes.
+/// Decodes a request field by field, so that its commands share the message's bytes.
 pub(crate) fn append_request(message: &Bytes) -> io::Result<AppendEntriesRequest<TypeConfig>> {
     let mut rest = &message[..];
     let (vote, prev_log_id) = next(&mut rest)?;
@@ -205,7 +205,7 @@ pub(crate) fn append_request(message: &Bytes) -> io::Result<AppendEntriesRequest
     })
 }
 
-/// More than a request takes beside its entries, and an entry beside its payload.
+/// Upper bound of the encoded size of a request without its entries, and of an entry without its payload.
 const IDS_BYTES: usize = 80;
 
 /// Encodes a request into a buffer of sufficient size, so that the commands are not copied again while the buffer grows.
@@ -218,15 +218,15 @@ pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Vec<u
     encode_onto(request, Vec::with_capacity(size_bytes))
 }
 
-/// A membership of one replica alone, in force since an entry.
-pub(crate) fn alone(id: ReplicaId, node: PeerNode, since: storage::LogId) -> Membership {
+/// A membership with a single voter, in effect since the given entry.
+pub(crate) fn single_voter(id: ReplicaId, node: PeerNode, since: storage::LogId) -> Membership {
     let nodes = std::collections::BTreeMap::from([(id, node)]);
     let voters = vec![std::collections::BTreeSet::from([id])];
     let membership = openraft::Membership::new(voters, nodes).expect("one voter with its node");
     StoredMembership::new(Some(log_id(since)), membership)
 }
 
-/// Decodes a membership as storage keeps it; empty bytes are that of a replica without one.
+/// Decodes a stored membership. Empty bytes mean that the replica has none yet.
 pub(crate) fn stored_membership(bytes: &[u8]) -> io::Result<Membership> {
     match bytes {
         [] => Ok(Membership::default()),
@@ -234,7 +234,7 @@ pub(crate) fn stored_membership(bytes: &[u8]) -> io::Result<Membership> {
     }
 }
 
-/// The members of a membership, without what only a leader knows.
+/// Converts a membership to members, without `leader` and `matched_index`.
 pub(crate) fn members(stored: &Membership) -> Vec<Member> {
     let membership = stored.membership();
     let voters: std::collections::BTreeSet<ReplicaId> = membership.voter_ids().collect();
@@ -275,7 +275,7 @@ pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<O
     Ok(Some(value))
 }
 
-/// The next of several values, which must be there.
+/// Like `take`, but the value must be present.
 fn next<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<T> {
     take(bytes)?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
@@ -292,12 +292,14 @@ mod tests {
     use super::*;
 
     fn encoded(command: &Command) -> EntryData {
-        EntryData::headed([&[0; HEAD_BYTES][..], &command.encode()[..]].concat())
+        EntryData::with_header([&[0; HEADER_BYTES][..], &command.encode()[..]].concat())
     }
 
     fn one_of_each_kind() -> Vec<Entry> {
         let since = storage::LogId { term: 3, index: 9 };
-        let membership = alone(1, PeerNode::default(), since).membership().clone();
+        let membership = single_voter(1, PeerNode::default(), since)
+            .membership()
+            .clone();
         let command = encoded(&Command::Compact { below: 300 });
         let payloads = [
             Payload::Blank,
@@ -309,17 +311,21 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_entry_is_read_as_it_was_written() {
+    fn every_kind_of_entry_round_trips() {
         for written in one_of_each_kind() {
             let stored = stored_entry(&written);
-            assert_eq!(stored.payload, encode(&written.payload), "as it always was");
+            assert_eq!(
+                stored.payload,
+                encode(&written.payload),
+                "the stored format changed"
+            );
             assert_eq!(entry(&stored).unwrap(), written);
             assert_eq!(decode::<Payload>(&stored.payload).unwrap(), written.payload);
         }
     }
 
     #[test]
-    fn a_command_is_what_was_encoded_however_long() {
+    fn commands_of_any_length_round_trip() {
         for length in [0, 1, 127, 128, 70_000] {
             let name = "setting".into();
             let value = vec![7_u8; length].into();
@@ -332,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_read_as_it_was_written_and_refused_when_cut() {
+    fn append_request_round_trips_and_rejects_truncation() {
         let entries = one_of_each_kind();
         let request = AppendEntriesRequest::<TypeConfig> {
             vote: vote(storage::Vote {

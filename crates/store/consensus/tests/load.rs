@@ -1,4 +1,4 @@
-//! Throughput and latency of proposals and reads, printed; asserts only what must hold on any machine.
+//! Prints the throughput and latency of proposals and reads, and asserts only what must hold on any machine.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,7 +18,7 @@ fn percentile(samples: &mut [Duration], part: f64) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proposals_of_many_callers_share_entries_and_syncs() {
+async fn concurrent_proposals_are_batched() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
@@ -28,17 +28,17 @@ async fn proposals_of_many_callers_share_entries_and_syncs() {
         ("leader", leader, 64, 50),
         ("follower", follower, 64, 50),
     ] {
-        let began = Instant::now();
+        let start = Instant::now();
         let tasks = (0..callers).map(|caller| {
             let replica = cluster.get(id).clone();
             spawn(TaskKind::Command, async move {
                 let mut latencies = Vec::new();
                 for n in 0..each {
-                    let began = Instant::now();
+                    let start = Instant::now();
                     let name = format!("{label}-{callers}-{caller}-{n}");
                     let results = replica.propose(create(&name), Lane::User).await.unwrap();
                     assert!(results[0].is_done());
-                    latencies.push(began.elapsed());
+                    latencies.push(start.elapsed());
                 }
                 latencies
             })
@@ -48,7 +48,7 @@ async fn proposals_of_many_callers_share_entries_and_syncs() {
             .into_iter()
             .flat_map(Result::unwrap)
             .collect();
-        let rate = latencies.len() as f64 / began.elapsed().as_secs_f64();
+        let rate = latencies.len() as f64 / start.elapsed().as_secs_f64();
         let (p50, p99) = (
             percentile(&mut latencies, 0.5),
             percentile(&mut latencies, 0.99),
@@ -60,11 +60,13 @@ async fn proposals_of_many_callers_share_entries_and_syncs() {
         entries < 100 + 6400 / 2,
         "{entries} entries for 6500 proposals: batching is broken"
     );
+    let commits = r#"kontiki_commit_duration_seconds_count{lane="user"} 6500"#;
+    assert!(kontiki_base::metrics::METRICS.render().contains(commits));
     let mut reads = Vec::new();
     for _ in 0..100 {
-        let began = Instant::now();
+        let start = Instant::now();
         cluster.get(follower).read_barrier().await.unwrap();
-        reads.push(began.elapsed());
+        reads.push(start.elapsed());
     }
     let (p50, p99) = (percentile(&mut reads, 0.5), percentile(&mut reads, 0.99));
     println!("read barrier on a follower: p50 {p50:?}, p99 {p99:?}; {entries} entries");

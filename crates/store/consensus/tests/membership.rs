@@ -1,4 +1,4 @@
-//! Replicas join, catch up by snapshot, vote and leave; archives are saved and restored; strangers stay outside.
+//! Membership changes, catching up by snapshot, address changes, restore and recovery, and authentication of peers.
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,7 +8,7 @@ mod common;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Cluster, PATIENCE, Pki, key};
+use common::{Cluster, Pki, TIMEOUT, key};
 use futures::StreamExt;
 use kontiki_consensus::{
     Config, Consensus, MembershipError, MoveError, PeerTls, Retention, StartError, offline,
@@ -19,14 +19,14 @@ use kontiki_state::command::CONFIGURATION;
 
 const POLL: Duration = Duration::from_millis(10);
 
-/// Snapshots early and often, and a log that does not reach back.
+/// Takes snapshots often and keeps only a short log.
 const SHORT: Retention = Retention {
     snapshot_entries: 20,
     keep_entries: 5,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_replica_catches_up_by_snapshot_and_takes_over() {
+async fn new_replica_catches_up_by_snapshot_and_becomes_leader() {
     let mut cluster = Cluster::with(1, SHORT).await;
     for n in 0..60 {
         cluster.write(1, &format!("c{n}")).await.unwrap();
@@ -37,9 +37,9 @@ async fn a_new_replica_catches_up_by_snapshot_and_takes_over() {
             cluster.read(1).await;
         }
     };
-    tokio::time::timeout(PATIENCE, purged)
+    tokio::time::timeout(TIMEOUT, purged)
         .await
-        .expect("the log is purged behind a snapshot");
+        .expect("the log was never purged");
     cluster.launch(2).await;
     let refused = cluster.get(1).promote(2).await.unwrap_err();
     assert!(matches!(refused, MembershipError::Refused(_)), "{refused}");
@@ -47,9 +47,9 @@ async fn a_new_replica_catches_up_by_snapshot_and_takes_over() {
     cluster.assert_equal().await;
     assert!(
         cluster.get(2).status().snapshot_index > 0,
-        "it came as a snapshot"
+        "the learner must have received a snapshot"
     );
-    assert!(cluster.get(2).store().snapshot().get(&key("c0")).is_some());
+    assert!(cluster.contains(2, "c0"));
     assert!(
         !cluster
             .get(1)
@@ -78,8 +78,8 @@ async fn a_new_replica_catches_up_by_snapshot_and_takes_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_lost_its_disk_never_votes_again_and_no_id_is_given_twice() {
-    // Once without founders, for addresses.
+async fn founder_with_a_lost_disk_is_rejected_and_ids_are_never_reused() {
+    // Start once without founders, only to allocate addresses.
     let mut cluster = Cluster::start(3).await;
     let founders: Vec<_> = (1..=3).map(|id| cluster.member(id)).collect();
     for id in 1..=3 {
@@ -92,7 +92,7 @@ async fn a_founder_that_lost_its_disk_never_votes_again_and_no_id_is_given_twice
     };
     let mut first = Box::pin(Consensus::start(config(&cluster, 1)));
     let alone = tokio::time::timeout(Duration::from_millis(300), &mut first);
-    assert!(alone.await.is_err(), "it waits for the others");
+    assert!(alone.await.is_err(), "a founder must wait for the others");
     let second = Consensus::start(config(&cluster, 2));
     let third = Consensus::start(config(&cluster, 3));
     let (first, second, third) = tokio::join!(first, second, third);
@@ -106,12 +106,12 @@ async fn a_founder_that_lost_its_disk_never_votes_again_and_no_id_is_given_twice
             cluster.read(1).await;
         }
     };
-    tokio::time::timeout(PATIENCE, entered).await.unwrap();
+    tokio::time::timeout(TIMEOUT, entered).await.unwrap();
 
     cluster.stop(3).await;
     std::fs::remove_dir_all(cluster.dir(3)).unwrap();
     let error = Consensus::start(config(&cluster, 3)).await.err().unwrap();
-    assert!(matches!(error, StartError::Forgotten(3)), "{error}");
+    assert!(matches!(error, StartError::DataLost(3)), "{error}");
     cluster.get(1).remove(3).await.unwrap();
     assert_eq!(cluster.get(2).next_replica_id().await, Ok(4));
     let two = tokio::join!(
@@ -122,7 +122,7 @@ async fn a_founder_that_lost_its_disk_never_votes_again_and_no_id_is_given_twice
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_replica_is_refused_until_it_returns_under_a_new_id() {
+async fn wiped_replica_must_rejoin_under_a_new_id() {
     let mut cluster = Cluster::start(3).await;
     cluster.write(1, "before").await.unwrap();
     let victim = cluster.follower().await;
@@ -167,7 +167,7 @@ async fn a_wiped_replica_is_refused_until_it_returns_under_a_new_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_archive_restores_as_a_new_cluster_and_a_lost_quorum_is_recovered() {
+async fn archive_restore_and_quorum_recovery_create_new_clusters() {
     let mut cluster = Cluster::start(2).await;
     for n in 0..10 {
         cluster.write(1, &format!("c{n}")).await.unwrap();
@@ -189,7 +189,7 @@ async fn an_archive_restores_as_a_new_cluster_and_a_lost_quorum_is_recovered() {
         &Member { id: 3, ..member },
     )
     .unwrap();
-    let keyring = &cluster.sealing(3).keyring;
+    let keyring = &cluster.encryption_config(3).keyring;
     std::fs::write(keyring, &keys[kontiki_consensus::KEYRING]).unwrap();
     let config = Config {
         cluster_id: "restored".into(),
@@ -197,7 +197,7 @@ async fn an_archive_restores_as_a_new_cluster_and_a_lost_quorum_is_recovered() {
     };
     let restored = Consensus::start(config).await.unwrap();
     let ready = async { while restored.read_barrier().await.is_err() {} };
-    tokio::time::timeout(PATIENCE, ready).await.unwrap();
+    tokio::time::timeout(TIMEOUT, ready).await.unwrap();
     assert_eq!(
         restored.store().revision(),
         revision + offline::REVISION_STEP
@@ -210,15 +210,15 @@ async fn an_archive_restores_as_a_new_cluster_and_a_lost_quorum_is_recovered() {
     cluster.stop(2).await;
     let seen = cluster.get(survivor).store().revision();
     cluster.stop(survivor).await;
-    let sealing = cluster.sealing(survivor);
+    let encryption = cluster.encryption_config(survivor);
     let (dir, new) = (cluster.dir(survivor), cluster.root.path().join("recovered"));
-    let account = offline::recover(&dir, &sealing, &new, "test+2").unwrap();
+    let summary = offline::recover(&dir, &encryption, &new, "test+2").unwrap();
     assert_eq!(
-        account,
-        offline::account(&dir, &sealing).unwrap(),
-        "the old one stays"
+        summary,
+        offline::account(&dir, &encryption).unwrap(),
+        "recovery must not change the old directory"
     );
-    assert_eq!((account.replica_id, account.revision), (survivor, seen));
+    assert_eq!((summary.replica_id, summary.revision), (survivor, seen));
     let config = Config {
         cluster_id: "test+2".into(),
         data_dir: new,
@@ -229,52 +229,45 @@ async fn an_archive_restores_as_a_new_cluster_and_a_lost_quorum_is_recovered() {
     cluster.write(survivor, "recovered").await.unwrap();
     assert_eq!(cluster.get(survivor).members().len(), 1);
     assert!(cluster.get(survivor).store().revision() > seen + offline::REVISION_STEP);
-    assert!(
-        cluster
-            .get(survivor)
-            .store()
-            .snapshot()
-            .get(&key("c9"))
-            .is_some()
-    );
+    assert!(cluster.contains(survivor, "c9"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_peers_certificate_of_this_cluster_opens_the_peer_port() {
+async fn peer_port_requires_a_peer_certificate_of_this_cluster() {
     let cluster = Cluster::start(1).await;
     cluster
         .get(1)
         .handle_calls("open", std::sync::Arc::new(Open));
-    let stranger = |id: u64, tls: PeerTls, cluster_id: &str| Config {
+    let intruder = |id: u64, tls: PeerTls, cluster_id: &str| Config {
         cluster_id: cluster_id.to_owned(),
         replica_id: id,
         data_dir: cluster.root.path().join(format!("stranger-{id}")),
         peer_tls: tls,
         peer_listen: "127.0.0.1:0".parse().unwrap(),
-        sealing: cluster.sealing(id),
+        sealing: cluster.encryption_config(id),
         ..cluster.config(1)
     };
     let node = cluster.pki.certificate("system:node:n1", "system:nodes");
     let disguised = cluster.pki.certificate("replica-11", "system:nodes");
     let foreign = Pki::new().replica(12);
     let cases = [
-        stranger(10, node, "test"),
-        stranger(11, disguised, "test"),
-        stranger(12, foreign, "test"),
-        stranger(13, cluster.pki.replica(13), "other"),
+        intruder(10, node, "test"),
+        intruder(11, disguised, "test"),
+        intruder(12, foreign, "test"),
+        intruder(13, cluster.pki.replica(13), "other"),
     ];
     for config in cases {
         let id = config.replica_id;
         let consensus = Consensus::start(config).await.unwrap();
-        // It believes in a cluster of its own with replica 1, whom it asks.
+        // Make replica 1 a member of the intruder's own cluster, so that the intruder can call it.
         let mut me = cluster.member(1);
         (me.id, me.peer_endpoint) = (id, consensus.peer_address().unwrap().to_string());
         consensus
             .bootstrap(vec![me, cluster.member(1)])
             .await
             .unwrap();
-        let answer = consensus.call(1, "open", Bytes::new()).await;
-        let error = answer.err().unwrap();
+        let response = consensus.call(1, "open", Bytes::new()).await;
+        let error = response.err().unwrap();
         assert!(
             matches!(error, CallError::Unreachable(_)),
             "stranger {id}: {error:?}"
@@ -287,10 +280,10 @@ async fn only_a_peers_certificate_of_this_cluster_opens_the_peer_port() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_gets_its_vote_only_at_an_address_that_answers() {
+async fn unreachable_learner_is_not_promoted() {
     let mut cluster = Cluster::start(1).await;
     cluster.launch(2).await;
-    // Like a firewall that drops packets, it never answers.
+    // Like a firewall that drops packets, this listener never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
     let unreachable = Member {
@@ -308,7 +301,7 @@ async fn a_learner_gets_its_vote_only_at_an_address_that_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_cannot_call_back_gets_no_vote() {
+async fn learner_that_cannot_reach_the_leader_is_not_promoted() {
     let mut cluster = Cluster::empty(Default::default());
     cluster.launch(1).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -327,7 +320,7 @@ async fn a_learner_that_cannot_call_back_gets_no_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_that_would_cost_the_quorum_are_refused() {
+async fn changes_that_would_lose_the_quorum_are_rejected() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(3).await;
     cluster.read(1).await;
@@ -353,13 +346,13 @@ async fn changes_that_would_cost_the_quorum_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_change_of_voters_is_completed() {
+async fn interrupted_change_of_voters_is_completed() {
     let mut cluster = Cluster::start(2).await;
     cluster.launch(3).await;
     let leader = cluster.get(cluster.leader().await).clone();
     leader.add_learner(cluster.member(3)).await.unwrap();
     let before = leader.status().last_log_index;
-    // The promotion is dropped after its first step, as when its client goes away.
+    // The promotion is dropped after its first step, as when its client disconnects.
     let mut promotion = Box::pin(leader.promote(3));
     while leader.status().last_log_index == before {
         if let std::task::Poll::Ready(done) = futures::poll!(&mut promotion) {
@@ -374,13 +367,13 @@ async fn an_interrupted_change_of_voters_is_completed() {
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(PATIENCE, completed).await.unwrap();
+    tokio::time::timeout(TIMEOUT, completed).await.unwrap();
     // The joint configuration would need both of the first two.
     cluster.stop(3 - leader.id()).await;
     cluster.write(3, "without-an-old-voter").await.unwrap();
 }
 
-/// Announces the addresses that a replica has now, until the cluster has recorded them.
+/// Announces a replica's current addresses, retrying until the cluster has recorded them.
 async fn announce(cluster: &Cluster, id: u64) {
     let peer = cluster.member(id).peer_endpoint;
     let announced = async {
@@ -389,7 +382,7 @@ async fn announce(cluster: &Cluster, id: u64) {
             tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(PATIENCE, announced).await.unwrap();
+    tokio::time::timeout(TIMEOUT, announced).await.unwrap();
 }
 
 fn on_a_new_port(config: Config) -> Config {
@@ -401,7 +394,7 @@ fn on_a_new_port(config: Config) -> Config {
 
 /// With two replicas, there is no quorum until the one that has moved is reached again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_or_follower_returns_at_a_new_address() {
+async fn leader_or_follower_rejoins_at_a_new_address() {
     for (n_replicas, leader_moves) in [(1, true), (2, false), (3, false), (3, true)] {
         let mut cluster = Cluster::start(n_replicas).await;
         let id = if leader_moves {
@@ -415,7 +408,7 @@ async fn a_leader_or_follower_returns_at_a_new_address() {
         announce(&cluster, id).await;
         cluster.write(id, "after-the-move").await.unwrap();
         if n_replicas == 3 {
-            // The others have to find it there without another announcement.
+            // After a restart, the others must reach the new address without another announcement.
             cluster.stop(id).await;
             cluster.write(id % 3 + 1, "while-it-is-down").await.unwrap();
             cluster.read(id % 3 + 1).await;
@@ -426,7 +419,7 @@ async fn a_leader_or_follower_returns_at_a_new_address() {
             let member = replica
                 .members()
                 .into_iter()
-                .find(|it| it.id == id)
+                .find(|member| member.id == id)
                 .unwrap();
             assert_eq!(member.peer_endpoint, cluster.member(id).peer_endpoint);
             assert_eq!(
@@ -438,7 +431,7 @@ async fn a_leader_or_follower_returns_at_a_new_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_a_replica_does_not_displace_the_original() {
+async fn copied_data_directory_does_not_displace_the_original_replica() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(3).await;
     let data_dir = cluster.root.path().join("copy");
@@ -457,7 +450,7 @@ async fn a_copy_of_a_replica_does_not_displace_the_original() {
     assert!(!copy.answers_at(&original).await && cluster.get(3).answers_at(&original).await);
     let error = copy.announce_addresses(&peer, "copy").await.unwrap_err();
     assert!(
-        matches!(&error, MoveError::Copy(why) if why.contains(&original)),
+        matches!(&error, MoveError::Copy(reason) if reason.contains(&original)),
         "{error}"
     );
     cluster.write(3, "original").await.unwrap();
@@ -466,7 +459,7 @@ async fn a_copy_of_a_replica_does_not_displace_the_original() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_state_is_salvaged_from_any_damage_to_the_log() {
+async fn state_is_salvaged_from_a_damaged_log() {
     let damages: [fn(&std::path::Path); 3] = [
         |dir| std::fs::remove_dir_all(dir.join("log")).unwrap(),
         |dir| std::fs::write(dir.join("log/CURRENT"), "garbage").unwrap(),
@@ -476,14 +469,14 @@ async fn the_state_is_salvaged_from_any_damage_to_the_log() {
         let mut cluster = Cluster::start(1).await;
         cluster.write(1, "kept").await.unwrap();
         cluster.stop(1).await;
-        let (dir, sealing) = (cluster.dir(1), cluster.sealing(1));
+        let (dir, encryption) = (cluster.dir(1), cluster.encryption_config(1));
         damage(&dir);
-        let error = offline::account(&dir, &sealing).unwrap_err();
+        let error = offline::account(&dir, &encryption).unwrap_err();
         assert!(offline::is_damage(&error), "{error}");
         let data_dir = cluster.root.path().join("salvaged");
         let salvage = offline::OnDamage::Salvage;
-        let account = offline::recover_with(&dir, &sealing, &data_dir, "test+2", salvage);
-        assert!(account.unwrap().log_damage.is_some());
+        let summary = offline::recover_with(&dir, &encryption, &data_dir, "test+2", salvage);
+        assert!(summary.unwrap().log_damage.is_some());
         let config = Config {
             cluster_id: "test+2".into(),
             data_dir,
@@ -491,14 +484,7 @@ async fn the_state_is_salvaged_from_any_damage_to_the_log() {
         };
         cluster.join(1, Consensus::start(config).await.unwrap());
         cluster.write(1, "after").await.unwrap();
-        assert!(
-            cluster
-                .get(1)
-                .store()
-                .snapshot()
-                .get(&key("kept"))
-                .is_some()
-        );
+        assert!(cluster.contains(1, "kept"));
     }
 }
 

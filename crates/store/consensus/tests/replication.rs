@@ -1,4 +1,4 @@
-//! Writes, reads, restarts and changes of leader.
+//! Writes, reads, restarts and leader changes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -8,7 +8,7 @@ mod common;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::{Cluster, PATIENCE, create, key};
+use common::{Cluster, TIMEOUT, create, key};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use kontiki_base::task::{TaskKind, spawn};
@@ -17,7 +17,7 @@ use kontiki_replication::{CallError, CallHandler, CallStream, Lane, ProposeError
 use kontiki_state::OpResult;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_on_any_replica_is_readable_there_at_once_and_everywhere_after_a_barrier() {
+async fn writes_are_visible_locally_at_once_and_everywhere_after_a_read_barrier() {
     let cluster = Cluster::start(3).await;
     for id in 1..=3 {
         let name = format!("from-{id}");
@@ -25,27 +25,15 @@ async fn a_write_on_any_replica_is_readable_there_at_once_and_everywhere_after_a
         assert!(results[0].is_done(), "{results:?}");
         assert!(
             results[0].object().is_some(),
-            "applied here, so the object comes along"
+            "the result must include the locally applied object"
         );
         assert!(
-            cluster
-                .get(id)
-                .store()
-                .snapshot()
-                .get(&key(&name))
-                .is_some(),
-            "own write"
+            cluster.contains(id, &name),
+            "a replica must see its own write"
         );
         for other in 1..=3 {
             cluster.get(other).read_barrier().await.unwrap();
-            assert!(
-                cluster
-                    .get(other)
-                    .store()
-                    .snapshot()
-                    .get(&key(&name))
-                    .is_some()
-            );
+            assert!(cluster.contains(other, &name));
         }
     }
     cluster.assert_equal().await;
@@ -61,7 +49,7 @@ async fn a_write_on_any_replica_is_readable_there_at_once_and_everywhere_after_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_all_replicas_keeps_everything() {
+async fn state_survives_a_restart_of_all_replicas() {
     let mut cluster = Cluster::start(3).await;
     for n in 0..50 {
         cluster.write(1 + n % 3, &format!("c{n}")).await.unwrap();
@@ -100,7 +88,7 @@ async fn a_restart_of_all_replicas_keeps_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_while_leaders_come_and_go() {
+async fn writes_continue_across_leader_changes() {
     let mut cluster = Cluster::start(3).await;
     let first = cluster.leader().await;
     let survivor = cluster.follower().await;
@@ -116,7 +104,9 @@ async fn writes_go_on_while_leaders_come_and_go() {
                         assert!(results[0].is_done());
                         written.push(name);
                     }
-                    Err(error) => assert_eq!(error, ProposeError::Unknown, "never a false refusal"),
+                    Err(error) => {
+                        assert_eq!(error, ProposeError::Unknown, "a write must not be rejected")
+                    }
                 }
             }
             written
@@ -128,10 +118,10 @@ async fn writes_go_on_while_leaders_come_and_go() {
     cluster.launch(first).await;
     let back =
         async { while cluster.get(survivor).transfer_leader(Some(first)).await != Ok(first) {} };
-    tokio::time::timeout(PATIENCE, back)
+    tokio::time::timeout(TIMEOUT, back)
         .await
-        .expect("leadership returns");
-    let written = tokio::time::timeout(PATIENCE, writer)
+        .expect("leadership was not transferred back");
+    let written = tokio::time::timeout(TIMEOUT, writer)
         .await
         .unwrap()
         .unwrap();
@@ -142,7 +132,7 @@ async fn writes_go_on_while_leaders_come_and_go() {
         written
             .iter()
             .all(|name| snapshot.get(&key(name)).is_some()),
-        "acknowledged means there"
+        "an acknowledged write is missing"
     );
 
     let fenced = cluster
@@ -151,7 +141,7 @@ async fn writes_go_on_while_leaders_come_and_go() {
         .await;
     assert!(
         matches!(fenced.unwrap()[0], OpResult::Fenced { .. }),
-        "another term's work is refused"
+        "a proposal fenced to an old term must be rejected"
     );
     let now = cluster.get(first).leadership().borrow().term;
     let allowed = cluster
@@ -162,7 +152,7 @@ async fn writes_go_on_while_leaders_come_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_a_write_is_refused_or_unknown_and_a_read_fails() {
+async fn writes_and_reads_fail_without_a_quorum() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for id in (1..=3).filter(|id| *id != leader) {
@@ -177,14 +167,17 @@ async fn without_a_quorum_a_write_is_refused_or_unknown_and_a_read_fails() {
         matches!(write, Err(ProposeError::Unknown | ProposeError::NoLeader)),
         "{write:?}"
     );
-    assert!(read.is_err(), "a leader without a quorum confirms nothing");
-    let oversized = common::sized("big", kontiki_base::limits::OBJECT_BYTES + 1);
+    assert!(
+        read.is_err(),
+        "a leader without a quorum must not serve reads"
+    );
+    let oversized = common::create_with_size("big", kontiki_base::limits::OBJECT_BYTES + 1);
     let refused = cluster.get(leader).propose(oversized, Lane::User).await;
     assert_eq!(refused, Err(ProposeError::TooLarge));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_leader_leads_again_only_in_a_new_term() {
+async fn restarted_leader_is_elected_in_a_new_term() {
     let mut cluster = Cluster::start(1).await;
     let before = cluster.get(1).leadership().borrow().term;
     cluster.write(1, "acknowledged").await.unwrap();
@@ -197,14 +190,7 @@ async fn a_restarted_leader_leads_again_only_in_a_new_term() {
         after > before,
         "term {after} after {before}: its fences and read index would be stale"
     );
-    assert!(
-        cluster
-            .get(1)
-            .store()
-            .snapshot()
-            .get(&key("acknowledged"))
-            .is_some()
-    );
+    assert!(cluster.contains(1, "acknowledged"));
 }
 
 struct Echo(Consensus);
@@ -216,45 +202,38 @@ impl CallHandler for Echo {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<CallStream, CallError>> {
         let me = self.0.id();
-        let answers = (0..3).map(move |n| Ok(format!("{from}>{me}:{n}:{payload:?}").into()));
-        async move { Ok(futures::stream::iter(answers).boxed()) }.boxed()
+        let responses = (0..3).map(move |n| Ok(format!("{from}>{me}:{n}:{payload:?}").into()));
+        async move { Ok(futures::stream::iter(responses).boxed()) }.boxed()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_call_one_another() {
+async fn calls_reach_registered_handlers() {
     let cluster = Cluster::start(2).await;
     cluster
         .get(2)
         .handle_calls("echo", Arc::new(Echo(cluster.get(2).clone())));
     for from in [1, 2] {
-        let answers = cluster
+        let responses = cluster
             .get(from)
             .call(2, "echo", Bytes::from_static(b"hi"))
             .await
             .unwrap();
-        let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
-        assert_eq!(answers.len(), 3);
-        assert_eq!(answers[2], format!("{from}>2:2:b\"hi\""));
+        let responses: Vec<_> = responses.map(Result::unwrap).collect().await;
+        assert_eq!(responses.len(), 3);
+        assert_eq!(responses[2], format!("{from}>2:2:b\"hi\""));
     }
-    let unknown = cluster
-        .get(1)
-        .call(2, "nothing", Bytes::new())
-        .await
-        .err()
-        .unwrap();
-    assert_eq!(unknown, CallError::UnknownMethod("nothing".into()));
-    let unknown = cluster
-        .get(1)
-        .call(9, "echo", Bytes::new())
-        .await
-        .err()
-        .unwrap();
-    assert_eq!(unknown, CallError::UnknownReplica(9));
+    let unknown = cluster.get(1).call(2, "nothing", Bytes::new()).await;
+    assert_eq!(
+        unknown.err(),
+        Some(CallError::UnknownMethod("nothing".into()))
+    );
+    let unknown = cluster.get(1).call(9, "echo", Bytes::new()).await;
+    assert_eq!(unknown.err(), Some(CallError::UnknownReplica(9)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_outlives_thousands_of_forwarded_proposals() {
+async fn connection_survives_thousands_of_forwarded_proposals() {
     const CALLERS: usize = 64;
     const EACH: usize = 150;
     let cluster = Cluster::start(3).await;

@@ -1,4 +1,4 @@
-//! The other replicas: who they are, which one leads, and calls to them. Dispatchers use calls for heartbeats and tunnels.
+//! Cluster membership, leadership, and calls between replicas. Dispatchers use calls for heartbeats and tunnels.
 
 use std::sync::Arc;
 
@@ -37,42 +37,38 @@ pub trait Peers: Send + Sync + 'static {
     fn handle_calls(&self, method: &'static str, handler: Arc<dyn CallHandler>);
 }
 
-/// One replica as the others know it.
+/// A replica as recorded in the membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its id.
     pub id: ReplicaId,
-    /// Its name.
     pub name: String,
     /// `host:port` for peers.
     pub peer_endpoint: String,
     /// `host:port` for clients.
     pub api_endpoint: String,
-    /// Whether it votes; a learner only follows.
+    /// False for a learner, which receives the log but does not vote.
     pub voter: bool,
-    /// Whether it leads, as far as this replica knows.
+    /// Whether the member is the leader, as far as this replica knows.
     pub leader: bool,
-    /// Log index known to be on it; only the leader knows.
+    /// The highest log index known to be replicated to the member. Only the leader knows it.
     pub matched_index: Option<u64>,
 }
 
-/// Who leads.
+/// One replica's view of the current term and its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
-    /// Raft term.
     pub term: Term,
-    /// The leader, when known.
     pub leader: Option<ReplicaId>,
-    /// This replica leads and has applied everything of earlier terms.
+    /// Whether this replica is the leader and has applied all entries of earlier terms.
     pub is_leader: bool,
 }
 
-/// Answers of one call, in order.
+/// The responses to one call, in order.
 pub type CallStream = BoxStream<'static, Result<Bytes, CallError>>;
 
 /// Serves one method that other replicas call.
 pub trait CallHandler: Send + Sync + 'static {
-    /// Serves one call. `from` is the certified id of the caller.
+    /// Handles one call. `from` is authenticated by the caller's certificate.
     fn call(
         &self,
         from: ReplicaId,
@@ -86,13 +82,13 @@ pub enum CallError {
     /// Not a member, or no address is known.
     #[error("replica {0} is unknown")]
     UnknownReplica(ReplicaId),
-    /// The other side has no handler of that name.
+    /// The callee has no handler for the method.
     #[error("no handler for {0:?}")]
     UnknownMethod(String),
-    /// Cannot be reached, or the connection broke.
+    /// The callee cannot be reached, or the connection broke.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// The handler refused.
+    /// The handler rejected the call.
     #[error("{0}")]
     Refused(String),
 }

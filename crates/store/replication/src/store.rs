@@ -28,29 +28,26 @@ pub trait ReplicatedStore: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<(), ReadError>>;
 }
 
-/// Which queue a proposal waits in, most urgent first.
+/// The queue in which a proposal waits, in order of priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Leases, node transitions, bindings, statuses.
     System,
-    /// What users and controllers write.
+    /// Writes of users and controllers.
     User,
-    /// Events: the first to be refused.
+    /// Kubernetes Events, which are shed first under load.
     Events,
 }
 
-/// A proposal has no result.
+/// Why a proposal did not produce a result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// There is no leader. The proposal was definitely not accepted; retry later.
     #[error("no leader")]
     NoLeader,
     /// Too many proposals are waiting. This one was definitely not accepted.
-    #[error("too many proposals wait, retry after {} ms", retry_after.as_millis())]
-    LaneFull {
-        /// When to try again.
-        retry_after: Duration,
-    },
+    #[error("too many proposals are queued, retry after {} ms", retry_after.as_millis())]
+    LaneFull { retry_after: Duration },
     /// The request timed out or the leader was lost. The proposal may or may not be applied.
     #[error("outcome unknown")]
     Unknown,
@@ -68,7 +65,7 @@ pub enum ProposeError {
 /// A linearizable read was not possible.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Nobody leads, or the leader cannot reach a quorum.
+    /// There is no leader, or it cannot reach a quorum.
     #[error("no leader")]
     NoLeader,
     /// This replica did not catch up in time.

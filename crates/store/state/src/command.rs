@@ -15,14 +15,12 @@ use crate::{DecodeError, Header, Key, Revision, Term, wire};
 /// Conditions on the stored object. If none is set, the object only has to exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Precondition {
-    /// The object's uid.
     pub uid: Option<Arc<str>>,
-    /// The object's revision.
     pub revision: Option<Revision>,
 }
 
 impl Precondition {
-    /// Nothing but existence.
+    /// Only requires that the object exists.
     pub const NONE: Self = Self {
         uid: None,
         revision: None,
@@ -49,49 +47,38 @@ impl Precondition {
     }
 }
 
-/// One operation. Tags are persisted: append only.
+/// An operation on one object. Persisted: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Adds an object. If an object with the same uid exists already, this is a retry, and it succeeds.
     Create {
-        /// Where.
         key: Key,
-        /// Header of the new object.
         header: Header,
         /// Canonical JSON without `resourceVersion`.
         bytes: Bytes,
     },
-    /// Replaces an object; equal content keeps the revision.
+    /// Replaces an object. If the content is unchanged, the object keeps its revision.
     Update {
-        /// Which.
         key: Key,
-        /// What must hold.
         pre: Precondition,
-        /// New header; its uid is the stored one.
+        /// Its uid must equal the stored one.
         header: Header,
-        /// New content.
         bytes: Bytes,
     },
-    /// Removes an object.
     Delete {
-        /// Which.
         key: Key,
-        /// What must hold.
         pre: Precondition,
     },
     /// Writes nothing, but makes the transaction fail unless the object exists and meets the conditions.
     Check {
-        /// Which.
         key: Key,
-        /// What must hold.
         pre: Precondition,
-        /// Also refuse an object that is being deleted.
+        /// Also fail if the object is being deleted.
         not_deleting: bool,
     },
 }
 
 impl Op {
-    /// The object that the operation is about.
     pub fn key(&self) -> &Key {
         match self {
             Op::Create { key, .. }
@@ -101,7 +88,7 @@ impl Op {
         }
     }
 
-    /// Whether it may change its object.
+    /// Whether the operation may change its object.
     pub fn writes(&self) -> bool {
         !matches!(self, Op::Check { .. })
     }
@@ -109,34 +96,33 @@ impl Op {
     /// Upper bound of the encoded size. This must include every string whose length clients control.
     pub fn size_bytes(&self) -> usize {
         let key = self.key();
-        let named = key.resource.len() + key.namespace.len() + key.name.len() + 64;
-        let said = match self {
+        let key_bytes = key.resource.len() + key.namespace.len() + key.name.len() + 64;
+        let payload_bytes = match self {
             Op::Create { header, bytes, .. } => header.size_bytes() + bytes.len(),
             Op::Update {
                 pre, header, bytes, ..
             } => pre.size_bytes() + header.size_bytes() + bytes.len(),
             Op::Delete { pre, .. } | Op::Check { pre, .. } => pre.size_bytes(),
         };
-        named + said
+        key_bytes + payload_bytes
     }
 }
 
 /// Operations that are proposed together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// In order.
     pub ops: Vec<Op>,
     /// Whether this is a transaction: all operations are applied, or none. Each is then checked against the state before the
     /// transaction, and no two may write the same key.
     pub atomic: bool,
-    /// If set, the proposal is refused in any other term.
+    /// If set, the proposal is rejected in any other term.
     pub fence: Option<Term>,
     /// Chosen by the proposer, to find the results when the entry is applied.
     pub id: u64,
 }
 
 impl Proposal {
-    /// Independent operations.
+    /// A proposal whose operations succeed or fail independently.
     pub fn batch(ops: Vec<Op>) -> Self {
         Self {
             ops,
@@ -144,7 +130,7 @@ impl Proposal {
         }
     }
 
-    /// One transaction.
+    /// A proposal whose operations are applied atomically.
     pub fn transaction(ops: Vec<Op>) -> Self {
         Self {
             ops,
@@ -159,17 +145,18 @@ impl Proposal {
         self
     }
 
-    /// About as many bytes as it takes in an entry.
+    /// An estimate of the encoded size.
     pub fn size_bytes(&self) -> usize {
         16 + self.ops.iter().map(Op::size_bytes).sum::<usize>()
     }
 
     /// Checks the limits. Called before proposing, never while applying.
+    #[deprecated = "admissible=>check_limits later 355980026"]
     pub fn admissible(&self) -> Result<(), DecodeError> {
-        let refuse = |why: String| Err(DecodeError::Refused(why));
+        let invalid = |reason: String| Err(DecodeError::Refused(reason));
         if self.ops.len() > limits::PROPOSAL_OPS {
-            return refuse(format!(
-                "{} operations, at most {}",
+            return invalid(format!(
+                "{} operations, but at most {} are allowed",
                 self.ops.len(),
                 limits::PROPOSAL_OPS
             ));
@@ -184,7 +171,7 @@ impl Proposal {
         for op in &self.ops {
             let key = op.key();
             if key.resource.is_empty() || key.name.is_empty() {
-                return refuse(format!("{key:?} names no object"));
+                return invalid(format!("key {key:?} has an empty resource or name"));
             }
             if let Op::Create { bytes, .. } | Op::Update { bytes, .. } = op
                 && bytes.len() > limits::OBJECT_BYTES
@@ -199,12 +186,12 @@ impl Proposal {
         Ok(())
     }
 
-    /// Bytes for forwarding to the leader.
+    /// Encodes the proposal for forwarding to the leader.
     pub fn encode(&self) -> Vec<u8> {
         wire::encode(self, self.size_bytes())
     }
 
-    /// Reads a forwarded proposal.
+    /// Decodes a forwarded proposal and checks its limits.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let proposal: Self = wire::decode(bytes)?;
         proposal.admissible()?;
@@ -212,25 +199,21 @@ impl Proposal {
     }
 }
 
-/// A log entry. Tags are persisted: append only.
+/// The payload of a log entry. Persisted: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Proposals, each applied on its own, in order.
-    Batch {
-        /// In order of arrival.
-        proposals: Vec<Proposal>,
-    },
-    /// Deletes events below a revision. Only earlier versions wrote this: the number of events is limited anyway.
+    /// Proposals that are applied independently, in order.
+    Batch { proposals: Vec<Proposal> },
+    /// Deletes events below a revision. Only older versions write this: the number of events is limited anyway.
     Compact {
         /// The first revision that stays readable.
         below: Revision,
     },
-    /// Sets a cluster-wide setting, which is stored as the object `CONFIGURATION/name`. Only earlier versions wrote this:
-    /// settings are now written by operations.
+    /// Sets a cluster-wide setting, which is stored as the object `CONFIGURATION/name`. Only older versions write this; settings
+    /// are otherwise written by ordinary operations.
     Configure {
-        /// Name of the setting.
         name: Arc<str>,
-        /// Its value, in JSON.
+        /// JSON.
         value: Bytes,
     },
 }
@@ -246,7 +229,7 @@ impl From<&Command> for Command {
 pub const CONFIGURATION: &str = "configurations.internal";
 
 impl Command {
-    /// About as many bytes as it takes in the log.
+    /// An estimate of the encoded size.
     pub fn size_bytes(&self) -> usize {
         match self {
             Command::Batch { proposals } => proposals.iter().map(Proposal::size_bytes).sum(),
@@ -255,18 +238,17 @@ impl Command {
         }
     }
 
-    /// The persisted form.
     pub fn encode(&self) -> Vec<u8> {
         wire::encode(self, self.size_bytes())
     }
 
-    /// Encodes a batch of proposals that are encoded already. The result begins with `room` bytes for the caller to fill.
-    pub fn encode_batch(proposals: &[Bytes], room: usize) -> Vec<u8> {
+    /// Encodes a batch of proposals that are encoded already. The result begins with `prefix_bytes` bytes for the caller to fill.
+    pub fn encode_batch(proposals: &[Bytes], prefix_bytes: usize) -> Vec<u8> {
         let size_bytes = proposals.iter().map(Bytes::len).sum();
         // The tag of `Batch`, and the number of proposals.
-        let mut out = wire::encode_behind(&(0_u32, proposals.len()), room, size_bytes);
+        let mut out = wire::encode_with_prefix(&(0_u32, proposals.len()), prefix_bytes, size_bytes);
         for proposal in proposals {
-            // Each without its version, which is the batch's.
+            // Skip each proposal's version byte: the batch has one of its own.
             out.extend_from_slice(&proposal[1..]);
         }
         out

@@ -12,13 +12,13 @@ use crate::{Event, INDEXED_FIELDS, Object, Revision};
 /// Selects the changes that a subscriber is notified of. By default, these are all changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interest {
-    /// A resource. The other fields only have an effect if this one is set.
+    /// The other fields only have an effect if this one is set.
     pub resource: Option<Arc<str>>,
     /// One namespace; empty for cluster-scoped objects.
     pub namespace: Option<Arc<str>>,
     /// A name, which only has an effect together with a namespace.
     pub name: Option<Arc<str>>,
-    /// One value of an indexed field, such as (`spec.nodeName`, `n1`); others are ignored.
+    /// A value of an indexed field, such as (`spec.nodeName`, `n1`). Fields without an index are ignored.
     pub field: Option<(Arc<str>, Arc<str>)>,
 }
 
@@ -63,64 +63,69 @@ enum Slot {
 /// Called after a change that matches the interest. Must not block, subscribe or unsubscribe.
 pub type Waker = Arc<dyn Fn() + Send + Sync>;
 
-/// A watch. Like a `Waker`, but it also learns where to start reading.
+/// A subscriber for watches. Unlike a `Waker`, it also learns from which revision to read.
 pub trait Listener: Send + Sync {
     /// There is an event of interest after the given revision. Earlier events were announced by earlier calls.
+    #[deprecated = "call=>notify later 355980025"]
     fn call(&self, after: Revision);
-    /// Notifies a crowd that this listener belongs to, in a separate task.
-    fn call_crowd(&self, crowd: Crowd);
+    /// Runs a fan-out, which includes this listener, in a separate task.
+    #[deprecated = "call_crowd=>spawn_fan_out later 355980021"]
+    fn call_crowd(&self, fan_out: Crowd);
 }
 
 /// The subscribers of one slot.
 #[derive(Default)]
-struct Audience {
-    /// By ids in ascending order.
+struct Subscribers {
+    /// Sorted by id.
     wakers: Vec<(u64, Waker)>,
     watches: Option<Arc<Mutex<Watches>>>,
 }
 
-impl Audience {
+impl Subscribers {
     fn n_watches(&self) -> usize {
         let watches = self.watches.as_ref();
         watches.map_or(0, |watches| watches.lock().listeners.len())
     }
 }
 
-/// If a slot has at least this many watches, they form a crowd, and `apply` no longer notifies each of them itself.
-const CROWD: usize = 64;
+/// From this many watches in a slot, `apply` no longer notifies each of them itself, but hands them to a `FanOut`.
+const FAN_OUT_THRESHOLD: usize = 64;
 
 #[derive(Default)]
 struct Watches {
-    /// By ids in ascending order.
+    /// Sorted by id.
     listeners: Vec<(u64, Arc<dyn Listener>)>,
-    /// A `Crowd` is notifying these listeners. Until it has finished, it also handles all new events.
-    is_crowd: bool,
-    /// The crowd still has to announce events after this revision.
-    news: Option<Revision>,
+    /// Whether a `FanOut` is notifying these listeners. Until it has finished, it also handles all new events.
+    is_fanning_out: bool,
+    /// The fan-out still has to announce the events after this revision.
+    pending_after: Option<Revision>,
 }
 
-/// Very many watches of the same objects. They are notified in portions, so that other tasks can run in between, and one
-/// notification covers all events that have been applied meanwhile.
+/// Notifies many watches of the same objects. It works in batches, so that other tasks can run in between, and one notification
+/// covers all events that have been applied meanwhile.
+#[deprecated = "Crowd=>FanOut later 355980020"]
 pub struct Crowd {
     watches: Arc<Mutex<Watches>>,
     /// This round announces events after this revision.
     after: Revision,
-    /// The last one that was called in this round.
+    /// The id of the last listener that was notified in this round.
     last: Option<u64>,
 }
 
 impl Crowd {
-    /// Begins a round for all new events. Returns false if there are none; the crowd is then dissolved, and the next event
+    /// Begins a round for all new events. Returns false if there are none; the fan-out has then finished, and the next event
     /// creates another.
+    #[deprecated = "begin=>begin_round later 355980022"]
     pub fn begin(&mut self) -> bool {
         let mut watches = self.watches.lock();
-        let news = watches.news.take();
-        watches.is_crowd = news.is_some();
-        (self.after, self.last) = (news.unwrap_or_default(), None);
-        news.is_some()
+        let pending_after = watches.pending_after.take();
+        watches.is_fanning_out = pending_after.is_some();
+        (self.after, self.last) = (pending_after.unwrap_or_default(), None);
+        pending_after.is_some()
     }
 
     /// Notifies up to `max` further listeners of this round. Returns how many there were.
+    #[deprecated = "call=>notify_next later 355980024"]
     pub fn call(&mut self, max: usize) -> usize {
         let watches = self.watches.lock();
         let is_called = |(id, _): &(u64, Arc<dyn Listener>)| Some(*id) <= self.last;
@@ -139,66 +144,66 @@ impl Crowd {
     }
 }
 
-/// The subscribers to notify of some events.
+/// The subscribers to notify about a set of events.
 #[derive(Default)]
-struct Touched {
+struct Recipients {
     wakers: Vec<(u64, Waker)>,
     listeners: Vec<(u64, Arc<dyn Listener>)>,
-    crowds: Vec<(Arc<dyn Listener>, Crowd)>,
+    fan_outs: Vec<(Arc<dyn Listener>, Crowd)>,
 }
 
-impl Touched {
+impl Recipients {
     /// Adds the subscribers of a slot, for events after a revision.
-    fn add(&mut self, audience: &Audience, after: Revision) {
-        self.wakers.extend(audience.wakers.iter().cloned());
-        let Some(shared) = &audience.watches else {
+    fn add(&mut self, subscribers: &Subscribers, after: Revision) {
+        self.wakers.extend(subscribers.wakers.iter().cloned());
+        let Some(shared) = &subscribers.watches else {
             return;
         };
         let mut watches = shared.lock();
-        if !watches.is_crowd && watches.listeners.len() < CROWD {
+        if !watches.is_fanning_out && watches.listeners.len() < FAN_OUT_THRESHOLD {
             self.listeners.extend(watches.listeners.iter().cloned());
             return;
         }
-        // A revision that is set already is older.
-        watches.news.get_or_insert(after);
-        if !watches.is_crowd
+        // If a revision is set already, it is older and must be kept.
+        watches.pending_after.get_or_insert(after);
+        if !watches.is_fanning_out
             && let Some((_, first)) = watches.listeners.first()
         {
-            let crowd = Crowd {
+            let fan_out = Crowd {
                 watches: Arc::clone(shared),
                 after,
                 last: None,
             };
-            self.crowds.push((Arc::clone(first), crowd));
-            watches.is_crowd = true;
+            self.fan_outs.push((Arc::clone(first), fan_out));
+            watches.is_fanning_out = true;
         }
     }
 
-    /// Calls each once.
-    fn call(mut self, after: Revision) {
-        once(&mut self.wakers);
-        once(&mut self.listeners);
+    /// Notifies each subscriber once.
+    fn notify(mut self, after: Revision) {
+        dedup_by_id(&mut self.wakers);
+        dedup_by_id(&mut self.listeners);
         self.wakers.iter().for_each(|(_, waker)| waker());
         let listeners = self.listeners.iter();
         listeners.for_each(|(_, listener)| listener.call(after));
-        let crowds = self.crowds.into_iter();
-        crowds.for_each(|(first, crowd)| first.call_crowd(crowd));
+        let fan_outs = self.fan_outs.into_iter();
+        fan_outs.for_each(|(first, fan_out)| first.call_crowd(fan_out));
     }
 }
 
-fn once<T>(subscribers: &mut Vec<(u64, T)>) {
+fn dedup_by_id<T>(subscribers: &mut Vec<(u64, T)>) {
     subscribers.sort_by_key(|(id, _)| *id);
     subscribers.dedup_by_key(|(id, _)| *id);
 }
 
 fn remove<T>(subscribers: &mut Vec<(u64, T)>, id: u64) -> Option<T> {
-    let at = subscribers.binary_search_by_key(&id, |(id, _)| *id).ok()?;
-    Some(subscribers.remove(at).1)
+    let idx = subscribers.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+    Some(subscribers.remove(idx).1)
 }
 
 #[derive(Default)]
 struct Table {
-    slots: HashMap<Slot, Audience>,
+    slots: HashMap<Slot, Subscribers>,
     next_id: u64,
     n_subscriptions: usize,
 }
@@ -207,14 +212,14 @@ struct Table {
 #[derive(Default)]
 pub(crate) struct Interests {
     table: RwLock<Table>,
-    /// All subscribers have been notified of all events up to this revision, except for crowds.
+    /// All subscribers have been notified of all events up to this revision, except for those in a fan-out.
     notified: AtomicU64,
 }
 
 impl Interests {
     pub(crate) fn subscribe(self: &Arc<Self>, interest: &Interest, waker: Waker) -> Subscription {
-        self.join(interest, |audience, id| {
-            audience.wakers.push((id, waker));
+        self.insert(interest, |subscribers, id| {
+            subscribers.wakers.push((id, waker));
             None
         })
     }
@@ -224,17 +229,17 @@ impl Interests {
         interest: &Interest,
         listener: Arc<dyn Listener>,
     ) -> Subscription {
-        self.join(interest, |audience, id| {
-            let watches = audience.watches.get_or_insert_default();
+        self.insert(interest, |subscribers, id| {
+            let watches = subscribers.watches.get_or_insert_default();
             watches.lock().listeners.push((id, listener));
             Some(Arc::clone(watches))
         })
     }
 
-    fn join(
+    fn insert(
         self: &Arc<Self>,
         interest: &Interest,
-        add: impl FnOnce(&mut Audience, u64) -> Option<Arc<Mutex<Watches>>>,
+        add: impl FnOnce(&mut Subscribers, u64) -> Option<Arc<Mutex<Watches>>>,
     ) -> Subscription {
         let slot = interest.slot();
         let mut table = self.table.write();
@@ -254,7 +259,7 @@ impl Interests {
     pub(crate) fn wake(&self, events: &[Event], revision: Revision) {
         if let Some(first) = events.first() {
             let after = first.revision.saturating_sub(1);
-            self.touched(events, after).call(after);
+            self.recipients(events, after).notify(after);
         }
         self.notified.store(revision, Ordering::Release);
     }
@@ -262,48 +267,48 @@ impl Interests {
     /// Notifies all subscribers, because the whole state was replaced. Each watch notices by its position that it has missed
     /// events.
     pub(crate) fn wake_all(&self) {
-        let mut all = Touched::default();
+        let mut all = Recipients::default();
         let table = self.table.read();
-        for audience in table.slots.values() {
-            all.wakers.extend(audience.wakers.iter().cloned());
-            if let Some(watches) = &audience.watches {
+        for subscribers in table.slots.values() {
+            all.wakers.extend(subscribers.wakers.iter().cloned());
+            if let Some(watches) = &subscribers.watches {
                 all.listeners
                     .extend(watches.lock().listeners.iter().cloned());
             }
         }
         drop(table);
-        all.call(0);
+        all.notify(0);
     }
 
-    fn touched(&self, events: &[Event], after: Revision) -> Touched {
+    fn recipients(&self, events: &[Event], after: Revision) -> Recipients {
         let table = self.table.read();
-        let mut touched = Touched::default();
+        let mut recipients = Recipients::default();
         if events.is_empty() || table.slots.is_empty() {
-            return touched;
+            return recipients;
         }
-        let mut hear = |slot: &Slot| {
+        let mut add_slot = |slot: &Slot| {
             if let Some(found) = table.slots.get(slot) {
-                touched.add(found, after);
+                recipients.add(found, after);
             }
         };
-        hear(&Slot::All);
-        let (mut last, mut heard) = (None, HashSet::new());
+        add_slot(&Slot::All);
+        let (mut last, mut seen) = (None, HashSet::new());
         for event in events {
             let (key, object) = (&event.object.key, &*event.object);
             let (resource, namespace) = (&key.resource, &key.namespace);
             // Once for all events, because thousands of clients may watch a namespace in which thousands of objects change.
             if last.replace((resource, namespace)) != Some((resource, namespace)) {
-                if heard.insert((resource, None)) {
-                    hear(&Slot::Resource(Arc::clone(resource)));
+                if seen.insert((resource, None)) {
+                    add_slot(&Slot::Resource(Arc::clone(resource)));
                 }
-                if heard.insert((resource, Some(namespace))) {
-                    hear(&Slot::Namespace(
+                if seen.insert((resource, Some(namespace))) {
+                    add_slot(&Slot::Namespace(
                         Arc::clone(resource),
                         Arc::clone(namespace),
                     ));
                 }
             }
-            hear(&Slot::Name(
+            add_slot(&Slot::Name(
                 Arc::clone(resource),
                 Arc::clone(namespace),
                 Arc::clone(&key.name),
@@ -316,17 +321,17 @@ impl Interests {
                 );
                 let moved = old.filter(|old| Some(old) != new.as_ref());
                 for value in moved.into_iter().chain(new) {
-                    hear(&Slot::Field(Arc::clone(resource), field, value));
+                    add_slot(&Slot::Field(Arc::clone(resource), field, value));
                 }
             }
         }
-        touched
+        recipients
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         let table = self.table.read();
-        let count = |audience: &Audience| audience.wakers.len() + audience.n_watches();
+        let count = |subscribers: &Subscribers| subscribers.wakers.len() + subscribers.n_watches();
         assert_eq!(
             table.slots.values().map(count).sum::<usize>(),
             table.n_subscriptions
@@ -340,7 +345,7 @@ pub struct Subscription {
     interests: Arc<Interests>,
     slot: Slot,
     id: u64,
-    /// The watches that it belongs to, if it is one.
+    /// The list that contains this subscription, if it is a watch.
     watches: Option<Arc<Mutex<Watches>>>,
 }
 
@@ -348,10 +353,10 @@ impl Subscription {
     /// The subscriber has been notified of all events up to this revision. Returns 0 if that is unknown because notifications
     /// are still running.
     pub fn notified(&self) -> Revision {
-        // Read first: if a crowd has not announced this revision yet, `is_crowd` is still set below.
+        // Read first: if a fan-out has not announced this revision yet, its flag is still set below.
         let notified = self.interests.notified.load(Ordering::Acquire);
         let watches = self.watches.as_ref();
-        if watches.is_some_and(|watches| watches.lock().is_crowd) {
+        if watches.is_some_and(|watches| watches.lock().is_fanning_out) {
             0
         } else {
             notified
@@ -362,14 +367,14 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         let mut table = self.interests.table.write();
-        let Some(audience) = table.slots.get_mut(&self.slot) else {
+        let Some(subscribers) = table.slots.get_mut(&self.slot) else {
             return;
         };
         // The subscriber's destructor may run arbitrary code, so drop it after releasing the lock.
-        let waker = remove(&mut audience.wakers, self.id);
+        let waker = remove(&mut subscribers.wakers, self.id);
         let watches = self.watches.as_ref();
-        let listener = watches.and_then(|it| remove(&mut it.lock().listeners, self.id));
-        if audience.wakers.is_empty() && audience.n_watches() == 0 {
+        let listener = watches.and_then(|watches| remove(&mut watches.lock().listeners, self.id));
+        if subscribers.wakers.is_empty() && subscribers.n_watches() == 0 {
             table.slots.remove(&self.slot);
         }
         debug_assert!(

@@ -10,9 +10,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// Capacity of the pool. When it is full, strings that are not used elsewhere are removed. If too many remain, the pool is
 /// emptied, and later strings share a new copy.
-const STRINGS: usize = 1 << 17;
+const MAX_STRINGS: usize = 1 << 17;
 /// Longer strings (such as image digests) are seldom repeated, so they are not shared.
-const LENGTH: usize = 256;
+const MAX_LENGTH: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct Interner {
@@ -26,21 +26,20 @@ pub(crate) fn pool() -> MutexGuard<'static, Interner> {
 }
 
 impl Interner {
-    /// The shared copy of `text`.
-    pub(crate) fn share(&mut self, text: &str) -> Arc<str> {
-        if text.len() > LENGTH {
+    pub(crate) fn intern(&mut self, text: &str) -> Arc<str> {
+        if text.len() > MAX_LENGTH {
             return text.into();
         }
         if let Some(found) = self.strings.get(text) {
             return Arc::clone(found);
         }
-        if self.strings.len() >= STRINGS {
+        if self.strings.len() >= MAX_STRINGS {
             self.strings.retain(|string| Arc::strong_count(string) > 1);
-            if self.strings.len() >= STRINGS / 2 {
+            if self.strings.len() >= MAX_STRINGS / 2 {
                 self.strings.clear();
             }
         }
-        debug_assert!(self.strings.len() < STRINGS);
+        debug_assert!(self.strings.len() < MAX_STRINGS);
         let text = Arc::<str>::from(text);
         self.strings.insert(Arc::clone(&text));
         text
@@ -52,15 +51,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_strings_share_one_copy_and_the_set_stays_bounded() {
+    fn equal_strings_are_shared_and_the_pool_stays_bounded() {
         let mut interner = Interner::default();
-        let first = interner.share("default");
-        let second = interner.share("default");
+        let first = interner.intern("default");
+        let second = interner.intern("default");
         assert!(Arc::ptr_eq(&first, &second));
-        for n in 0..=STRINGS {
-            interner.share(&n.to_string());
+        for n in 0..=MAX_STRINGS {
+            interner.intern(&n.to_string());
         }
-        assert!(interner.strings.len() <= STRINGS);
-        assert!(interner.strings.contains("default"), "what is in use stays");
+        assert!(interner.strings.len() <= MAX_STRINGS);
+        assert!(
+            interner.strings.contains("default"),
+            "strings in use must be kept"
+        );
     }
 }

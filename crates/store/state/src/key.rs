@@ -1,4 +1,4 @@
-//! What names an object (`Key`) and what is known of it without decoding its bytes (`Header`).
+//! An object's identity (`Key`), and the metadata that is available without decoding it (`Header`).
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,19 +10,17 @@ use crate::strings;
 /// Resource, namespace and name. Keys are sorted in this order, and so are lists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
-    /// `pods`, `deployments.apps`: `Kind::resource()`.
-    #[serde(deserialize_with = "strings::shared")]
+    /// The plural name with its group, such as `pods` or `deployments.apps` (see `kontiki_base::resources`).
+    #[serde(deserialize_with = "strings::interned")]
     pub resource: Arc<str>,
     /// Empty for cluster-scoped objects.
-    #[serde(deserialize_with = "strings::shared")]
+    #[serde(deserialize_with = "strings::interned")]
     pub namespace: Arc<str>,
-    /// The object's name.
-    #[serde(deserialize_with = "strings::own")]
+    #[serde(deserialize_with = "strings::unique")]
     pub name: Arc<str>,
 }
 
 impl Key {
-    /// A key of its three parts.
     pub fn new(
         resource: impl Into<Arc<str>>,
         namespace: impl Into<Arc<str>>,
@@ -56,23 +54,22 @@ impl fmt::Debug for Key {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// `metadata.uid`.
-    #[serde(deserialize_with = "strings::own")]
+    #[serde(deserialize_with = "strings::unique")]
     pub uid: Arc<str>,
     /// `metadata.labels`, sorted by key.
-    #[serde(deserialize_with = "strings::pairs")]
+    #[serde(deserialize_with = "strings::interned_pairs")]
     pub labels: Vec<(Arc<str>, Arc<str>)>,
     /// Selectable fields beyond name and namespace, such as `spec.nodeName`.
-    #[serde(deserialize_with = "strings::pairs")]
+    #[serde(deserialize_with = "strings::interned_pairs")]
     pub fields: Vec<(Arc<str>, Arc<str>)>,
     /// Uids of `metadata.ownerReferences`.
-    #[serde(deserialize_with = "strings::many")]
+    #[serde(deserialize_with = "strings::interned_list")]
     pub owners: Vec<Arc<str>>,
     /// Whether `metadata.deletionTimestamp` is set.
     pub deleting: bool,
 }
 
 impl Header {
-    /// The value of a label.
     pub fn label(&self, name: &str) -> Option<&str> {
         find(&self.labels, name)
     }
@@ -82,19 +79,27 @@ impl Header {
         find(&self.fields, path)
     }
 
-    /// Gives a selectable field another value.
+    /// Sets or adds a selectable field.
     pub fn set_field(&mut self, path: &str, value: &str) {
-        match self.fields.iter_mut().find(|(known, _)| **known == *path) {
-            Some((_, known)) if **known == *value => {}
-            Some((_, known)) => *known = value.into(),
+        match self
+            .fields
+            .iter_mut()
+            .find(|(existing, _)| **existing == *path)
+        {
+            Some((_, existing)) if **existing == *value => {}
+            Some((_, existing)) => *existing = value.into(),
             None => self.fields.push((path.into(), value.into())),
         }
     }
 
     /// Upper bound of the encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
-        let pairs = self.labels.iter().chain(&self.fields);
-        let pairs: usize = pairs.map(|(k, v)| k.len() + v.len() + 4).sum();
+        let pairs: usize = self
+            .labels
+            .iter()
+            .chain(&self.fields)
+            .map(|(key, value)| key.len() + value.len() + 4)
+            .sum();
         let owners: usize = self.owners.iter().map(|uid| uid.len() + 4).sum();
         self.uid.len() + pairs + owners
     }

@@ -3,14 +3,14 @@
 //! All operations of a transaction are checked before the first is applied, so a failed transaction has changed nothing, and
 //! there is nothing to roll back. Each write gets the next revision.
 
-mod judge;
+mod evaluate;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::judge::Verdict;
+use self::evaluate::Effect;
 use crate::command::CONFIGURATION;
 use crate::ring::Rings;
 use crate::{
@@ -21,20 +21,21 @@ use crate::{
 /// The replicated state machine.
 #[derive(Debug, Default)]
 pub struct State {
-    pub(crate) view: Snapshot,
+    pub(crate) current: Snapshot,
     rings: Rings,
 }
 
 /// The position of a state, which storage saves together with the objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[deprecated = "Origin=>StatePosition later 355980019"]
 pub struct Origin {
-    /// Revision of the last operation.
+    /// The revision of the last write.
     pub revision: Revision,
     /// Events up to this revision were deleted by a `Compact` command.
     pub compacted: Revision,
-    /// Last log index applied.
+    /// The last applied log index.
     pub index: LogIndex,
-    /// Term of that log entry.
+    /// The term of that entry.
     pub term: Term,
 }
 
@@ -48,6 +49,7 @@ pub struct Applied {
     /// Keys to delete: objects that no longer exist.
     pub deletes: Vec<Key>,
     /// The position after this entry, which storage must save atomically with the objects.
+    #[deprecated = "origin=>position later 901"]
     pub origin: Origin,
     /// The events of this entry, in order.
     pub(crate) events: Vec<Event>,
@@ -55,22 +57,21 @@ pub struct Applied {
 
 /// Stored objects that contradict each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("stored objects make no state: {0}")]
+#[error("stored objects are inconsistent: {0}")]
 pub struct LoadError(pub String);
 
 impl State {
-    /// An empty state.
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Builds a state from stored objects. There are no events before its revision.
     pub fn load(
-        origin: Origin,
+        position: Origin,
         objects: impl IntoIterator<Item = Object>,
     ) -> Result<Self, LoadError> {
         let mut state = Self {
-            rings: Rings::starting_at(origin.revision),
+            rings: Rings::starting_at(position.revision),
             ..Self::default()
         };
         let Origin {
@@ -78,27 +79,32 @@ impl State {
             compacted,
             index,
             term,
-        } = origin;
+        } = position;
         if compacted > revision {
             return Err(LoadError(format!(
-                "compacted {compacted} beyond revision {revision}"
+                "compacted revision {compacted} is after the current revision {revision}"
             )));
         }
         for object in objects {
             if object.revision > revision {
                 let found = object.revision;
                 return Err(LoadError(format!(
-                    "{} is of {found}, after {revision}",
+                    "{} has revision {found}, which is after {revision}",
                     object.key
                 )));
             }
-            if state.view.get(&object.key).is_some() {
+            if state.current.get(&object.key).is_some() {
                 return Err(LoadError(format!("{} is stored twice", object.key)));
             }
-            state.view.put(&Arc::new(object), None);
+            state.current.put(&Arc::new(object), None);
         }
-        let view = &mut state.view;
-        (view.revision, view.compacted, view.index, view.term) = (revision, compacted, index, term);
+        let current = &mut state.current;
+        (
+            current.revision,
+            current.compacted,
+            current.index,
+            current.term,
+        ) = (revision, compacted, index, term);
         Ok(state)
     }
 
@@ -106,17 +112,17 @@ impl State {
     /// not get here.
     pub fn apply(&mut self, index: LogIndex, term: Term, command: impl Into<Command>) -> Applied {
         assert!(
-            index > self.view.index,
-            "entry {index} again: {} is applied",
-            self.view.index
+            index > self.current.index,
+            "entry {index} is applied again: the state is at {}",
+            self.current.index
         );
         assert!(
-            term >= self.view.term,
-            "term {term} after {}",
-            self.view.term
+            term >= self.current.term,
+            "term went back to {term} from {}",
+            self.current.term
         );
-        (self.view.index, self.view.term) = (index, term);
-        let before = self.view.revision;
+        (self.current.index, self.current.term) = (index, term);
+        let before = self.current.revision;
         let mut events = Vec::new();
         let command: Command = command.into();
         let results = match command {
@@ -133,9 +139,9 @@ impl State {
             }
         };
         assert_eq!(
-            self.view.revision,
+            self.current.revision,
             before + events.len() as u64,
-            "one revision a write"
+            "each write must take exactly one revision"
         );
         events
             .iter()
@@ -150,7 +156,7 @@ impl State {
         }
     }
 
-    /// Where the state stands.
+    #[deprecated = "origin=>position later 902"]
     pub fn origin(&self) -> Origin {
         let Snapshot {
             revision,
@@ -158,7 +164,7 @@ impl State {
             index,
             term,
             ..
-        } = self.view;
+        } = self.current;
         Origin {
             revision,
             compacted,
@@ -167,9 +173,9 @@ impl State {
         }
     }
 
-    /// All objects as they are now.
+    /// A snapshot of all objects; cheap.
     pub fn snapshot(&self) -> Snapshot {
-        self.view.clone()
+        self.current.clone()
     }
 
     /// Events of a resource after a revision, oldest first, at most `max`.
@@ -184,20 +190,20 @@ impl State {
 
     /// A hash of the state. Replicas that have applied the same entries have the same hash.
     pub fn hash(&self) -> u64 {
-        self.view.hash()
+        self.current.hash()
     }
 
     /// Checks all invariants of a state. This reads every object, so it is meant for tests and the simulation.
     pub fn validate(&self) -> Result<(), String> {
-        self.view.validate()?;
-        self.rings.validate(self.view.revision)
+        self.current.validate()?;
+        self.rings.validate(self.current.revision)
     }
 
     fn proposal(&mut self, proposal: Proposal, events: &mut Vec<Event>) -> Vec<OpResult> {
         let Proposal {
             ops, atomic, fence, ..
         } = proposal;
-        let term = self.view.term;
+        let term = self.current.term;
         if fence.is_some_and(|fence| fence != term) {
             return vec![OpResult::Fenced { term }; ops.len()];
         }
@@ -205,58 +211,60 @@ impl State {
             return self.transaction(ops, events);
         }
         let apply = |op| {
-            let verdict = self.judge(op);
-            self.write(verdict, events)
+            let effect = self.evaluate(op);
+            self.write(effect, events)
         };
         ops.into_iter().map(apply).collect()
     }
 
     fn transaction(&mut self, ops: Vec<Op>, events: &mut Vec<Event>) -> Vec<OpResult> {
         let mut written = BTreeSet::new();
-        let judge = |op: Op| {
+        let evaluate = |op: Op| {
             if op.writes() && !written.insert(op.key().clone()) {
-                let current = self.view.get(op.key());
-                return Verdict::Refuse(judge::conflict_with(current.as_deref()));
+                let current = self.current.get(op.key());
+                return Effect::Fail(evaluate::duplicate_write(current.as_deref()));
             }
-            self.judge(op)
+            self.evaluate(op)
         };
-        let verdicts: Vec<Verdict> = ops.into_iter().map(judge).collect();
-        if verdicts
+        let effects: Vec<Effect> = ops.into_iter().map(evaluate).collect();
+        if effects
             .iter()
-            .any(|verdict| matches!(verdict, Verdict::Refuse(_)))
+            .any(|effect| matches!(effect, Effect::Fail(_)))
         {
-            let refuse = |verdict| match verdict {
-                Verdict::Refuse(result) => result,
+            let to_result = |effect| match effect {
+                Effect::Fail(result) => result,
                 _ => OpResult::Aborted,
             };
-            return verdicts.into_iter().map(refuse).collect();
+            return effects.into_iter().map(to_result).collect();
         }
-        verdicts
+        effects
             .into_iter()
-            .map(|verdict| self.write(verdict, events))
+            .map(|effect| self.write(effect, events))
             .collect()
     }
 
-    fn write(&mut self, verdict: Verdict, events: &mut Vec<Event>) -> OpResult {
-        let revision = self.view.revision + 1;
-        let (kind, object, previous) = match verdict {
-            Verdict::Keep(result) | Verdict::Refuse(result) => return result,
-            Verdict::Create(draft) => (EventKind::Added, draft.at(revision, revision), None),
-            Verdict::Update(draft, previous) => (
+    fn write(&mut self, effect: Effect, events: &mut Vec<Event>) -> OpResult {
+        let revision = self.current.revision + 1;
+        let (kind, object, previous) = match effect {
+            Effect::Keep(result) | Effect::Fail(result) => return result,
+            Effect::Create(draft) => (
+                EventKind::Added,
+                draft.into_object(revision, revision),
+                None,
+            ),
+            Effect::Update(draft, previous) => (
                 EventKind::Modified,
-                draft.at(revision, previous.created),
+                draft.into_object(revision, previous.created),
                 Some(previous),
             ),
-            Verdict::Delete(previous) => {
-                (EventKind::Deleted, previous.at(revision), Some(previous))
-            }
+            Effect::Delete(previous) => (EventKind::Deleted, previous.at(revision), Some(previous)),
         };
         let object = Arc::new(object);
         match (kind, &previous) {
-            (EventKind::Deleted, Some(previous)) => self.view.remove(previous),
-            (_, previous) => self.view.put(&object, previous.as_deref()),
+            (EventKind::Deleted, Some(previous)) => self.current.remove(previous),
+            (_, previous) => self.current.put(&object, previous.as_deref()),
         }
-        self.view.revision = revision;
+        self.current.revision = revision;
         events.push(Event {
             revision,
             kind,
@@ -270,9 +278,9 @@ impl State {
     }
 
     fn compact(&mut self, below: Revision) {
-        let compacted = below.saturating_sub(1).min(self.view.revision);
-        if compacted > self.view.compacted {
-            self.view.compacted = compacted;
+        let compacted = below.saturating_sub(1).min(self.current.revision);
+        if compacted > self.current.compacted {
+            self.current.compacted = compacted;
             self.rings.compact(compacted);
         }
     }
@@ -280,7 +288,7 @@ impl State {
     fn configure(&mut self, name: Arc<str>, bytes: Bytes, events: &mut Vec<Event>) -> OpResult {
         let key = Key::new(CONFIGURATION, "", name);
         let header = Header::default();
-        let op = match self.view.get(&key) {
+        let op = match self.current.get(&key) {
             None => Op::Create { key, header, bytes },
             Some(_) => Op::Update {
                 key,
@@ -289,8 +297,8 @@ impl State {
                 bytes,
             },
         };
-        let verdict = self.judge(op);
-        self.write(verdict, events)
+        let effect = self.evaluate(op);
+        self.write(effect, events)
     }
 }
 

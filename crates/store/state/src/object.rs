@@ -27,11 +27,10 @@ use crate::{DecodeError, Header, Key, Revision, wire};
 
 /// One revision of one object; immutable, shared by snapshots, rings and readers.
 pub struct Object {
-    /// What names it.
     pub key: Key,
-    /// Revision that wrote these bytes.
+    /// The revision of the last change.
     pub revision: Revision,
-    /// Revision that created the object.
+    /// The revision at which the object was created.
     pub created: Revision,
     /// Metadata that is available without decoding the bytes.
     pub header: Header,
@@ -45,17 +44,14 @@ pub struct Object {
 
 /// The stored bytes do not match the requested type.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{key} at revision {revision} does not decode: {reason}")]
+#[error("failed to decode {key} at revision {revision}: {reason}")]
 pub struct Error {
-    /// The object.
     pub key: Key,
-    /// Its revision.
     pub revision: Revision,
-    /// The decoder's words.
     pub reason: String,
 }
 
-/// The persisted shape; append fields only.
+/// The persisted form: only append fields.
 #[derive(Serialize)]
 struct StoredRef<'a> {
     key: &'a Key,
@@ -86,7 +82,7 @@ impl Object {
     ) -> Self {
         let checksum = checksum(&key, &header, &bytes);
         let content = Content::whole(bytes);
-        Self::of(key, revision, created, header, content, checksum)
+        Self::from_content(key, revision, created, header, content, checksum)
     }
 
     /// Like `new`, for an object that stays in memory.
@@ -99,18 +95,19 @@ impl Object {
     ) -> Self {
         let checksum = checksum(&key, &header, &bytes);
         let content = Content::shared(&key, &header, bytes);
-        Self::of(key, revision, created, header, content, checksum)
+        Self::from_content(key, revision, created, header, content, checksum)
     }
 
     /// The same content under a later revision, such as that of its deletion.
+    #[deprecated = "at=>with_revision later 355980032"]
     pub fn at(&self, revision: Revision) -> Self {
         debug_assert!(revision >= self.revision);
         let (key, header) = (self.key.clone(), self.header.clone());
         let content = self.content.clone();
-        Self::of(key, revision, self.created, header, content, self.checksum)
+        Self::from_content(key, revision, self.created, header, content, self.checksum)
     }
 
-    fn of(
+    fn from_content(
         key: Key,
         revision: Revision,
         created: Revision,
@@ -134,7 +131,7 @@ impl Object {
         }
     }
 
-    /// Canonical JSON without `resourceVersion`. Each call may have to put it together anew.
+    /// Canonical JSON without `resourceVersion`. Each call may have to decompress it.
     pub fn bytes(&self) -> Bytes {
         self.content.bytes()
     }
@@ -144,7 +141,6 @@ impl Object {
         self.content.size_bytes()
     }
 
-    /// Whether these are its bytes.
     pub(crate) fn has_bytes(&self, bytes: &[u8]) -> bool {
         self.size_bytes() == bytes.len() && self.bytes() == bytes
     }
@@ -164,20 +160,21 @@ impl Object {
     fn write_with_revision(&self, bytes: &[u8], out: &mut Vec<u8>) {
         out.reserve(bytes.len() + 48);
         // An object that was never stored has no revision.
-        let Some(at) = self.splice_offset(bytes).filter(|_| self.revision > 0) else {
+        let Some(offset) = self.splice_offset(bytes).filter(|_| self.revision > 0) else {
             out.extend_from_slice(bytes);
             return;
         };
-        out.extend_from_slice(&bytes[..at]);
+        out.extend_from_slice(&bytes[..offset]);
         out.extend_from_slice(b"\"resourceVersion\":\"");
         // Writing to memory does not fail.
         let _ = write!(out, "{}", self.revision);
-        out.extend_from_slice(if bytes[at] == b'}' { b"\"" } else { b"\"," });
-        out.extend_from_slice(&bytes[at..]);
+        out.extend_from_slice(if bytes[offset] == b'}' { b"\"" } else { b"\"," });
+        out.extend_from_slice(&bytes[offset..]);
     }
 
     /// Like `json`, but without managed fields, for callers that do not write the object back. Decoded, the managed fields
     /// would take more memory than everything else; upstream's informers drop them too.
+    #[deprecated = "lean_json=>json_without_managed_fields later 355980033"]
     pub fn lean_json(&self) -> Bytes {
         let (bytes, mut out) = (self.bytes(), Vec::new());
         self.write_with_revision(&bytes, &mut out);
@@ -217,7 +214,6 @@ impl Object {
         }
     }
 
-    /// The persisted form.
     pub fn encode(&self) -> Vec<u8> {
         let stored = StoredRef {
             key: &self.key,
@@ -229,7 +225,6 @@ impl Object {
         wire::encode(&stored, self.size_bytes() + self.header.size_bytes() + 256)
     }
 
-    /// Reads the persisted form.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let Stored {
             key,
@@ -239,8 +234,8 @@ impl Object {
             bytes,
         } = wire::decode(bytes)?;
         if created > revision || revision == 0 {
-            let why = format!("{key}: created at {created}, but its revision is {revision}");
-            return Err(DecodeError::Refused(why));
+            let reason = format!("{key}: created at {created}, but its revision is {revision}");
+            return Err(DecodeError::Refused(reason));
         }
         Ok(Self::stored(key, revision, created, header, bytes))
     }
@@ -256,11 +251,11 @@ impl Object {
         if cached != 0 {
             return Some(cached as usize - 1);
         }
-        let at = splice::metadata_offset(bytes)?;
-        debug_assert!(at < bytes.len());
+        let offset = splice::metadata_offset(bytes)?;
+        debug_assert!(offset < bytes.len());
         self.splice
-            .store(u32::try_from(at + 1).ok()?, Ordering::Relaxed);
-        Some(at)
+            .store(u32::try_from(offset + 1).ok()?, Ordering::Relaxed);
+        Some(offset)
     }
 }
 
@@ -325,11 +320,15 @@ mod tests {
     }
 
     #[test]
-    fn the_revision_is_spliced_into_the_top_level_metadata_only() {
+    fn revision_is_spliced_into_the_top_level_metadata_only() {
         let plain = object(r#"{"kind":"Pod","metadata":{"name":"web"}}"#);
         let expected = r#"{"kind":"Pod","metadata":{"resourceVersion":"42","name":"web"}}"#;
         assert_eq!(plain.json(), expected);
-        assert_eq!(plain.json(), expected, "the cached offset says the same");
+        assert_eq!(
+            plain.json(),
+            expected,
+            "the cached offset must give the same result"
+        );
         let empty = object(r#"{"metadata":{}}"#);
         assert_eq!(empty.json(), r#"{"metadata":{"resourceVersion":"42"}}"#);
         let nested = object(r#"{"data":{"metadata":{"x":"\"metadata\":{\\"}},"metadata":{"a":1}}"#);
@@ -343,12 +342,12 @@ mod tests {
         assert_eq!(
             object(r#"{"metadata":{"#).json(),
             r#"{"metadata":{"#,
-            "never a panic"
+            "truncated JSON must be left unchanged"
         );
     }
 
     #[test]
-    fn lean_bytes_have_no_managed_fields() {
+    fn managed_fields_are_stripped_from_the_metadata_only() {
         let entries = r#""managedFields":[{"fieldsV1":{"f:a":{"k:{\"x\":\"]\"}":{}}}},{}]"#;
         let rest = r#""labels":{"managedFields":"[x]"}"#;
         for (metadata, lean) in [
@@ -370,11 +369,15 @@ mod tests {
         let only = object(&format!("{{\"metadata\":{{{entries}}}}}"));
         assert_eq!(only.lean_json(), r#"{"metadata":{"resourceVersion":"42"}}"#);
         let cut = object(r#"{"metadata":{"managedFields":[{"a":"#);
-        assert_eq!(cut.lean_json(), cut.json(), "never a panic");
+        assert_eq!(
+            cut.lean_json(),
+            cut.json(),
+            "truncated JSON must be left unchanged"
+        );
     }
 
     #[test]
-    fn typed_values_are_made_once_for_each_type() {
+    fn typed_values_are_decoded_once_per_type() {
         let object = object(r#"{"metadata":{"name":"web"}}"#);
         let first = object.typed::<serde_json::Value>().unwrap();
         let second = object.typed::<serde_json::Value>().unwrap();
@@ -391,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn storage_bytes_round_trip_and_garbage_is_refused() {
+    fn encoding_round_trips_and_rejects_malformed_input() {
         let object = object(r#"{"metadata":{"name":"web"}}"#);
         let bytes = object.encode();
         let back = Object::decode(&bytes).unwrap();

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DecodeError, Object, Revision, Term, wire};
 
-/// Outcome of one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpResult {
     /// The operation was applied, or had been already.
@@ -21,14 +20,13 @@ pub enum OpResult {
     },
     /// There is another object with this name and a different uid.
     AlreadyExists {
-        /// Revision of the object that is there.
+        /// The revision of the existing object.
         current: Revision,
     },
-    /// No such object.
     NotFound,
     /// The precondition does not hold.
     Conflict {
-        /// Revision of the object that is there.
+        /// The revision of the existing object.
         current: Revision,
         /// Whether the existing object has a different uid.
         uid_mismatch: bool,
@@ -37,7 +35,7 @@ pub enum OpResult {
     Deleting,
     /// The proposal was computed in another term.
     Fenced {
-        /// Term of the entry.
+        /// The term in which the entry was committed.
         term: Term,
     },
     /// Another operation of the transaction failed.
@@ -45,12 +43,11 @@ pub enum OpResult {
 }
 
 impl OpResult {
-    /// Whether the operation was successful.
     pub fn is_done(&self) -> bool {
         matches!(self, OpResult::Done { .. })
     }
 
-    /// The new or deleted object, where this replica applied it.
+    /// The new or deleted object, if this replica applied the operation itself.
     pub fn object(&self) -> Option<&Arc<Object>> {
         match self {
             OpResult::Done { object, .. } => object.as_ref(),
@@ -58,17 +55,18 @@ impl OpResult {
         }
     }
 
-    /// Bytes of a proposal's results.
     pub fn encode_all(results: &[OpResult]) -> Vec<u8> {
         debug_assert!(results.len() <= limits::PROPOSAL_OPS);
         wire::encode(&results, results.len() * 12)
     }
 
-    /// Reads a proposal's results.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<OpResult>, DecodeError> {
         let results: Vec<OpResult> = wire::decode(bytes)?;
         if results.len() > limits::PROPOSAL_OPS {
-            return Err(DecodeError::Refused(format!("{} results", results.len())));
+            return Err(DecodeError::Refused(format!(
+                "too many results: {}",
+                results.len()
+            )));
         }
         Ok(results)
     }
@@ -79,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_travel_without_their_objects() {
+    fn results_round_trip_without_their_objects() {
         let results = vec![
             OpResult::Done {
                 revision: 9,

@@ -47,6 +47,7 @@ impl History for Store {
 
 /// A shared ring that one feed fills and many watches read.
 #[derive(Clone)]
+#[deprecated = "Relay=>RemoteHistory later 355980034"]
 pub struct Relay(Arc<Shared>);
 
 struct Shared {
@@ -58,7 +59,7 @@ struct Received {
     ring: Ring,
     revision: Revision,
     /// No more events will come. Watches that still read get an error saying that their position is too old.
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl Relay {
@@ -68,7 +69,7 @@ impl Relay {
             received: RwLock::new(Received {
                 ring: Ring::starting_at(floor),
                 revision: floor,
-                is_over: false,
+                is_closed: false,
             }),
             interests: Arc::default(),
         }))
@@ -77,8 +78,8 @@ impl Relay {
     /// Adds events. Afterwards all events up to `revision` are known.
     pub fn publish(&self, mut events: Vec<Event>, revision: Revision) {
         let mut received = self.0.received.write();
-        let known = received.revision;
-        events.retain(|event| event.revision > known);
+        let last = received.revision;
+        events.retain(|event| event.revision > last);
         events.sort_by_key(|event| event.revision);
         events.dedup_by_key(|event| event.revision);
         for event in &events {
@@ -92,8 +93,9 @@ impl Relay {
     }
 
     /// Ends all watches, because events were missed or the resource is no longer served.
+    #[deprecated = "end=>close later 355980035"]
     pub fn end(&self) {
-        self.0.received.write().is_over = true;
+        self.0.received.write().is_closed = true;
         self.0.interests.wake_all();
     }
 }
@@ -110,7 +112,7 @@ impl History for Relay {
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld> {
         let received = self.0.received.read();
-        if received.is_over {
+        if received.is_closed {
             return Err(TooOld {
                 oldest: received.revision,
             });
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
     use crate::{Crowd, EventKind, Header, Key, Object};
 
-    /// The revisions after which a watch was told to read.
+    /// Records the revisions with which it is notified.
     #[derive(Default)]
     struct Calls(Mutex<Vec<Revision>>);
 
@@ -141,7 +143,7 @@ mod tests {
         }
 
         fn call_crowd(&self, _: Crowd) {
-            unreachable!("one is no crowd");
+            unreachable!("a single watch needs no fan-out");
         }
     }
 
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_twice_or_late_is_left_out() {
+    fn duplicate_and_late_events_are_ignored() {
         let relay = Relay::starting_at(10);
         let calls = Arc::new(Calls::default());
         let subscription = relay.listen(&Interest::resource("pods"), calls.clone());
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_told_as_history_that_is_gone() {
+    fn closed_history_reports_too_old() {
         let relay = Relay::starting_at(4);
         relay.publish(vec![event(5)], 5);
         let gone = relay.events_since("pods", 3, 9).unwrap_err();

@@ -5,14 +5,15 @@ use std::fmt;
 
 use memchr::memmem;
 
-/// Names of resources and wildcards. Empty: nothing is sealed.
+/// A set of resources, given by names and wildcards.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated = "Resources=>ResourceSet later 355980014"]
 pub struct Resources(Vec<Pattern>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Pattern {
     /// A resource, and how its name is encoded in log entries.
-    Exactly(String, Vec<u8>),
+    Name(String, Vec<u8>),
     /// All resources of a group, `.apps`.
     Group(String),
     Core,
@@ -27,24 +28,28 @@ impl Default for Resources {
 }
 
 impl Resources {
-    /// Nothing is sealed: what upstream calls `identity`.
+    /// The empty set. Encrypting it is what upstream calls the `identity` provider.
     pub const NONE: Self = Self(Vec::new());
 
-    /// These resources, no wildcards.
+    /// A set of names without wildcards.
+    #[deprecated = "exactly=>from_names later 355980015"]
     pub fn exactly<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         Self(names.into_iter().map(exactly).collect())
     }
 
-    /// Reads names and wildcards; the error names the wrong one.
+    /// Parses names and wildcards. The error quotes the invalid one.
     pub fn parse(names: &[String]) -> Result<Self, String> {
-        let patterns = names.iter().map(|name| pattern(name));
-        patterns.collect::<Result<_, _>>().map(Self)
+        names
+            .iter()
+            .map(|name| pattern(name))
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 
-    /// Whether objects of a resource are sealed.
+    #[deprecated = "contain=>contains later 355980016"]
     pub fn contain(&self, resource: &str) -> bool {
         self.0.iter().any(|pattern| match pattern {
-            Pattern::Exactly(name, _) => name == resource,
+            Pattern::Name(name, _) => name == resource,
             Pattern::Group(suffix) => resource
                 .find('.')
                 .is_some_and(|dot| resource[dot..] == **suffix),
@@ -56,28 +61,30 @@ impl Resources {
     /// Whether a log entry may contain an object that must be encrypted. The name of an object's resource appears literally in
     /// the entry, so no such object is ever missed. An entry may be encrypted unnecessarily if it happens to contain these
     /// bytes.
-    pub fn may_be_in(&self, payload: &[u8]) -> bool {
+    pub fn may_appear_in(&self, payload: &[u8]) -> bool {
         self.0.iter().any(|pattern| match pattern {
-            Pattern::Exactly(_, needle) => memmem::find(payload, needle).is_some(),
+            Pattern::Name(_, needle) => memmem::find(payload, needle).is_some(),
             Pattern::Group(suffix) => memmem::find(payload, suffix.as_bytes()).is_some(),
             Pattern::Core | Pattern::Everything => true,
         })
     }
 
-    /// The names, when there are no wildcards.
+    /// The names; `None` if there are wildcards.
     pub fn names(&self) -> Option<Vec<&str>> {
-        let names = self.0.iter().map(|pattern| match pattern {
-            Pattern::Exactly(name, _) => Some(name.as_str()),
-            _ => None,
-        });
-        names.collect()
+        self.0
+            .iter()
+            .map(|pattern| match pattern {
+                Pattern::Name(name, _) => Some(name.as_str()),
+                _ => None,
+            })
+            .collect()
     }
 }
 
 impl fmt::Display for Resources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.0.iter().map(|pattern| match pattern {
-            Pattern::Exactly(name, _) => name.clone(),
+            Pattern::Name(name, _) => name.clone(),
             Pattern::Group(suffix) => format!("*{suffix}"),
             Pattern::Core => "*.".to_owned(),
             Pattern::Everything => "*.*".to_owned(),
@@ -89,17 +96,17 @@ impl fmt::Display for Resources {
 fn exactly(name: &str) -> Pattern {
     // As postcard writes a string: its length, then its bytes.
     let needle = postcard::to_stdvec(name).expect("writing to memory cannot fail");
-    Pattern::Exactly(name.to_owned(), needle)
+    Pattern::Name(name.to_owned(), needle)
 }
 
 fn pattern(text: &str) -> Result<Pattern, String> {
-    let label = |part: &str| {
+    let is_label = |part: &str| {
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         !part.is_empty() && part.len() <= 63 && part.bytes().all(plain)
     };
-    let refused = || {
+    let invalid = || {
         format!(
-            "{text:?} names no resource: write `secrets`, `widgets.example.com`, `*.apps`, `*.` or `*.*`"
+            "invalid resource {text:?}: expected a form such as `secrets`, `widgets.example.com`, `*.apps`, `*.` or `*.*`"
         )
     };
     match text {
@@ -108,14 +115,14 @@ fn pattern(text: &str) -> Result<Pattern, String> {
         _ => {}
     }
     let (resource, group) = match text.split_once('.') {
-        Some((resource, group)) if group.split('.').all(label) => (resource, Some(group)),
+        Some((resource, group)) if group.split('.').all(is_label) => (resource, Some(group)),
         None => (text, None),
-        Some(_) => return Err(refused()),
+        Some(_) => return Err(invalid()),
     };
     match (resource, group) {
         ("*", Some(group)) => Ok(Pattern::Group(format!(".{group}"))),
-        (resource, _) if label(resource) => Ok(exactly(text)),
-        _ => Err(refused()),
+        (resource, _) if is_label(resource) => Ok(exactly(text)),
+        _ => Err(invalid()),
     }
 }
 
@@ -142,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_wildcards_match_objects_and_the_entries_that_hold_them() {
+    fn names_and_wildcards_match_resources_and_log_entries() {
         for (names, inside, outside) in [
             (
                 &["secrets"][..],
@@ -167,7 +174,7 @@ mod tests {
             for resource in inside {
                 assert!(resources.contain(resource), "{names:?} {resource}");
                 assert!(
-                    resources.may_be_in(&entry(resource)),
+                    resources.may_appear_in(&entry(resource)),
                     "{names:?} {resource}"
                 );
             }
@@ -176,11 +183,11 @@ mod tests {
             }
             assert_eq!(resources.to_string(), names.join(","));
         }
-        assert!(!parse(&["secrets"]).may_be_in(&entry("pods")));
+        assert!(!parse(&["secrets"]).may_appear_in(&entry("pods")));
     }
 
     #[test]
-    fn what_names_no_resource_is_refused_by_name() {
+    fn invalid_names_are_rejected_and_quoted() {
         for bad in [
             "", "Secrets", "secrets.", ".apps", "*", "a..b", "*.*.*", "se crets", "**.apps",
         ] {

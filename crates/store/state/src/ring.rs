@@ -10,32 +10,26 @@ use kontiki_base::limits;
 
 use crate::{Object, Revision};
 
-/// What happened to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
-    /// Created.
     Added,
-    /// Updated.
     Modified,
-    /// Deleted.
     Deleted,
 }
 
-/// One applied operation.
+/// A change of one object.
 #[derive(Debug, Clone)]
 pub struct Event {
-    /// Its revision.
     pub revision: Revision,
-    /// What happened.
     pub kind: EventKind,
-    /// The object after it; for a deletion, its last content under the deletion's revision.
+    /// The object after the change; for a deletion, its last content with the revision of the deletion.
     pub object: Arc<Object>,
     /// The previous state of the object. Watches need it to notice when an object enters or leaves their selection.
     pub previous: Option<Arc<Object>>,
 }
 
 impl Event {
-    /// Its size for the limit of the ring. `previous` is not counted, because it usually shares its bytes with an older event.
+    /// The size that counts against the ring's limit. `previous` usually shares its bytes with an older event, and is left out.
     fn size_bytes(&self) -> usize {
         self.object.size_bytes() + 256
     }
@@ -75,7 +69,7 @@ impl Ring {
         let newest = self.newest();
         assert!(
             event.revision > newest,
-            "event {} after {newest}",
+            "event at revision {} is not after {newest}",
             event.revision
         );
         self.size_bytes += event.size_bytes();
@@ -134,7 +128,7 @@ impl Ring {
 #[derive(Debug, Default)]
 pub(crate) struct Rings {
     rings: BTreeMap<Arc<str>, Ring>,
-    /// The same for resources without a ring.
+    /// The `floor` of resources that have no ring.
     floor: Revision,
 }
 
@@ -151,22 +145,25 @@ impl Rings {
         let resource = &event.object.key.resource;
         if !self.rings.contains_key(resource) {
             if self.rings.len() >= limits::RINGS {
-                self.forget_quietest();
+                self.evict_least_recent();
             }
             let ring = Ring::starting_at(self.floor);
             self.rings.insert(Arc::clone(resource), ring);
         }
-        let ring = self.rings.get_mut(resource).expect("made above");
+        let ring = self
+            .rings
+            .get_mut(resource)
+            .expect("the ring was inserted above");
         ring.push(Arc::new(event));
     }
 
     /// Removes the ring with the oldest last event, to make room for another resource. `floor` rises accordingly, so that no
     /// watch misses an event unnoticed.
-    fn forget_quietest(&mut self) {
-        let quietest = self.rings.iter().min_by_key(|(_, ring)| ring.newest());
-        let quietest = quietest.map(|(resource, _)| Arc::clone(resource));
-        if let Some(gone) = quietest.and_then(|resource| self.rings.remove(&resource)) {
-            self.floor = self.floor.max(gone.newest());
+    fn evict_least_recent(&mut self) {
+        let least_recent = self.rings.iter().min_by_key(|(_, ring)| ring.newest());
+        let least_recent = least_recent.map(|(resource, _)| Arc::clone(resource));
+        if let Some(evicted) = least_recent.and_then(|resource| self.rings.remove(&resource)) {
+            self.floor = self.floor.max(evicted.newest());
         }
     }
 
@@ -191,10 +188,9 @@ impl Rings {
     }
 
     pub(crate) fn validate(&self, revision: Revision) -> Result<(), String> {
-        let mut rings = self.rings.iter();
-        rings.try_for_each(|(resource, ring)| {
+        self.rings.iter().try_for_each(|(resource, ring)| {
             ring.validate(revision)
-                .map_err(|why| format!("ring of {resource}: {why}"))
+                .map_err(|reason| format!("ring of {resource}: {reason}"))
         })
     }
 }
@@ -207,10 +203,10 @@ mod tests {
     use crate::{Header, Key};
 
     fn event(revision: Revision, n_bytes: usize) -> Event {
-        event_of("pods", revision, n_bytes)
+        resource_event("pods", revision, n_bytes)
     }
 
-    fn event_of(resource: &str, revision: Revision, n_bytes: usize) -> Event {
+    fn resource_event(resource: &str, revision: Revision, n_bytes: usize) -> Event {
         let bytes = Bytes::from(vec![b' '; n_bytes]);
         let key = Key::new(resource, "default", "web");
         let object = Arc::new(Object::new(key, revision, 1, Header::default(), bytes));
@@ -223,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_keeps_the_newest_within_both_bounds() {
+    fn ring_keeps_the_newest_events_within_both_limits() {
         let mut rings = Rings::starting_at(10);
         for revision in 11..=(limits::RING_EVENTS as u64 + 20) {
             rings.push(event(revision, 1));
@@ -249,20 +245,20 @@ mod tests {
     }
 
     #[test]
-    fn the_quietest_resource_makes_room_and_nobody_misses_an_event() {
+    fn least_recently_changed_ring_is_evicted_without_losing_events_silently() {
         let mut rings = Rings::default();
         rings.push(event(1, 1));
-        rings.push(event_of("gone", 2, 1));
+        rings.push(resource_event("gone", 2, 1));
         rings.push(event(3, 1));
         let n_rings = limits::RINGS as u64;
         for n in 0..n_rings - 1 {
-            rings.push(event_of(&format!("{n}.example.com"), 4 + n, 1));
+            rings.push(resource_event(&format!("{n}.example.com"), 4 + n, 1));
         }
         assert_eq!(rings.rings.len(), limits::RINGS);
         assert_eq!(rings.since("gone", 1, 9).unwrap_err(), TooOld { oldest: 2 });
         assert!(rings.since("gone", 2, 9).unwrap().is_empty());
         assert_eq!(rings.since("pods", 0, 9).unwrap().len(), 2);
-        rings.push(event_of("gone", 4 + n_rings, 1));
+        rings.push(resource_event("gone", 4 + n_rings, 1));
         assert_eq!(rings.since("gone", 3, 9).unwrap().len(), 1);
         rings.validate(4 + n_rings).unwrap();
     }

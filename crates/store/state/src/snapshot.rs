@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::tree::{Indexed, Path, PathRef, Tree, places};
+use crate::tree::{Indexed, Path, PathRef, Tree, lookup};
 use crate::{INDEXED_FIELDS, Key, LogIndex, Object, Revision, Term};
 
 /// All objects at one revision.
@@ -24,7 +24,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Revision of the last operation.
+    /// The revision of the last write.
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -34,12 +34,12 @@ impl Snapshot {
         self.compacted
     }
 
-    /// Last log index applied.
+    /// The last applied log index.
     pub fn index(&self) -> LogIndex {
         self.index
     }
 
-    /// Term of that log entry.
+    /// The term of the last applied entry.
     pub fn term(&self) -> Term {
         self.term
     }
@@ -49,12 +49,11 @@ impl Snapshot {
         self.digest ^ self.revision.rotate_left(17) ^ self.compacted.rotate_left(41)
     }
 
-    /// One object.
     pub fn get(&self, key: &Key) -> Option<Arc<Object>> {
         self.find(&key.resource, &key.namespace, &key.name)
     }
 
-    /// One object, named without a `Key`.
+    /// Like `get`, without allocating a `Key`.
     pub fn find(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
         self.tree(resource)?.get(namespace, name).cloned()
     }
@@ -93,7 +92,6 @@ impl Snapshot {
         self.trees.values().map(|tree| tree.objects.len()).sum()
     }
 
-    /// Whether there is no object at all.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -104,8 +102,8 @@ impl Snapshot {
         let Some(tree) = self.tree(resource) else {
             return Vec::new();
         };
-        if let Some(at) = INDEXED_FIELDS.iter().position(|indexed| *indexed == field) {
-            let found = places(&tree.fields[at], value);
+        if let Some(idx) = INDEXED_FIELDS.iter().position(|indexed| *indexed == field) {
+            let found = lookup(&tree.fields[idx], value);
             return found.map(|path| self.resolve(tree, path)).collect();
         }
         let matching = |object: &&Arc<Object>| object.header.field(field) == Some(value);
@@ -114,19 +112,20 @@ impl Snapshot {
 
     /// Objects that name `uid` among their owners, by resource, namespace and name.
     pub fn by_owner(&self, uid: &str) -> Vec<Arc<Object>> {
-        let owned = places(&self.owners, uid);
-        owned
-            .map(|key| self.get(key).expect("the owner index names stored objects"))
+        lookup(&self.owners, uid)
+            .map(|key| {
+                self.get(key)
+                    .expect("the owner index only refers to stored objects")
+            })
             .collect()
     }
 
     /// Resources that have objects, in order.
     pub fn resources(&self) -> impl Iterator<Item = &Arc<str>> {
-        let with_objects = self
-            .trees
+        self.trees
             .iter()
-            .filter(|(_, tree)| !tree.objects.is_empty());
-        with_objects.map(|(resource, _)| resource)
+            .filter(|(_, tree)| !tree.objects.is_empty())
+            .map(|(resource, _)| resource)
     }
 
     /// All objects, by resource, namespace and name.
@@ -140,10 +139,10 @@ impl Snapshot {
 
     fn resolve(&self, tree: &Tree, path: &Path) -> Arc<Object> {
         let object = tree.get(&path.namespace, &path.name);
-        Arc::clone(object.expect("a field index names stored objects"))
+        Arc::clone(object.expect("a field index only refers to stored objects"))
     }
 
-    /// Stores an object in the place of `previous`.
+    /// Stores an object, replacing `previous`.
     pub(crate) fn put(&mut self, object: &Arc<Object>, previous: Option<&Object>) {
         let tree = match self.trees.get_mut(&object.key.resource) {
             Some(tree) => tree,
@@ -157,15 +156,18 @@ impl Snapshot {
         if before != object.header.owners {
             self.unindex_owners(before, &object.key);
             for uid in &object.header.owners {
-                let (value, place) = (Arc::clone(uid), object.key.clone());
-                self.owners.insert(Indexed { value, place });
+                let (value, target) = (Arc::clone(uid), object.key.clone());
+                self.owners.insert(Indexed { value, target });
             }
         }
-        let gone = previous.map_or(0, Object::digest);
-        self.digest = self.digest.wrapping_sub(gone).wrapping_add(object.digest());
+        let removed = previous.map_or(0, Object::digest);
+        self.digest = self
+            .digest
+            .wrapping_sub(removed)
+            .wrapping_add(object.digest());
     }
 
-    /// Removes an object that is there.
+    /// Removes an object, which must exist.
     pub(crate) fn remove(&mut self, object: &Object) {
         let tree = self.trees.get_mut(&object.key.resource);
         tree.expect("a stored object's resource has a tree")
@@ -178,7 +180,7 @@ impl Snapshot {
         for uid in owners {
             self.owners.remove(&Indexed {
                 value: Arc::clone(uid),
-                place: key.clone(),
+                target: key.clone(),
             });
         }
     }

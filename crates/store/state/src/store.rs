@@ -31,7 +31,6 @@ impl Default for Store {
 }
 
 impl Store {
-    /// A store of a state.
     pub fn new(state: State) -> Self {
         let published = RwLock::new(state.snapshot());
         Self(Arc::new(Shared {
@@ -45,8 +44,8 @@ impl Store {
     pub fn apply(&self, index: LogIndex, term: Term, command: impl Into<Command>) -> Applied {
         let mut state = self.0.state.write();
         let applied = state.apply(index, term, command);
-        let view = state.snapshot();
-        let before = std::mem::replace(&mut *self.0.published.write(), view);
+        let current = state.snapshot();
+        let before = std::mem::replace(&mut *self.0.published.write(), current);
         drop(state);
         METRICS.entries_total.inc();
         METRICS.operations_total.add(applied.events.len() as u64);
@@ -63,11 +62,11 @@ impl Store {
     pub fn replace(&self, new: State) {
         let mut state = self.0.state.write();
         assert!(
-            new.view.index >= state.view.index,
-            "a snapshot never takes a replica back"
+            new.current.index >= state.current.index,
+            "a snapshot must not be older than the state"
         );
-        let view = new.snapshot();
-        let published = std::mem::replace(&mut *self.0.published.write(), view);
+        let current = new.snapshot();
+        let published = std::mem::replace(&mut *self.0.published.write(), current);
         let before = std::mem::replace(&mut *state, new);
         drop(state);
         self.0.interests.wake_all();
@@ -75,12 +74,12 @@ impl Store {
         drop((published, before));
     }
 
-    /// All objects as they are now; cheap.
+    /// A snapshot of all objects; cheap.
     pub fn snapshot(&self) -> Snapshot {
         self.0.published.read().clone()
     }
 
-    /// Revision of the last operation.
+    /// The revision of the last write.
     pub fn revision(&self) -> Revision {
         self.0.published.read().revision()
     }
@@ -100,17 +99,17 @@ impl Store {
         self.0.interests.subscribe(interest, waker)
     }
 
-    /// Calls a watch after each apply that touches `interest`, until the subscription is dropped.
+    /// Notifies `listener` after each apply that touches `interest`, until the subscription is dropped.
     pub fn listen(&self, interest: &Interest, listener: Arc<dyn Listener>) -> Subscription {
         self.0.interests.listen(interest, listener)
     }
 
-    /// A number that replicas of equal index agree on.
+    /// See `State::hash`.
     pub fn hash(&self) -> u64 {
         self.0.published.read().hash()
     }
 
-    /// Checks everything that must hold; reads every object.
+    /// See `State::validate`.
     pub fn validate(&self) -> Result<(), String> {
         self.0.state.read().validate()
     }
@@ -175,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_interested_are_woken_once_an_apply() {
+    fn only_interested_subscribers_are_woken_once_per_apply() {
         let store = Store::default();
         let pods = Interest::resource("pods");
         let node = |name: &str| Interest {
@@ -225,17 +224,17 @@ mod tests {
         assert_eq!(
             calls(),
             [3, 3, 2, 1, 1, 0],
-            "both the node left and the node entered"
+            "subscribers of both the old and the new node must be woken"
         );
         apply(&store, vec![]);
         assert_eq!(calls(), [3, 3, 2, 1, 1, 0]);
     }
 
-    /// A watch that notes its calls, and keeps what crowds it is handed.
+    /// Records its notifications and the fan-outs that it is handed.
     #[derive(Default)]
     struct Watch {
         calls: Mutex<Vec<Revision>>,
-        crowds: Mutex<Vec<Crowd>>,
+        fan_outs: Mutex<Vec<Crowd>>,
     }
 
     impl Listener for Watch {
@@ -243,13 +242,13 @@ mod tests {
             self.calls.lock().push(after);
         }
 
-        fn call_crowd(&self, crowd: Crowd) {
-            self.crowds.lock().push(crowd);
+        fn call_crowd(&self, fan_out: Crowd) {
+            self.fan_outs.lock().push(fan_out);
         }
     }
 
     #[test]
-    fn a_crowd_is_called_bit_by_bit_and_once_for_several_applies() {
+    fn fan_out_notifies_in_batches_and_coalesces_applies() {
         let (store, pods) = (Store::default(), Interest::resource("pods"));
         let watches: Vec<_> = (0..100).map(|_| Arc::new(Watch::default())).collect();
         let listen = |watch: &Arc<Watch>| store.listen(&pods, watch.clone());
@@ -257,28 +256,32 @@ mod tests {
         let (wakes, _woken) = counted(&store, &pods);
         apply(&store, vec![create("a", "x", "")]);
         apply(&store, vec![create("a", "y", "")]);
-        assert_eq!(wakes.load(Ordering::SeqCst), 2, "others wait for no crowd");
+        assert_eq!(
+            wakes.load(Ordering::SeqCst),
+            2,
+            "wakers must not wait for a fan-out"
+        );
         assert!(watches.iter().all(|watch| watch.calls.lock().is_empty()));
         assert_eq!(subscriptions[99].notified(), 0);
 
-        let mut crowds = std::mem::take(&mut *watches[0].crowds.lock());
-        let mut crowd = crowds.pop().unwrap();
-        assert!(crowds.is_empty() && crowd.begin());
-        assert_eq!(crowd.call(60), 60);
+        let mut fan_outs = std::mem::take(&mut *watches[0].fan_outs.lock());
+        let mut fan_out = fan_outs.pop().unwrap();
+        assert!(fan_outs.is_empty() && fan_out.begin());
+        assert_eq!(fan_out.call(60), 60);
         drop(subscriptions.remove(0));
         apply(&store, vec![create("a", "z", "")]);
-        assert_eq!([crowd.call(60), crowd.call(60)], [40, 0]);
+        assert_eq!([fan_out.call(60), fan_out.call(60)], [40, 0]);
         assert_eq!(*watches[99].calls.lock(), [0]);
-        assert!(crowd.begin());
-        assert_eq!(crowd.call(100), 99);
+        assert!(fan_out.begin());
+        assert_eq!(fan_out.call(100), 99);
         assert_eq!(*watches[99].calls.lock(), [0, 2]);
         assert_eq!(subscriptions[0].notified(), 0);
-        assert!(!crowd.begin());
+        assert!(!fan_out.begin());
         assert_eq!(subscriptions[0].notified(), 3);
     }
 
     #[test]
-    fn dropping_a_subscription_ends_its_calls() {
+    fn dropping_a_subscription_stops_notifications() {
         let store = Store::default();
         let (calls, subscription) = counted(&store, &Interest::default());
         assert_eq!(store.0.interests.len(), 1);
@@ -289,17 +292,17 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_state_wakes_everyone_and_has_no_history() {
+    fn replacing_the_state_wakes_all_subscribers_and_drops_history() {
         let store = Store::default();
         apply(&store, vec![create("a", "x", "")]);
         let (calls, _subscription) = counted(&store, &Interest::resource("nodes"));
-        let origin = Origin {
+        let position = Origin {
             revision: 50,
             compacted: 0,
             index: 9,
             term: 2,
         };
-        store.replace(State::load(origin, []).unwrap());
+        store.replace(State::load(position, []).unwrap());
         assert_eq!(calls.load(Ordering::SeqCst), 1);
         assert_eq!(store.revision(), 50);
         assert_eq!(

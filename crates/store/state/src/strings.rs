@@ -6,30 +6,27 @@ use serde::de::{Deserialize, Deserializer};
 
 use crate::intern;
 
-/// Keys with their values.
 type Pairs = Vec<(Arc<str>, Arc<str>)>;
 
-/// A string that is probably unique.
-pub(crate) fn own<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
+/// Decodes a string that is probably unique, without interning it.
+pub(crate) fn unique<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
     <&str>::deserialize(from).map(Arc::from)
 }
 
-/// A string that many objects contain.
-pub(crate) fn shared<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
-    <&str>::deserialize(from).map(|text| intern::pool().share(text))
+/// Decodes and interns a string that many objects contain.
+pub(crate) fn interned<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
+    <&str>::deserialize(from).map(|text| intern::pool().intern(text))
 }
 
-/// A list of such strings.
-pub(crate) fn many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<str>>, D::Error> {
+pub(crate) fn interned_list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<str>>, D::Error> {
     let texts = Vec::<&str>::deserialize(from)?;
     let mut pool = intern::pool();
-    Ok(texts.into_iter().map(|text| pool.share(text)).collect())
+    Ok(texts.into_iter().map(|text| pool.intern(text)).collect())
 }
 
-/// A list of such keys and values.
-pub(crate) fn pairs<'de, D: Deserializer<'de>>(from: D) -> Result<Pairs, D::Error> {
+pub(crate) fn interned_pairs<'de, D: Deserializer<'de>>(from: D) -> Result<Pairs, D::Error> {
     let pairs = Vec::<(&str, &str)>::deserialize(from)?;
     let mut pool = intern::pool();
-    let share = |(key, value)| (pool.share(key), pool.share(value));
-    Ok(pairs.into_iter().map(share).collect())
+    let intern_pair = |(key, value)| (pool.intern(key), pool.intern(value));
+    Ok(pairs.into_iter().map(intern_pair).collect())
 }

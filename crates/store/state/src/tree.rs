@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::{Header, INDEXED_FIELDS, Key, Object};
 
-/// Namespace and name: an object's place in its resource's tree.
+/// Namespace and name: an object's key within its resource's tree.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Path {
     pub(crate) namespace: Arc<str>,
@@ -18,7 +18,7 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    pub(crate) fn of(key: &Key) -> Self {
+    pub(crate) fn from_key(key: &Key) -> Self {
         Self {
             namespace: Arc::clone(&key.namespace),
             name: Arc::clone(&key.name),
@@ -44,11 +44,11 @@ impl Comparable<Path> for PathRef<'_> {
     }
 }
 
-/// An index entry: objects that share `value` are neighbours.
+/// An index entry. Entries with the same `value` are adjacent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Indexed<P> {
     pub(crate) value: Arc<str>,
-    pub(crate) place: P,
+    pub(crate) target: P,
 }
 
 /// Sorts before every entry of its value.
@@ -67,15 +67,15 @@ impl<P> Comparable<Indexed<P>> for ValueStart<'_> {
     }
 }
 
-/// Places of the objects of one value, in order.
-pub(crate) fn places<'a, P: Ord + Clone>(
+/// The keys of the objects that have `value`, in order.
+pub(crate) fn lookup<'a, P: Ord + Clone>(
     index: &'a OrdSet<Indexed<P>>,
     value: &'a str,
 ) -> impl Iterator<Item = &'a P> {
-    let entries = index.range(ValueStart(value)..);
-    entries
+    index
+        .range(ValueStart(value)..)
         .take_while(move |entry| &*entry.value == value)
-        .map(|entry| &entry.place)
+        .map(|entry| &entry.target)
 }
 
 /// The objects of one resource.
@@ -91,21 +91,20 @@ impl Tree {
         self.objects.get(&PathRef(namespace, name))
     }
 
-    /// Stores an object; `previous` is what it replaces.
+    /// Stores an object, replacing `previous`.
     pub(crate) fn put(&mut self, object: &Arc<Object>, previous: Option<&Object>) {
-        let path = Path::of(&object.key);
+        let path = Path::from_key(&object.key);
         for (index, field) in self.fields.iter_mut().zip(INDEXED_FIELDS) {
-            let (old, new) = (previous.and_then(|p| value(&p.header, field)), {
-                value(&object.header, field)
-            });
+            let old = previous.and_then(|previous| value(&previous.header, field));
+            let new = value(&object.header, field);
             if old != new {
                 if let Some(value) = old {
-                    let gone = index.remove(&Indexed {
+                    let removed = index.remove(&Indexed {
                         value,
-                        place: path.clone(),
+                        target: path.clone(),
                     });
                     debug_assert!(
-                        gone.is_some(),
+                        removed.is_some(),
                         "{:?} was not indexed by {field}",
                         object.key
                     );
@@ -113,7 +112,7 @@ impl Tree {
                 if let Some(value) = new {
                     index.insert(Indexed {
                         value,
-                        place: path.clone(),
+                        target: path.clone(),
                     });
                 }
             }
@@ -122,17 +121,17 @@ impl Tree {
         assert_eq!(replaced.is_some(), previous.is_some(), "{:?}", object.key);
     }
 
-    /// Removes an object that is there.
+    /// Removes an object, which must exist.
     pub(crate) fn remove(&mut self, object: &Object) {
-        let path = Path::of(&object.key);
+        let path = Path::from_key(&object.key);
         for (index, field) in self.fields.iter_mut().zip(INDEXED_FIELDS) {
             if let Some(value) = value(&object.header, field) {
-                let gone = index.remove(&Indexed {
+                let removed = index.remove(&Indexed {
                     value,
-                    place: path.clone(),
+                    target: path.clone(),
                 });
                 debug_assert!(
-                    gone.is_some(),
+                    removed.is_some(),
                     "{:?} was not indexed by {field}",
                     object.key
                 );
@@ -141,7 +140,7 @@ impl Tree {
         let removed = self.objects.remove(&path);
         assert!(
             removed.is_some(),
-            "{:?} was not there to remove",
+            "cannot remove {:?}: it does not exist",
             object.key
         );
     }

@@ -5,42 +5,42 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Version that this build writes.
+/// The version that this build writes.
 pub(crate) const VERSION: u8 = 1;
 
-/// Why bytes are no command, result or object.
+/// A command, result or object cannot be decoded, or exceeds a limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Nothing there.
     #[error("no bytes to decode")]
     Empty,
     /// Written by a newer build.
     #[error("encoding version {0} is unknown: this build reads version 1")]
     Version(u8),
-    /// Larger than this system takes.
     #[error("{size_bytes} bytes exceed the limit of {limit_bytes}")]
     TooLarge {
-        /// Size of the input.
         size_bytes: usize,
-        /// Largest size accepted.
         limit_bytes: usize,
     },
-    /// Damaged or foreign.
     #[error("malformed: {0}")]
     Malformed(String),
-    /// Well formed, but against a limit or rule.
-    #[error("refused: {0}")]
+    /// Well-formed, but violates a limit or rule.
+    #[error("invalid: {0}")]
+    #[deprecated = "Refused=>Invalid later 355980036"]
     Refused(String),
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T, size_hint: usize) -> Vec<u8> {
-    encode_behind(value, 0, size_hint)
+    encode_with_prefix(value, 0, size_hint)
 }
 
-/// Like `encode`, but the result begins with `room` bytes for the caller to fill.
-pub(crate) fn encode_behind<T: Serialize>(value: &T, room: usize, size_hint: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(room + size_hint + 64);
-    out.resize(room, 0);
+/// Like `encode`, but the result begins with `prefix_bytes` bytes for the caller to fill.
+pub(crate) fn encode_with_prefix<T: Serialize>(
+    value: &T,
+    prefix_bytes: usize,
+    size_hint: usize,
+) -> Vec<u8> {
+    let mut out = Vec::with_capacity(prefix_bytes + size_hint + 64);
+    out.resize(prefix_bytes, 0);
     out.push(VERSION);
     postcard::to_io(value, out).expect("writing to memory cannot fail")
 }
@@ -56,7 +56,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError
         Ok(value)
     } else {
         Err(DecodeError::Malformed(format!(
-            "{} bytes too many",
+            "{} trailing bytes",
             rest.len()
         )))
     }

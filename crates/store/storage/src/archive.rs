@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::snapshot::Receiver;
 use crate::{
-    DataDir, Error, Identity, KEYRING, LogId, LogStore, Manifest, Meta, Sealer, SnapshotDir,
+    DataDir, Encryptor, Error, Identity, KEYRING, LogId, LogStore, Manifest, Meta, SnapshotDir,
     StateStore, Vote, state,
 };
 
@@ -32,27 +32,25 @@ const MAGIC: &[u8; 16] = b"KONTIKI-ARCHIVE2";
 const MAGIC_1: &[u8; 16] = b"KONTIKI-ARCHIVE1";
 const HEADER_LIMIT_BYTES: usize = 16 << 20;
 
-/// Information about an archive.
+/// A description of an archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Cluster that it was taken from.
+    /// The cluster from which the archive was taken.
     pub cluster_id: String,
-    /// When, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
-    /// Revision of its state.
     pub revision: u64,
-    /// Last log entry in it.
+    /// The last log entry that the state includes.
     pub applied: Option<LogId>,
-    /// Bytes of its files.
+    /// The total size of the snapshot's files.
     pub size_bytes: u64,
-    /// Names of the files of keys in it.
+    /// The names of the included key files.
     pub keys: Vec<String>,
 }
 
 /// Key files: their names and contents.
 pub type Keys = BTreeMap<String, String>;
 
-/// The header of both versions; the first ends before the keys.
+/// The header of both versions; version 1 ends before `keys`.
 #[derive(Serialize)]
 struct Header {
     cluster_id: String,
@@ -61,8 +59,9 @@ struct Header {
     keys: Keys,
 }
 
-/// What a restored replica becomes.
+/// The parameters of a restore.
 #[derive(Debug, Clone)]
+#[deprecated = "Restore=>RestoreOptions later 355980062"]
 pub struct Restore {
     /// The new cluster and its first replica.
     pub identity: Identity,
@@ -71,7 +70,8 @@ pub struct Restore {
     pub revision_step: u64,
 }
 
-/// Creates an archive of a snapshot, piece by piece.
+/// Encodes a snapshot as an archive, one chunk at a time.
+#[deprecated = "pieces=>encode later 355980060"]
 pub fn pieces(
     snapshot: &SnapshotDir,
     cluster_id: &str,
@@ -96,19 +96,23 @@ pub fn pieces(
     ]
     .concat();
     let mut chunks = snapshot.chunks();
-    let mut all = crc32fast::Hasher::new();
+    let mut checksum_of_checksums = crc32fast::Hasher::new();
     let mut ended = false;
     let rest = std::iter::from_fn(move || match chunks.next() {
         Some(Ok((_, _, bytes))) => {
             let sum = crc32fast::hash(&bytes).to_be_bytes();
-            all.update(&sum);
+            checksum_of_checksums.update(&sum);
             let length = u32::try_from(bytes.len()).expect("chunks are limited");
             Some(Ok([&length.to_be_bytes()[..], &sum, &bytes].concat()))
         }
         Some(Err(error)) => Some(Err(error)),
         None if !ended => {
             ended = true;
-            Some(Ok([[0; 4], all.clone().finalize().to_be_bytes()].concat()))
+            Some(Ok([
+                [0; 4],
+                checksum_of_checksums.clone().finalize().to_be_bytes(),
+            ]
+            .concat()))
         }
         None => None,
     });
@@ -119,15 +123,15 @@ pub fn pieces(
 pub fn status(path: &Path) -> Result<Summary, Error> {
     let mut reader = Reader::open(path)?;
     let (header, manifest) = reader.header()?;
-    let mut sums = FileCheck::new(path, &manifest);
+    let mut verifier = FileVerifier::new(path, &manifest);
     while let Some(chunk) = reader.chunk()? {
-        sums.take(&chunk)?;
+        verifier.take(&chunk)?;
     }
-    sums.end()?;
+    verifier.end()?;
     Ok(summary(&header, &manifest))
 }
 
-/// Reads what the start of an archive says, without verifying the rest.
+/// Reads the header of an archive, without verifying the rest.
 pub fn header(path: &Path) -> Result<(Summary, Keys), Error> {
     let (header, manifest) = Reader::open(path)?.header()?;
     Ok((summary(&header, &manifest), header.keys))
@@ -149,14 +153,14 @@ pub fn restore(
     // Temporary: it has the old revision, and the replica makes a new snapshot itself.
     let snapshot = unpack(&mut reader, &dir, manifest)?;
     let ring = header.keys.get(KEYRING);
-    let sealer = Sealer::of_archive(archive, ring, Resources::NONE)?;
-    let (meta, objects, sealed) = state::read_checkpoint(snapshot.path(), &sealer)?;
+    let encryptor = Encryptor::from_archive(archive, ring, Resources::NONE)?;
+    let (meta, objects, encrypted) = state::read_checkpoint(snapshot.path(), &encryptor)?;
     // Records that were encrypted are encrypted again, with the archive's keys.
-    let resources = Resources::exactly(sealed.iter().map(String::as_str));
-    let dir = dir.sealed_by(Sealer::of_archive(archive, ring, resources)?);
+    let resources = Resources::exactly(encrypted.iter().map(String::as_str));
+    let dir = dir.with_encryptor(Encryptor::from_archive(archive, ring, resources)?);
     let applied = meta
         .applied
-        .ok_or_else(|| Error::damaged(archive, "nothing was applied"))?;
+        .ok_or_else(|| Error::damaged(archive, "the state has no applied entry"))?;
     let revision = meta.origin.revision + restore.revision_step;
     let meta = Meta {
         origin: Origin {
@@ -174,6 +178,7 @@ pub fn restore(
 
 /// Initializes an empty directory for the only replica of a cluster, with the given objects as its state after the entry
 /// `applied`.
+#[deprecated = "found=>init_data_dir later 355980061"]
 pub fn found(
     dir: &DataDir,
     meta: &Meta,
@@ -206,7 +211,7 @@ fn unpack(reader: &mut Reader, dir: &DataDir, manifest: Manifest) -> Result<Snap
     let (mut current, mut offset) = (files.next(), 0);
     while let Some(chunk) = reader.chunk()? {
         let Some(file) = current else {
-            return Err(reader.damaged("more data than files"));
+            return Err(reader.damaged("more data than the manifest lists"));
         };
         receiver.chunk(&file.name, offset, &chunk, crc32fast::hash(&chunk))?;
         offset += chunk.len() as u64;
@@ -248,7 +253,7 @@ impl Header {
 struct Reader {
     path: std::path::PathBuf,
     file: std::io::BufReader<std::fs::File>,
-    all: crc32fast::Hasher,
+    checksum_of_checksums: crc32fast::Hasher,
 }
 
 impl Reader {
@@ -257,7 +262,7 @@ impl Reader {
         Ok(Self {
             path: path.to_owned(),
             file,
-            all: crc32fast::Hasher::new(),
+            checksum_of_checksums: crc32fast::Hasher::new(),
         })
     }
 
@@ -273,7 +278,7 @@ impl Reader {
         }
         let bytes = self.take(length)?;
         if self.number()? != crc32fast::hash(&bytes) {
-            return Err(self.damaged("header's checksum differs"));
+            return Err(self.damaged("header checksum mismatch"));
         }
         let header =
             Header::decode(&bytes, has_keys).map_err(|error| self.damaged(&error.to_string()))?;
@@ -281,12 +286,12 @@ impl Reader {
         Ok((header, manifest))
     }
 
-    /// The next chunk, `None` at a proper end.
+    /// The next chunk; `None` at a valid end of the archive.
     fn chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let (length, sum) = (self.number()? as usize, self.number()?);
         if length == 0 {
-            if sum != self.all.clone().finalize() || !self.at_end()? {
-                return Err(self.damaged("the end does not fit"));
+            if sum != self.checksum_of_checksums.clone().finalize() || !self.at_end()? {
+                return Err(self.damaged("final checksum mismatch, or trailing data"));
             }
             return Ok(None);
         }
@@ -295,9 +300,9 @@ impl Reader {
         }
         let bytes = self.take(length)?;
         if crc32fast::hash(&bytes) != sum {
-            return Err(self.damaged("chunk's checksum differs"));
+            return Err(self.damaged("chunk checksum mismatch"));
         }
-        self.all.update(&sum.to_be_bytes());
+        self.checksum_of_checksums.update(&sum.to_be_bytes());
         Ok(Some(bytes))
     }
 
@@ -319,7 +324,7 @@ impl Reader {
         let mut bytes = vec![0; length];
         match self.file.read_exact(&mut bytes) {
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged("it ends too early"))
+                Err(self.damaged("unexpected end of file"))
             }
             Err(error) => Err(Error::io(&self.path)(error)),
             Ok(()) => Ok(bytes),
@@ -331,14 +336,14 @@ impl Reader {
     }
 }
 
-/// Checks a stream of bytes against the sizes and sums of the files it consists of.
-struct FileCheck<'a> {
+/// Verifies a stream of bytes against the sizes and checksums of the files in a manifest.
+struct FileVerifier<'a> {
     path: &'a Path,
-    files: std::slice::Iter<'a, crate::FileSum>,
-    current: Option<(&'a crate::FileSum, u64, crc32fast::Hasher)>,
+    files: std::slice::Iter<'a, crate::FileChecksum>,
+    current: Option<(&'a crate::FileChecksum, u64, crc32fast::Hasher)>,
 }
 
-impl<'a> FileCheck<'a> {
+impl<'a> FileVerifier<'a> {
     fn new(path: &'a Path, manifest: &'a Manifest) -> Self {
         Self {
             path,
@@ -351,7 +356,9 @@ impl<'a> FileCheck<'a> {
         while !bytes.is_empty() {
             if self.current.is_none() {
                 let file = self.files.find(|file| file.size_bytes > 0);
-                let file = file.ok_or_else(|| Error::damaged(self.path, "more data than files"))?;
+                let file = file.ok_or_else(|| {
+                    Error::damaged(self.path, "more data than the manifest lists")
+                })?;
                 self.current = Some((file, file.size_bytes, crc32fast::Hasher::new()));
             }
             let Some((file, left, sum)) = &mut self.current else {

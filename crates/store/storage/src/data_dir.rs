@@ -2,18 +2,18 @@
 //!
 //! ```text
 //! identity      cluster and replica, written once
-//! format        version of all that lies here: what an upgrade or a rollback is checked by
+//! format        version of the on-disk format, checked on upgrade and rollback
 //! log/          RocksDB: entries and vote
-//! watermark     what was acknowledged, apart from the log so that a lost tail shows; the committed index
+//! watermark     the last acknowledged entry and the committed index; separate from the log, to detect a lost tail
 //! state/        generations of the state database and a pointer to the one in use
-//! snapshots/    the newest snapshot; `incoming-*` while one arrives or goes
+//! snapshots/    the newest snapshot; `incoming-*` while one is being built, received or deleted
 //! ```
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Sealer, files};
+use crate::{Encryptor, Error, files};
 
 /// The format that this version writes. It can read this one and all earlier ones, as `tests/golden` shows. Increase it
 /// together with the first change that the previous version cannot read, so that a downgrade is refused instead of failing
@@ -23,9 +23,7 @@ const FORMAT: u32 = 1;
 /// The replica that a directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The cluster.
     pub cluster_id: String,
-    /// The replica.
     pub replica_id: u64,
 }
 
@@ -33,7 +31,7 @@ pub struct Identity {
 #[derive(Debug, Clone)]
 pub struct DataDir {
     root: PathBuf,
-    sealer: Sealer,
+    encryptor: Encryptor,
 }
 
 impl DataDir {
@@ -41,7 +39,7 @@ impl DataDir {
     pub fn open(root: &Path, identity: &Identity) -> Result<Self, Error> {
         let dir = Self {
             root: root.to_owned(),
-            sealer: Sealer::off(),
+            encryptor: Encryptor::disabled(),
         };
         files::make_dir(root)?;
         match dir.identity()? {
@@ -50,7 +48,7 @@ impl DataDir {
                 return Err(Error::OtherOwner {
                     path: root.to_owned(),
                     found: format!("{} of cluster {}", found.replica_id, found.cluster_id),
-                    wanted: format!("{} of cluster {}", identity.replica_id, identity.cluster_id),
+                    expected: format!("{} of cluster {}", identity.replica_id, identity.cluster_id),
                 });
             }
             None => dir.claim(identity)?,
@@ -72,49 +70,46 @@ impl DataDir {
     }
 
     /// Opens an existing directory, and returns which replica it belongs to.
+    #[deprecated = "existing=>open_existing later 355980059"]
     pub fn existing(root: &Path) -> Result<(Self, Identity), Error> {
         let dir = Self {
             root: root.to_owned(),
-            sealer: Sealer::off(),
+            encryptor: Encryptor::disabled(),
         };
         dir.check_format()?;
         let identity = dir.identity()?;
         let identity =
-            identity.ok_or_else(|| Error::damaged(root, "no replica's data directory"))?;
+            identity.ok_or_else(|| Error::damaged(root, "not a replica's data directory"))?;
         Ok((dir, identity))
     }
 
-    /// Uses this sealer to encrypt and decrypt records.
-    pub fn sealed_by(self, sealer: Sealer) -> Self {
-        Self { sealer, ..self }
+    /// Uses this encryptor to encrypt and decrypt records.
+    pub fn with_encryptor(self, encryptor: Encryptor) -> Self {
+        Self { encryptor, ..self }
     }
 
-    /// Seals and opens what lies here.
-    pub fn sealer(&self) -> &Sealer {
-        &self.sealer
+    pub fn encryptor(&self) -> &Encryptor {
+        &self.encryptor
     }
 
-    /// Where everything is.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The log's database.
+    /// The directory of the log's database.
     pub fn log(&self) -> PathBuf {
         self.root.join("log")
     }
 
-    /// Where the log's promises are kept.
     pub fn watermark(&self) -> PathBuf {
         self.root.join("watermark")
     }
 
-    /// Generations of the state's database.
+    /// The parent directory of the state's generations.
     pub fn state(&self) -> PathBuf {
         self.root.join("state")
     }
 
-    /// Snapshots.
     pub fn snapshots(&self) -> PathBuf {
         self.root.join("snapshots")
     }
@@ -153,7 +148,7 @@ impl DataDir {
         });
         parsed
             .map(Some)
-            .ok_or_else(|| Error::damaged(&path, "not `REPLICA CLUSTER`"))
+            .ok_or_else(|| Error::damaged(&path, "expected `REPLICA CLUSTER`"))
     }
 
     /// Writes the identity of a new directory. Fails if it contains a log, which must belong to some replica.
@@ -173,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_newer_build_wrote_is_refused() {
+    fn newer_format_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
         let one = Identity {
             cluster_id: "c".into(),
@@ -194,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_has_one_owner_and_tight_modes() {
+    fn directory_has_one_owner_and_private_permissions() {
         let temp = tempfile::tempdir().unwrap();
         let root = temp.path().join("data");
         let one = Identity {

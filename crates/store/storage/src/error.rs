@@ -1,49 +1,33 @@
-//! The errors of storage, and the function that ends the process if it cannot continue.
+//! Storage errors, and `fatal` for those after which the process cannot continue.
 
 use std::path::{Path, PathBuf};
 
 use crate::KeyId;
 
-/// An error of storage. Operators see it as a single line, so it says what to do where something can be done.
+/// A storage error. Operators see it as a single line, so it says what to do where something can be done.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The operating system refused.
     #[error("{path}: {error}")]
     Io {
-        /// What was touched.
         path: PathBuf,
-        /// What it said.
         error: std::io::Error,
     },
-    /// RocksDB refused.
+    /// An error of RocksDB.
     #[error("{path}: {reason}")]
-    Database {
-        /// Which database.
-        path: PathBuf,
-        /// RocksDB's words.
-        reason: String,
-    },
-    /// Bytes that should be there are not, or differ from what was written.
+    Database { path: PathBuf, reason: String },
+    /// Stored data is missing, or differs from what was written.
     #[error("{path}: damaged: {reason}")]
-    Damaged {
-        /// What is damaged.
-        path: PathBuf,
-        /// How it shows.
-        reason: String,
-    },
-    /// A record is sealed with a key that is not there.
+    Damaged { path: PathBuf, reason: String },
+    /// A record is encrypted with a key that the keyring does not contain.
     #[error(
-        "{path}: {what} is sealed with key {key}, which {keyring} does not hold; \
-         put that file of keys back from a copy or a snapshot of this replica"
+        "{path}: {what} is encrypted with key {key}, which {keyring} does not hold; \
+         restore that keyring from a copy or from a snapshot of this replica"
     )]
     KeyMissing {
-        /// The database.
         path: PathBuf,
-        /// The record.
+        /// A description of the record.
         what: String,
-        /// Its key.
         key: KeyId,
-        /// Where keys are looked for.
         keyring: PathBuf,
     },
     /// Acknowledged entries are missing. If this replica took part, acknowledged writes could be lost.
@@ -52,22 +36,16 @@ pub enum Error {
          remove this member, empty its data directory and add it again under a new id"
     )]
     LogLost {
-        /// The log.
         path: PathBuf,
-        /// Where it ends now.
         found: String,
-        /// What was promised.
         acknowledged: String,
     },
     /// The directory belongs to another replica or cluster.
-    #[error("{path} belongs to replica {found}, not to {wanted}")]
+    #[error("{path} belongs to replica {found}, not to {expected}")]
     OtherOwner {
-        /// The directory.
         path: PathBuf,
-        /// Its owner.
         found: String,
-        /// Who asked.
-        wanted: String,
+        expected: String,
     },
     /// A newer version has used this directory, and may have written data that this version cannot read.
     #[error(
@@ -75,14 +53,11 @@ pub enum Error {
          run the newer build, or restore a snapshot from before the upgrade"
     )]
     NewerFormat {
-        /// The directory.
         path: PathBuf,
-        /// Its format.
         found: u32,
-        /// The newest that is known here.
+        /// The newest format that this version can read.
         known: u32,
     },
-    /// The storage is closed already.
     #[error("{0} is closed")]
     Closed(PathBuf),
     /// The directory contains files that would be overwritten.
@@ -113,8 +88,7 @@ impl Error {
     }
 }
 
-/// Ends the process after a failed write or sync. Never returns, never retries.
+/// Aborts the process after a failed write or sync, which must not be retried.
 pub(crate) fn fatal(what: &str, path: &Path, error: &dyn std::fmt::Display) -> ! {
-    tracing::error!(path = %path.display(), %error, "{what} failed; ending the process");
-    std::process::abort()
+    kontiki_base::task::abort(format_args!("{what} in {} failed: {error}", path.display()))
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::Error;
 
-/// Makes a directory and its parents with mode 0700, and sets that mode where the directory exists.
+/// Creates a directory and its parents with mode 0700. If the directory exists, its mode is set.
 pub fn make_dir(path: &Path) -> Result<(), Error> {
     DirBuilder::new()
         .recursive(true)
@@ -17,7 +17,7 @@ pub fn make_dir(path: &Path) -> Result<(), Error> {
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(Error::io(path))
 }
 
-/// A new file with mode 0600.
+/// Creates or truncates a file with mode 0600.
 pub(crate) fn create(path: &Path) -> Result<File, Error> {
     OpenOptions::new()
         .write(true)
@@ -46,7 +46,7 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), Error> {
     sync_dir(path.parent().unwrap_or(Path::new("/")))
 }
 
-/// A file's content, `None` when there is no such file.
+/// Reads a file; `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     match fs::read(path) {
         Ok(content) => Ok(Some(content)),
@@ -66,7 +66,7 @@ pub(crate) fn names(path: &Path) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// Removes a file, or a directory with its content, if it is there.
+/// Removes a file or a directory tree, if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     let removed = match fs::remove_dir_all(path) {
         Err(error) if error.kind() == ErrorKind::NotADirectory => fs::remove_file(path),
@@ -95,7 +95,7 @@ pub(crate) fn checksum(path: &Path) -> Result<(u64, u32), Error> {
 }
 
 /// Sets the mode of files to 0600 and of directories to 0700, one level deep. RocksDB creates files according to the umask.
-pub(crate) fn tighten(dir: &Path) -> Result<(), Error> {
+pub(crate) fn restrict_permissions(dir: &Path) -> Result<(), Error> {
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(Error::io(dir))?;
     for name in names(dir)? {
         let path = dir.join(name);

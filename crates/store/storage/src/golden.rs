@@ -1,5 +1,5 @@
-//! Bytes on disk that must be read for ever: `tests/golden/storage-*`. Sealed bytes differ with each seal, so only reading is
-//! compared. Only `KONTIKI_GOLDEN=write` writes files, and only those that are missing.
+//! On-disk bytes that must stay readable forever: `tests/golden/storage-*`. Encryption is randomized, so only decoding is
+//! tested. `KONTIKI_GOLDEN=write` writes files that are missing; existing ones are never rewritten.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_state::resource_set::Resources;
 use kontiki_state::{Header, Key, Object};
 
-use crate::seal::{Sealer, Sealing};
+use crate::encryption::{Encryptor, Sealing};
 use crate::{Entry, LogId, log, state};
 
 fn golden(name: &str, make: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
@@ -23,13 +23,13 @@ fn golden(name: &str, make: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn sealed_and_plain_bytes_of_older_builds_are_read() {
-    let fresh = Sealer::off();
+fn golden_plain_and_encrypted_records_decode() {
+    let fresh = Encryptor::disabled();
     let keyring = golden("v1-keyring.txt", || fresh.export().into_bytes());
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("ring");
     std::fs::write(&path, keyring).unwrap();
-    let sealer = Sealer::open(&Sealing {
+    let encryptor = Encryptor::open(&Sealing {
         keyring: path,
         resources: Resources::default(),
     })
@@ -49,10 +49,13 @@ fn sealed_and_plain_bytes_of_older_builds_are_read() {
         bytes,
     );
     let key = state::record::key(&object.key);
-    for (name, by) in [("v1-object.bin", &fresh), ("v1-object-sealed.bin", &sealer)] {
+    for (name, by) in [
+        ("v1-object.bin", &fresh),
+        ("v1-object-sealed.bin", &encryptor),
+    ] {
         let record = golden(name, || state::record::encode(by, &key, &object));
         assert_eq!(
-            state::record::decode(&sealer, here, &key, &record).unwrap(),
+            state::record::decode(&encryptor, here, &key, &record).unwrap(),
             object
         );
     }
@@ -62,10 +65,13 @@ fn sealed_and_plain_bytes_of_older_builds_are_read() {
         payload: Bytes::from_static(b"payload \x07secrets"),
     };
     let key = log::record::key(42);
-    for (name, by) in [("v1-entry.bin", &fresh), ("v2-entry-sealed.bin", &sealer)] {
+    for (name, by) in [
+        ("v1-entry.bin", &fresh),
+        ("v2-entry-sealed.bin", &encryptor),
+    ] {
         let record = golden(name, || log::record::encode(by, &entry));
         assert_eq!(
-            log::record::decode(&sealer, here, &key, &record).unwrap(),
+            log::record::decode(&encryptor, here, &key, &record).unwrap(),
             entry
         );
     }

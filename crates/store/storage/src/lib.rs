@@ -2,14 +2,15 @@
 //!
 //! There are two databases, because they have opposite needs. The log syncs every write before it is acknowledged. The state is
 //! written without a write-ahead log, and after a crash the missing changes are applied again from Raft's log. The types are
-//! this crate's own; the consensus crate converts them. **A failed write or sync ends the process** (`fatal`), because
-//! afterwards nobody knows what the disk contains, and a repeated sync may wrongly report success. Sensitive records are
-//! encrypted on disk ("sealed", see `seal`) and decrypted when they are read.
+//! this crate's own; the consensus crate converts them. **A failed write or sync aborts the process** (`fatal`), because
+//! afterwards the contents of the disk are unknown, and a repeated sync may wrongly report success. Sensitive records are
+//! encrypted on disk (see `encryption`).
 //!
 //! Not here: Raft, the network, the meaning of objects.
 
 pub mod archive;
 mod data_dir;
+mod encryption;
 mod error;
 mod files;
 #[cfg(test)]
@@ -17,17 +18,16 @@ mod golden;
 mod log;
 mod options;
 mod range;
-mod seal;
 mod snapshot;
 mod state;
 mod types;
 
 pub use data_dir::{DataDir, Identity};
+pub use encryption::{Encryptor, IncomingKeysGuard, KEYRING, KeyId, KeyInfo, Sealing};
 pub use error::Error;
 pub use files::{free_bytes, make_dir};
 pub use log::{Done, LogStore};
-pub use seal::{Arriving, KEYRING, KeyId, KeyInfo, Sealer, Sealing};
-pub use snapshot::{FileSum, Manifest, Receiver, SnapshotDir};
-pub use state::seal::Tally;
+pub use snapshot::{FileChecksum, Manifest, Receiver, SnapshotDir};
+pub use state::reencrypt::Tally;
 pub use state::{Meta, StateStore};
 pub use types::{Entry, LogId, Vote};

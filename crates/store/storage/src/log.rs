@@ -7,7 +7,7 @@
 //! and the replica refuses to start instead of voting without those entries.
 
 pub(crate) mod record;
-mod seal;
+mod reencrypt;
 mod tail;
 mod watermark;
 mod writer;
@@ -23,13 +23,13 @@ use tail::Tail;
 use watermark::Watermark;
 use writer::{Request, Writer};
 
-use crate::{DataDir, Entry, Error, LogId, Sealer, Vote, files, options};
+use crate::{DataDir, Encryptor, Entry, Error, LogId, Vote, files, options};
 
-/// Called once what was asked for is durable.
+/// A callback that runs once a change is durable.
 pub type Done = Box<dyn FnOnce() + Send>;
 
 const VOTE: &[u8] = b"m-vote";
-/// Only written by earlier versions. Now the committed index is part of the watermark.
+/// Only written by older versions; the committed index is now part of the watermark.
 const COMMITTED: &[u8] = b"m-committed";
 const PURGED: &[u8] = b"m-purged";
 
@@ -42,13 +42,13 @@ pub struct LogStore {
 
 struct Shared {
     path: PathBuf,
-    sealer: Sealer,
+    encryptor: Encryptor,
     /// `None` once closed.
     db: RwLock<Option<DB>>,
     memory: Mutex<Memory>,
 }
 
-/// What readers see. This is ahead of the disk by the entries that are being written.
+/// The log as readers see it. It is ahead of the disk by the entries that are being written.
 #[derive(Default)]
 struct Memory {
     tail: Tail,
@@ -68,19 +68,19 @@ impl LogStore {
     pub fn open(dir: &DataDir) -> Result<Self, Error> {
         let path = dir.log();
         let (fresh, watermark_path) = (!path.exists(), dir.watermark());
-        if !fresh && !watermark::is_there(&watermark_path) {
+        if !fresh && !watermark::exists(&watermark_path) {
             return Err(Error::damaged(&watermark_path, "missing beside a log"));
         }
         let watermark = Watermark::open(&watermark_path)?;
         files::make_dir(&path)?;
         let db = DB::open(&options::log(), &path).map_err(Error::database(&path))?;
-        files::tighten(&path)?;
-        let mut memory = recover(&db, &path, dir.sealer())?;
+        files::restrict_permissions(&path)?;
+        let mut memory = recover(&db, &path, dir.encryptor())?;
         watermark.check(&path, memory.last, memory.vote)?;
-        memory.committed = memory.committed.max(watermark.promise().committed);
+        memory.committed = memory.committed.max(watermark.mark().committed);
         let shared = Arc::new(Shared {
             path,
-            sealer: dir.sealer().clone(),
+            encryptor: dir.encryptor().clone(),
             db: RwLock::new(Some(db)),
             memory: Mutex::new(memory),
         });
@@ -88,22 +88,20 @@ impl LogStore {
         Ok(Self { shared, writer })
     }
 
-    /// The last entry that left the log for good.
+    /// The last entry that was purged.
     pub fn purged(&self) -> Option<LogId> {
         self.shared.memory.lock().purged
     }
 
-    /// The last entry; the last purged one when there are none.
+    /// The last entry, or the last purged one if the log is empty.
     pub fn last(&self) -> Option<LogId> {
         self.shared.memory.lock().last
     }
 
-    /// The vote.
     pub fn vote(&self) -> Option<Vote> {
         self.shared.memory.lock().vote
     }
 
-    /// The last saved committed index.
     pub fn committed(&self) -> Option<LogId> {
         self.shared.memory.lock().committed
     }
@@ -113,12 +111,11 @@ impl LogStore {
         self.shared.memory.lock().bytes_appended
     }
 
-    /// Duration of the current sync, for the task that watches the disk.
+    /// How long the current sync has been running, if there is one.
     pub fn sync_running_for(&self) -> Option<Duration> {
         self.writer.sync_running_for()
     }
 
-    /// Makes a vote durable.
     pub fn save_vote(&self, vote: Vote, done: Done) {
         self.shared.memory.lock().vote = Some(vote);
         self.writer.send(Request::Vote(vote, done));
@@ -140,7 +137,7 @@ impl LogStore {
         }
         for entry in &entries {
             let expected = memory.last.map_or(entry.id.index, |last| last.index + 1);
-            assert_eq!(entry.id.index, expected, "a hole in the log");
+            assert_eq!(entry.id.index, expected, "log entries must be consecutive");
             memory.last = Some(entry.id);
             memory.bytes_appended += entry.payload.len() as u64;
             memory.tail.push(entry.clone());
@@ -223,7 +220,6 @@ impl LogStore {
         }
     }
 
-    /// The id of the entry at an index.
     pub fn id_at(&self, index: u64) -> Result<Option<LogId>, Error> {
         Ok(self
             .entries(index..index + 1, usize::MAX)?
@@ -231,7 +227,7 @@ impl LogStore {
             .map(|entry| entry.id))
     }
 
-    /// Waits until all previous requests are durable, then closes the files. Later requests are never answered.
+    /// Waits until all previous requests are durable, then closes the files. The callbacks of later requests are never called.
     pub fn close(&self) {
         self.writer.stop();
         // Aborts a running compaction instead of waiting for it.
@@ -257,7 +253,7 @@ impl Shared {
             .ok_or_else(|| Error::Closed(self.path.clone()))?;
         for (item, index) in db.iterator_opt(mode, read).zip(range) {
             let (key, value) = item.map_err(Error::database(&self.path))?;
-            let entry = record::decode(&self.sealer, &self.path, &key, &value)?;
+            let entry = record::decode(&self.encryptor, &self.path, &key, &value)?;
             if entry.id.index != index {
                 break;
             }
@@ -272,7 +268,7 @@ impl Shared {
 }
 
 /// Reads the whole log, so that a damaged or missing entry is detected at the start and not during an election.
-fn recover(db: &DB, path: &Path, sealer: &Sealer) -> Result<Memory, Error> {
+fn recover(db: &DB, path: &Path, encryptor: &Encryptor) -> Result<Memory, Error> {
     let get = |key| db.get(key).map_err(Error::database(path));
     let mut memory = Memory {
         vote: get(VOTE)?
@@ -287,14 +283,11 @@ fn recover(db: &DB, path: &Path, sealer: &Sealer) -> Result<Memory, Error> {
         ..Memory::default()
     };
     memory.last = memory.purged;
-    let mut as_wanted = true;
-    let mut read = ReadOptions::default();
-    read.set_iterate_upper_bound(vec![record::ENTRY + 1]);
-    let start = record::key(0);
-    for item in db.iterator_opt(IteratorMode::From(&start, Direction::Forward), read) {
+    let mut is_up_to_date = true;
+    for item in crate::range::read(db, &record::key(0), record::END) {
         let (key, value) = item.map_err(Error::database(path))?;
-        let entry = record::decode(sealer, path, &key, &value)?;
-        as_wanted = as_wanted && record::is_as_wanted(sealer, &entry, &value);
+        let entry = record::decode(encryptor, path, &key, &value)?;
+        is_up_to_date = is_up_to_date && record::is_up_to_date(encryptor, &entry, &value);
         if memory
             .purged
             .is_some_and(|purged| entry.id.index <= purged.index)
@@ -310,10 +303,10 @@ fn recover(db: &DB, path: &Path, sealer: &Sealer) -> Result<Memory, Error> {
         }
         memory.last = Some(entry.id);
     }
-    // Earlier versions could write it before the entries that it refers to.
+    // Older versions could write it before the entries that it refers to.
     memory.committed = memory.committed.filter(|id| Some(*id) <= memory.last);
-    if !as_wanted {
-        sealer.unsettle();
+    if !is_up_to_date {
+        encryptor.mark_stale();
     }
     Ok(memory)
 }

@@ -4,7 +4,6 @@ use rocksdb::{
     BlockBasedOptions, Cache, DBCompactionStyle, DBCompressionType, DBRecoveryMode, Options,
 };
 
-/// Bytes of one memtable.
 const WRITE_BUFFER_BYTES: usize = 4 << 20;
 /// Bytes of a block. Large, because single records are hardly ever read, and every block has an overhead.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -17,7 +16,7 @@ const STATE_FILES: i32 = 8;
 const BLOCK_CACHE_BYTES: usize = 4 << 20;
 /// Makes merged files end where the first byte of the keys changes. The wrapper has no function for this, but it accepts
 /// options as text.
-const A_FILE_FOR_EACH_FIRST_BYTE: &str =
+const PARTITION_BY_FIRST_BYTE: &str =
     "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=1}";
 
 fn common() -> Options {
@@ -54,8 +53,8 @@ pub(crate) fn log() -> Options {
     // The key of the vote sorts after those of all entries. A file that contains both would overlap with every new file, so all
     // entries would be merged and written again. Files that only contain entries overlap with no other, and move down the
     // levels unchanged.
-    let apart = options.get_options_from_string(A_FILE_FOR_EACH_FIRST_BYTE);
-    apart.unwrap_or(options)
+    let partitioned = options.get_options_from_string(PARTITION_BY_FIRST_BYTE);
+    partitioned.unwrap_or(options)
 }
 
 /// Options for the state, which is written without RocksDB's write-ahead log. Objects arrive in random order, so levelled

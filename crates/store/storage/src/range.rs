@@ -4,7 +4,6 @@ use rocksdb::{
     BottommostLevelCompaction, CompactOptions, DB, Direction, IteratorMode, ReadOptions,
 };
 
-/// A key and its value.
 pub(crate) type Pair = (Box<[u8]>, Box<[u8]>);
 
 /// Iterates over the records from `start` up to but excluding `end`.

@@ -23,43 +23,41 @@ const INCOMING: &str = "incoming-";
 
 /// One file of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileSum {
-    /// Name without a path.
+pub struct FileChecksum {
+    /// A file name without directories.
     pub name: String,
-    /// Its size.
     pub size_bytes: u64,
-    /// Its CRC-32.
+    /// CRC-32 of the contents.
     pub sum: u32,
 }
 
-/// What a snapshot consists of. Persisted and sent: append fields only.
+/// Describes a snapshot. Persisted and sent between replicas: only append fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Last entry in it.
+    /// The last log entry that the snapshot includes.
     pub applied: Option<LogId>,
-    /// Membership as of then, encoded by consensus.
+    /// The membership at that entry, encoded by `kontiki-consensus`.
     pub membership: Vec<u8>,
-    /// Revision of its state.
     pub revision: u64,
-    /// Its files, sorted by name.
-    pub files: Vec<FileSum>,
+    /// Sorted by name.
+    pub files: Vec<FileChecksum>,
 }
 
 impl Manifest {
-    /// Bytes with a checksum.
+    /// Encodes as a version byte, CRC-32 and postcard.
     pub fn encode(&self) -> Vec<u8> {
         let body = postcard::to_stdvec(self).expect("writing to memory cannot fail");
         [&[1][..], &crc32fast::hash(&body).to_be_bytes(), &body].concat()
     }
 
-    /// Reads and checks bytes; `path` is for the error.
+    /// Decodes and verifies a manifest. `path` is only used in errors.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
         let damaged = |reason: &str| Error::damaged(path, format!("manifest: {reason}"));
         if bytes.first() != Some(&1) || bytes.len() < 5 {
             return Err(damaged("too short, or written by a newer build"));
         }
         if crc32fast::hash(&bytes[5..]).to_be_bytes() != bytes[1..5] {
-            return Err(damaged("checksum differs"));
+            return Err(damaged("checksum mismatch"));
         }
         let manifest: Self =
             postcard::from_bytes(&bytes[5..]).map_err(|error| damaged(&error.to_string()))?;
@@ -70,12 +68,12 @@ impl Manifest {
                 && !name.starts_with('.')
         };
         match manifest.files.iter().find(|file| !plain(&file.name)) {
-            Some(file) => Err(damaged(&format!("file name {:?}", file.name))),
+            Some(file) => Err(damaged(&format!("invalid file name {:?}", file.name))),
             None => Ok(manifest),
         }
     }
 
-    /// Bytes of all files.
+    /// The total size of all files.
     pub fn size_bytes(&self) -> u64 {
         self.files.iter().map(|file| file.size_bytes).sum()
     }
@@ -83,43 +81,43 @@ impl Manifest {
 
 /// A complete snapshot on disk. The directory is deleted when the last clone is dropped, unless `keep` was called.
 #[derive(Debug, Clone)]
-pub struct SnapshotDir(Arc<Held>);
+pub struct SnapshotDir(Arc<SnapshotFiles>);
 
 #[derive(Debug)]
-struct Held {
+struct SnapshotFiles {
     path: PathBuf,
     manifest: Manifest,
     kept: AtomicBool,
 }
 
-impl Drop for Held {
+impl Drop for SnapshotFiles {
     fn drop(&mut self) {
         if *self.kept.get_mut() {
             return;
         }
         // Renamed first, so that the next start finishes the deletion if this one is interrupted.
         let name = self.path.file_name().unwrap_or_default();
-        let leaving = format!("{INCOMING}{}", name.to_string_lossy());
-        let leaving = self.path.with_file_name(leaving);
-        let renamed = fs::rename(&self.path, &leaving).is_ok();
-        let _ = files::remove(if renamed { &leaving } else { &self.path });
+        let doomed = format!("{INCOMING}{}", name.to_string_lossy());
+        let doomed = self.path.with_file_name(doomed);
+        let renamed = fs::rename(&self.path, &doomed).is_ok();
+        let _ = files::remove(if renamed { &doomed } else { &self.path });
     }
 }
 
 impl SnapshotDir {
-    /// Creates a snapshot of the state. `tag` distinguishes snapshots that are built at the same time. Tables that `before`,
+    /// Creates a snapshot of the state. `tag` distinguishes snapshots that are built at the same time. Tables that `previous`,
     /// the previous snapshot, contains too are not read again.
     pub fn build(
         dir: &DataDir,
         state: &StateStore,
         tag: &str,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Result<Self, Error> {
         let incoming = dir.snapshots().join(format!("{INCOMING}{tag}"));
         files::remove(&incoming)?;
         let meta = state.checkpoint(&incoming)?;
-        files::tighten(&incoming)?;
-        let manifest = describe(&incoming, &meta, before)?;
+        files::restrict_permissions(&incoming)?;
+        let manifest = describe(&incoming, &meta, previous)?;
         finish(dir, &incoming, manifest)
     }
 
@@ -149,6 +147,7 @@ impl SnapshotDir {
     }
 
     /// Whether there is exactly one snapshot, and none is being received, built or still read.
+    #[deprecated = "is_alone=>is_only_snapshot later 355980064"]
     pub fn is_alone(dir: &DataDir) -> Result<bool, Error> {
         let names = files::names(&dir.snapshots())?;
         Ok(names.len() == 1 && !names[0].starts_with(INCOMING))
@@ -158,25 +157,23 @@ impl SnapshotDir {
         let manifest = files::read(&path.join(MANIFEST))?;
         let manifest = manifest.ok_or_else(|| Error::damaged(path, "no manifest"))?;
         let manifest = Manifest::decode(path, &manifest)?;
-        let snapshot = Self::held(path.to_owned(), manifest);
+        let snapshot = Self::new(path.to_owned(), manifest);
         snapshot.keep();
         Ok(snapshot)
     }
 
-    fn held(path: PathBuf, manifest: Manifest) -> Self {
-        Self(Arc::new(Held {
+    fn new(path: PathBuf, manifest: Manifest) -> Self {
+        Self(Arc::new(SnapshotFiles {
             path,
             manifest,
             kept: false.into(),
         }))
     }
 
-    /// What it consists of.
     pub fn manifest(&self) -> &Manifest {
         &self.0.manifest
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
@@ -195,15 +192,15 @@ impl SnapshotDir {
     pub fn chunks(
         &self,
     ) -> impl Iterator<Item = Result<(String, u64, Vec<u8>), Error>> + Send + 'static {
-        let held = Arc::clone(&self.0);
-        let files: Vec<FileSum> = held.manifest.files.clone();
+        let inner = Arc::clone(&self.0);
+        let files: Vec<FileChecksum> = inner.manifest.files.clone();
         files.into_iter().flat_map(move |sum| {
-            let path = held.path.join(&sum.name);
+            let path = inner.path.join(&sum.name);
             let mut file = None;
             let mut offset = 0;
-            let held = Arc::clone(&held);
+            let inner = Arc::clone(&inner);
             std::iter::from_fn(move || {
-                let _keep = &held;
+                let _keep = &inner;
                 if offset >= sum.size_bytes {
                     return None;
                 }
@@ -219,7 +216,7 @@ impl SnapshotDir {
     }
 
     /// The manifest's entry of a table, if `path` is a hard link to the same file. Tables never change once they are written.
-    fn sum_of_same(&self, name: &str, path: &Path) -> Option<FileSum> {
+    fn checksum_if_linked(&self, name: &str, path: &Path) -> Option<FileChecksum> {
         let mut tables = self.manifest().files.iter();
         let table = tables.find(|file| file.name == name && name.ends_with(".sst"))?;
         let (one, other) = (fs::metadata(path), fs::metadata(self.path().join(name)));
@@ -249,15 +246,15 @@ impl SnapshotDir {
 }
 
 /// Describes the files of a checkpoint.
-fn describe(path: &Path, meta: &Meta, before: Option<&SnapshotDir>) -> Result<Manifest, Error> {
+fn describe(path: &Path, meta: &Meta, previous: Option<&SnapshotDir>) -> Result<Manifest, Error> {
     let mut sums = Vec::new();
     for name in files::names(path)? {
         let path = path.join(&name);
-        let sum = match before.and_then(|before| before.sum_of_same(&name, &path)) {
+        let sum = match previous.and_then(|previous| previous.checksum_if_linked(&name, &path)) {
             Some(sum) => sum,
             None => {
                 let (size_bytes, sum) = files::checksum(&path)?;
-                FileSum {
+                FileChecksum {
                     name,
                     size_bytes,
                     sum,
@@ -275,7 +272,7 @@ fn describe(path: &Path, meta: &Meta, before: Option<&SnapshotDir>) -> Result<Ma
     })
 }
 
-/// Writes the manifest, syncs, renames.
+/// Writes the manifest, syncs all files, and gives the directory its final name.
 fn finish(dir: &DataDir, incoming: &Path, manifest: Manifest) -> Result<SnapshotDir, Error> {
     let id = manifest.applied.unwrap_or_default();
     // There may be another snapshot of the same entry that is still being read.
@@ -295,15 +292,13 @@ fn finish(dir: &DataDir, incoming: &Path, manifest: Manifest) -> Result<Snapshot
     files::replace(&incoming.join(MANIFEST), &manifest.encode())?;
     fs::rename(incoming, &path).map_err(Error::io(&path))?;
     files::sync_dir(&dir.snapshots())?;
-    Ok(SnapshotDir::held(path, manifest))
+    Ok(SnapshotDir::new(path, manifest))
 }
 
 fn read_chunk(path: &Path, open: &mut Option<File>, left: u64) -> Result<Vec<u8>, Error> {
-    if open.is_none() {
-        *open = Some(File::open(path).map_err(Error::io(path))?);
-    }
-    let Some(file) = open else {
-        return Ok(Vec::new());
+    let file = match open {
+        Some(file) => file,
+        None => open.insert(File::open(path).map_err(Error::io(path))?),
     };
     let mut bytes = vec![0; left.min(SNAPSHOT_CHUNK_BYTES as u64) as usize];
     file.read_exact(&mut bytes).map_err(Error::io(path))?;

@@ -9,7 +9,7 @@
 mod load;
 mod pending;
 pub(crate) mod record;
-pub(crate) mod seal;
+pub(crate) mod reencrypt;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,25 +26,25 @@ use rocksdb::{DB, WriteBatch, WriteOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::fatal;
-use crate::{DataDir, Error, LogId, Sealer, SnapshotDir, files, options, range};
+use crate::{DataDir, Encryptor, Error, LogId, SnapshotDir, files, options, range};
 
 const META: &[u8] = b"m";
 const POINTER: &str = "current";
 /// The temporary table of a flush, next to the generations. A leftover is deleted at the next start.
 const TABLE: &str = "table";
 
-/// Where a stored state stands.
+/// The metadata that is stored together with the objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Meta {
-    /// Revision, compaction, index and term of the last command.
+    #[deprecated = "origin=>position later 903"]
     pub origin: Origin,
-    /// Last entry applied, of any kind.
+    /// The last applied entry of any kind, including Raft's own.
     pub applied: Option<LogId>,
-    /// Membership in force, encoded by consensus.
+    /// The current membership, encoded by `kontiki-consensus`.
     pub membership: Bytes,
 }
 
-/// `Meta` on disk; append fields only.
+/// The persisted form of `Meta`: only append fields.
 #[derive(Serialize, Deserialize)]
 struct StoredMeta {
     revision: u64,
@@ -61,8 +61,9 @@ pub struct StateStore(Arc<Inner>);
 
 struct Inner {
     root: PathBuf,
-    sealer: Sealer,
+    encryptor: Encryptor,
     open: Mutex<Generation>,
+    /// The index after the last flushed entry.
     durable: AtomicU64,
     /// Held by operations that read or rewrite many records while changes continue. Lock it before `flushing`.
     working: Mutex<()>,
@@ -108,7 +109,7 @@ impl StateStore {
         let durable = AtomicU64::new(next_index(generation.meta.applied));
         Ok(Self(Arc::new(Inner {
             root,
-            sealer: dir.sealer().clone(),
+            encryptor: dir.encryptor().clone(),
             open: Mutex::new(generation),
             durable,
             working: Mutex::new(()),
@@ -116,16 +117,16 @@ impl StateStore {
         })))
     }
 
-    /// Where the state stands.
+    /// The current metadata, including changes that are not flushed yet.
     pub fn meta(&self) -> Meta {
         self.0.open.lock().meta.clone()
     }
 
-    /// All objects.
+    /// Flushes, and reads all objects.
     pub fn objects(&self) -> Result<Vec<Object>, Error> {
         let (_flushing, open) = self.flushed()?;
         let path = self.0.root.join(&open.name);
-        read_objects(self.0.db(&open)?, &path, &self.0.sealer)
+        read_objects(self.0.db(&open)?, &path, &self.0.encryptor)
     }
 
     /// Records the changes of log entries and the new position. The next flush writes them.
@@ -143,7 +144,7 @@ impl StateStore {
         }
     }
 
-    /// Makes everything applied durable.
+    /// Makes all applied changes durable.
     pub fn flush(&self) {
         let _flushing = self.0.flushing.lock();
         let (db, pending, next) = {
@@ -178,7 +179,7 @@ impl StateStore {
         };
         // Wait for a running flush, which would fail otherwise. No new one can begin.
         drop(self.0.flushing.lock());
-        // Ends a compaction that runs, rather than wait for it.
+        // Cancel a running compaction instead of waiting for it.
         db.cancel_all_background_work(true);
         let _working = self.0.working.lock();
     }
@@ -217,7 +218,7 @@ impl StateStore {
         files::remove(&path)?;
         snapshot.copy_to(&path)?;
         let next = Generation::open(&self.0.root, name)?;
-        let objects = read_objects(self.0.db(&next)?, &path, &self.0.sealer)?;
+        let objects = read_objects(self.0.db(&next)?, &path, &self.0.encryptor)?;
         files::replace(&self.0.root.join(POINTER), next.name.as_bytes())?;
         let meta = next.meta.clone();
         let old = std::mem::replace(&mut *open, next);
@@ -251,7 +252,7 @@ impl Inner {
     /// Writes and syncs pending changes and re-encrypted records.
     fn write(&self, db: &DB, pending: &Pending) {
         let table = self.root.join(TABLE);
-        let written = pending.write(db, &self.sealer, &table);
+        let written = pending.write(db, &self.encryptor, &table);
         let flushed = written.and_then(|()| db.flush().map_err(Error::database(&self.root)));
         if let Err(error) = flushed {
             fatal("flushing the state", &self.root, &error);
@@ -279,21 +280,21 @@ impl Generation {
 /// Reads a checkpoint in place, for archives.
 pub(crate) fn read_checkpoint(
     path: &Path,
-    sealer: &Sealer,
+    encryptor: &Encryptor,
 ) -> Result<(Meta, Vec<Object>, BTreeSet<String>), Error> {
     let db =
         DB::open_for_read_only(&options::state(), path, false).map_err(Error::database(path))?;
     let meta = db.get(META).map_err(Error::database(path))?;
-    let meta = meta.ok_or_else(|| Error::damaged(path, "no state in it"))?;
-    let mut sealed = BTreeSet::new();
+    let meta = meta.ok_or_else(|| Error::damaged(path, "the checkpoint contains no state"))?;
+    let mut encrypted = BTreeSet::new();
     for item in range::read(&db, record::START, record::END) {
         let (key, value) = item.map_err(Error::database(path))?;
-        if record::sealed_with(&value).is_some() {
-            sealed.insert(record::resource(&key).into_owned());
+        if record::encryption_key_id(&value).is_some() {
+            encrypted.insert(record::resource(&key).into_owned());
         }
     }
-    let objects = read_objects(&db, path, sealer)?;
-    Ok((decode_meta(path, &meta)?, objects, sealed))
+    let objects = read_objects(&db, path, encryptor)?;
+    Ok((decode_meta(path, &meta)?, objects, encrypted))
 }
 
 fn write_without_log(db: &DB, batch: WriteBatch, root: &Path) {
@@ -307,7 +308,7 @@ fn write_without_log(db: &DB, batch: WriteBatch, root: &Path) {
 fn open_db(path: &Path) -> Result<DB, Error> {
     files::make_dir(path)?;
     let db = DB::open(&options::state(), path).map_err(Error::database(path))?;
-    files::tighten(path)?;
+    files::restrict_permissions(path)?;
     Ok(db)
 }
 
@@ -350,14 +351,14 @@ fn decode_meta(path: &Path, bytes: &[u8]) -> Result<Meta, Error> {
         applied,
         membership,
     } = stored;
-    let origin = Origin {
+    let position = Origin {
         revision,
         compacted,
         index,
         term,
     };
     Ok(Meta {
-        origin,
+        origin: position,
         applied,
         membership: membership.into(),
     })

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_state::{Applied, Object, State, Store};
 use kontiki_storage::{
-    DataDir, Done, Entry, Error, Identity, LogId, LogStore, Manifest, Meta, Receiver, Sealer,
+    DataDir, Done, Encryptor, Entry, Error, Identity, LogId, LogStore, Manifest, Meta, Receiver,
     SnapshotDir, StateStore, Vote,
 };
 
@@ -39,12 +39,11 @@ pub(crate) fn open(config: &Config) -> Result<Disk, StartError> {
         cluster_id: config.cluster_id.clone(),
         replica_id: config.replica_id,
     };
-    let opened = Sealer::open(&config.sealing)
-        .and_then(|sealer| Ok(DataDir::open(&config.data_dir, &identity)?.sealed_by(sealer)));
-    opened
-        .map_err(Into::into)
-        .and_then(load)
-        .map_err(|error| StartError::Storage(error.to_string()))
+    let open_dir = || {
+        let encryptor = Encryptor::open(&config.sealing)?;
+        load(DataDir::open(&config.data_dir, &identity)?.with_encryptor(encryptor))
+    };
+    open_dir().map_err(|error| StartError::Storage(error.to_string()))
 }
 
 /// Opens the databases of a data directory and reads all objects.
@@ -54,11 +53,11 @@ pub(crate) fn load(dir: DataDir) -> Result<Disk, Box<dyn std::error::Error + Sen
     let meta = state.meta();
     let store = Store::new(State::load(meta.origin, state.objects()?)?);
     let snapshot = SnapshotDir::newest(&dir)?.map(shared);
-    // Only now, when everything could be read: a new keyring must not replace a missing one that the data needs.
-    let sealer = dir.sealer().clone();
-    sealer.save()?;
+    // Saved only after everything could be read: a new keyring must not replace a missing one that the data needs.
+    let encryptor = dir.encryptor().clone();
+    encryptor.save()?;
     if log.last().is_none() && meta.applied.is_none() {
-        sealer.settle(sealer.epoch())?;
+        encryptor.settle(encryptor.epoch())?;
     }
     let files = Files { dir, log, state };
     Ok(Disk {
@@ -67,12 +66,11 @@ pub(crate) fn load(dir: DataDir) -> Result<Disk, Box<dyn std::error::Error + Sen
         host: Arc::new(files.clone()),
         store,
         snapshot,
-        sealer,
+        encryptor,
         files: Some(files),
     })
 }
 
-/// The directory of a snapshot.
 pub(crate) fn directory(snapshot: &Snapshot) -> io::Result<&SnapshotDir> {
     let snapshot: &dyn Any = &**snapshot;
     snapshot
@@ -215,7 +213,6 @@ impl Host for Files {
     }
 
     fn abort(&self, reason: &str) {
-        tracing::error!(error = reason, "raft failed; ending the process");
-        std::process::abort();
+        kontiki_base::task::abort(reason);
     }
 }

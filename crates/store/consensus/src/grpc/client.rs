@@ -29,6 +29,7 @@ use tonic::{Code, Status};
 
 use super::exchange::Exchange;
 use super::tls::{self, Keys};
+use crate::StartError;
 use crate::disk::Snapshot;
 use crate::transport::{Messages, Peer, Request, RequestKind, Transport, TransportError};
 
@@ -41,7 +42,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes in flight on one stream and on one connection.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// What a connection carries.
+/// Selects one of the two connections to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Traffic {
     Raft,
@@ -51,14 +52,14 @@ enum Traffic {
 pub(crate) struct Client {
     cluster_id: MetadataValue<Ascii>,
     keys: Arc<Keys>,
-    ways: Mutex<HashMap<(Peer, Traffic), Way>>,
-    /// Raft's runtime. Connections run on it, whoever is the first to need them.
+    connections: Mutex<HashMap<(Peer, Traffic), Connection>>,
+    /// Raft's runtime. Connections run on it, whichever task opens them.
     runtime: Handle,
 }
 
-/// A connection, with a stream on it for the most frequent requests.
+/// A connection, and a multiplexed stream on it for the most frequent requests.
 #[derive(Clone)]
-struct Way {
+struct Connection {
     client: PeerClient,
     exchange: Exchange,
 }
@@ -69,43 +70,43 @@ struct Way {
 struct NotConnected(String);
 
 impl Client {
-    pub(crate) fn new(cluster_id: &str, keys: Arc<Keys>) -> Result<Self, String> {
-        let cluster_id = cluster_id
-            .parse()
-            .map_err(|_| "cluster id is no ASCII".to_owned())?;
+    pub(crate) fn new(cluster_id: &str, keys: Arc<Keys>) -> Result<Self, StartError> {
+        let invalid =
+            |_| StartError::Config(format!("cluster id {cluster_id:?} must be printable ASCII"));
+        let cluster_id = cluster_id.parse().map_err(invalid)?;
         Ok(Self {
             cluster_id,
             keys,
-            ways: Mutex::default(),
+            connections: Mutex::default(),
             runtime: Handle::current(),
         })
     }
 
     fn client(&self, to: &Peer, traffic: Traffic) -> PeerClient {
-        self.way(to, traffic).client
+        self.connection(to, traffic).client
     }
 
-    fn way(&self, to: &Peer, traffic: Traffic) -> Way {
+    fn connection(&self, to: &Peer, traffic: Traffic) -> Connection {
         let key = (to.clone(), traffic);
-        let mut ways = self.ways.lock();
-        if let Some(way) = ways.get(&key) {
-            return way.clone();
+        let mut connections = self.connections.lock();
+        if let Some(connection) = connections.get(&key) {
+            return connection.clone();
         }
-        // A peer that moved leaves its old connections behind. Calls do not show that it has: they also probe other endpoints.
+        // Drop the connections to a peer's old address. Only Raft traffic proves a move: calls also probe other endpoints.
         if traffic == Traffic::Raft {
-            ways.retain(|(peer, _), _| peer.id != to.id || peer.endpoint == to.endpoint);
+            connections.retain(|(peer, _), _| peer.id != to.id || peer.endpoint == to.endpoint);
         }
-        let _inside = self.runtime.enter();
+        let _runtime = self.runtime.enter();
         let client = PeerServiceClient::new(channel(to, Arc::clone(&self.keys)))
             .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
             .max_encoding_message_size(limits::RPC_MESSAGE_BYTES);
-        let exchange = Exchange::with(client.clone(), self.cluster_id.clone());
-        let way = Way { client, exchange };
-        ways.insert(key, way.clone());
-        way
+        let exchange = Exchange::new(client.clone(), self.cluster_id.clone());
+        let connection = Connection { client, exchange };
+        connections.insert(key, connection.clone());
+        connection
     }
 
-    fn wrap<T>(&self, message: T) -> tonic::Request<T> {
+    fn with_metadata<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = super::request(message, &self.cluster_id);
         if let Some(context) = trace::header().and_then(|header| header.parse().ok()) {
             request.metadata_mut().insert(trace::HEADER, context);
@@ -125,10 +126,10 @@ impl Transport for Client {
             RequestKind::Propose | RequestKind::ChangeMembership => Traffic::Bulk,
             _ => Traffic::Raft,
         };
-        let Way {
+        let Connection {
             mut client,
             exchange,
-        } = self.way(to, traffic);
+        } = self.connection(to, traffic);
         let sum = crc32fast::hash(&request.payload);
         let message = proto::PeerRequest {
             kind: kind_to_proto(request.kind).into(),
@@ -138,9 +139,9 @@ impl Transport for Client {
         let is_frequent = matches!(request.kind, RequestKind::Propose | RequestKind::ReadIndex);
         // Trace contexts are sent in the metadata of single requests.
         if is_frequent && trace::header().is_none() {
-            return exchange.ask(message, limit).boxed();
+            return exchange.send(message, limit).boxed();
         }
-        let message = self.wrap(message);
+        let message = self.with_metadata(message);
         async move {
             match timeout(limit, client.request(message)).await {
                 Ok(Ok(response)) => Ok(response.into_inner().payload),
@@ -157,14 +158,14 @@ impl Transport for Client {
         requests: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<Messages, TransportError>> {
         let mut client = self.client(to, Traffic::Raft);
-        let request = self.wrap(Appends(requests));
+        let request = self.with_metadata(AppendStream(requests));
         async move {
-            let answers = client.stream_append(request).await;
-            let answers = answers
+            let responses = client.stream_append(request).await;
+            let responses = responses
                 .map_err(|status| transport_error(&status))?
                 .into_inner();
-            let payloads = answers.map(|answer| match answer {
-                Ok(answer) => Ok(answer.payload),
+            let payloads = responses.map(|response| match response {
+                Ok(response) => Ok(response.payload),
                 Err(status) => Err(transport_error(&status)),
             });
             Ok(payloads.boxed())
@@ -181,7 +182,7 @@ impl Transport for Client {
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let mut client = self.client(to, Traffic::Bulk);
-        let (broken, mut local_error) = tokio::sync::mpsc::channel::<String>(1);
+        let (error_sender, mut local_error) = tokio::sync::mpsc::channel::<String>(1);
         let manifest = snapshot.manifest().encode().into();
         let header = Part::Header(proto::SnapshotHeader {
             vote,
@@ -200,21 +201,21 @@ impl Transport for Client {
                 }))
             }
             Err(error) => {
-                let _ = broken.try_send(error.to_string());
+                let _ = error_sender.try_send(error.to_string());
                 None
             }
         });
         let parts = std::iter::once(header).chain(chunks);
         let messages = parts.map(|part| proto::InstallSnapshotRequest { part: Some(part) });
-        let request = self.wrap(futures::stream::iter(messages));
+        let request = self.with_metadata(futures::stream::iter(messages));
         async move {
-            let answer = timeout(limit, client.install_snapshot(request)).await;
+            let response = timeout(limit, client.install_snapshot(request)).await;
             if let Ok(error) = local_error.try_recv() {
                 return Err(TransportError::Refused(format!(
                     "cannot read the snapshot: {error}"
                 )));
             }
-            match answer {
+            match response {
                 Ok(Ok(response)) => Ok(response.into_inner().payload),
                 Ok(Err(status)) => Err(transport_error(&status)),
                 Err(_) => Err(TransportError::Lost(format!("not installed in {limit:?}"))),
@@ -225,7 +226,7 @@ impl Transport for Client {
 
     fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool> {
         let endpoint = to.endpoint.clone();
-        async move { nobody_listens(&endpoint).await }.boxed()
+        async move { refuses_connections(&endpoint).await }.boxed()
     }
 
     fn call(
@@ -235,17 +236,17 @@ impl Transport for Client {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<CallStream, CallError>> {
         let mut client = self.client(to, Traffic::Bulk);
-        let request = self.wrap(proto::CallRequest {
+        let request = self.with_metadata(proto::CallRequest {
             method: method.to_owned(),
             payload,
         });
         async move {
-            let answers = client.call(request).await;
-            let answers = answers
+            let responses = client.call(request).await;
+            let responses = responses
                 .map_err(|status| call_error(method, &status))?
                 .into_inner();
-            let payloads = answers.map(move |answer| match answer {
-                Ok(answer) => Ok(answer.payload),
+            let payloads = responses.map(move |response| match response {
+                Ok(response) => Ok(response.payload),
                 Err(status) => Err(call_error(method, &status)),
             });
             Ok(payloads.boxed())
@@ -255,9 +256,9 @@ impl Transport for Client {
 }
 
 /// A named type, because the compiler cannot prove that the future is `Send` if the stream's type involves lifetimes.
-struct Appends(BoxStream<'static, Bytes>);
+struct AppendStream(BoxStream<'static, Bytes>);
 
-impl futures::Stream for Appends {
+impl futures::Stream for AppendStream {
     type Item = proto::StreamAppendRequest;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -275,10 +276,10 @@ fn channel(to: &Peer, keys: Arc<Keys>) -> Channel {
         let (endpoint, tls) = (endpoint.clone(), TlsConnector::from(keys.client()));
         async move {
             let connecting = connect(&endpoint, id, tls);
-            match timeout(CONNECT_TIMEOUT, connecting).await {
-                Ok(connected) => connected,
-                Err(_) => Err(NotConnected(format!("{endpoint}: no connection in time"))),
-            }
+            let timed_out = |_| NotConnected(format!("{endpoint}: timed out connecting"));
+            timeout(CONNECT_TIMEOUT, connecting)
+                .await
+                .map_err(timed_out)?
         }
     });
     Endpoint::from_static("http://kontiki-peer")
@@ -290,7 +291,7 @@ fn channel(to: &Peer, keys: Arc<Keys>) -> Channel {
         .connect_with_connector_lazy(connector)
 }
 
-/// Connects, and checks that the right replica has answered.
+/// Connects, and verifies that the certificate is that of replica `id`.
 async fn connect(
     endpoint: &str,
     id: ReplicaId,
@@ -308,7 +309,9 @@ async fn connect(
     let found = tls::identity(stream.get_ref().1.peer_certificates());
     let found = found.map_err(|error| failed(&error))?;
     if found != id {
-        return Err(failed(&format!("replica {found} answers there, not {id}")));
+        return Err(failed(&format!(
+            "expected replica {id}, but found replica {found}"
+        )));
     }
     Ok(TokioIo::new(stream))
 }
@@ -334,12 +337,12 @@ pub(super) fn transport_error(status: &Status) -> TransportError {
         }
         source = error.source();
     }
-    let why = format!("{:?}: {}", status.code(), status.message());
+    let reason = format!("{:?}: {}", status.code(), status.message());
     match status.code() {
         Code::FailedPrecondition | Code::PermissionDenied | Code::InvalidArgument => {
-            TransportError::Refused(why)
+            TransportError::Refused(reason)
         }
-        _ => TransportError::Lost(why),
+        _ => TransportError::Lost(reason),
     }
 }
 
@@ -352,7 +355,7 @@ fn call_error(method: &str, status: &Status) -> CallError {
 }
 
 /// Whether the connection is refused, which means that no process listens on the port.
-async fn nobody_listens(endpoint: &str) -> bool {
+async fn refuses_connections(endpoint: &str) -> bool {
     let connecting = timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await;
     let refused = |error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
     connecting.is_ok_and(|connected| connected.err().is_some_and(refused))
@@ -365,11 +368,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_process_that_accepts_nothing_still_listens_until_it_ends() {
+    async fn connection_is_refused_only_after_the_listener_closes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
-        assert!(!nobody_listens(&endpoint).await);
+        assert!(!refuses_connections(&endpoint).await);
         drop(listener);
-        assert!(nobody_listens(&endpoint).await);
+        assert!(refuses_connections(&endpoint).await);
     }
 }

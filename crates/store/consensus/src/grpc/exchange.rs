@@ -1,9 +1,8 @@
 //! Sends the most frequent requests, proposals and read indexes, over a single stream per replica. A separate gRPC call for
 //! each would cost several times as much.
 //!
-//! Answers arrive in any order and are matched by number. If the stream breaks, the outcome of unanswered requests is unknown,
-//! and the next request opens a new stream. Replicas of earlier versions do not support this stream; they are asked by single
-//! calls.
+//! Responses arrive in any order and are matched by number. If the stream breaks, the outcome of pending requests is unknown,
+//! and the next request opens a new stream. Replicas of older versions do not support the stream, and get unary calls instead.
 
 use std::collections::HashMap;
 use std::iter;
@@ -21,149 +20,148 @@ use tonic::{Code, Streaming};
 use super::client::{PeerClient, transport_error};
 use crate::transport::TransportError;
 
-/// Unanswered requests on a stream. If there are this many, further ones wait to be sent.
-pub(super) const UNANSWERED: usize = 1024;
+/// Most requests in flight on a stream. Further ones wait to be sent.
+pub(super) const MAX_IN_FLIGHT: usize = 1024;
 
-type Answer = Result<Bytes, TransportError>;
+type Reply = Result<Bytes, TransportError>;
 
-struct Question {
+struct PendingRequest {
     request: proto::PeerRequest,
-    answer: oneshot::Sender<Answer>,
+    response: oneshot::Sender<Reply>,
 }
 
-/// The stream with one peer. It ends with the last clone.
+/// A handle to the stream to one peer. The stream closes when the last clone is dropped.
 #[derive(Clone)]
-pub(super) struct Exchange(mpsc::Sender<Question>);
+pub(super) struct Exchange(mpsc::Sender<PendingRequest>);
 
 impl Exchange {
-    /// Opens nothing before the first question.
-    pub(super) fn with(peer: PeerClient, cluster_id: MetadataValue<Ascii>) -> Self {
-        let (questions, waiting) = mpsc::channel(UNANSWERED);
-        let asker = Asker {
+    /// The stream is opened lazily, by the first request.
+    pub(super) fn new(peer: PeerClient, cluster_id: MetadataValue<Ascii>) -> Self {
+        let (questions, waiting) = mpsc::channel(MAX_IN_FLIGHT);
+        let multiplexer = Multiplexer {
             peer,
             cluster_id,
             waiting,
         };
-        spawn(TaskKind::Peer, asker.run());
+        spawn(TaskKind::Peer, multiplexer.run());
         Self(questions)
     }
 
-    /// Asks, and waits so long for the answer.
-    pub(super) async fn ask(self, request: proto::PeerRequest, limit: Duration) -> Answer {
-        let (answer, answered) = oneshot::channel();
-        let question = Question { request, answer };
-        let asking = async {
-            if self.0.send(question).await.is_err() {
-                return Err(not_sent(&"nobody asks any more"));
+    /// Sends a request and waits up to `limit` for the response.
+    pub(super) async fn send(self, request: proto::PeerRequest, limit: Duration) -> Reply {
+        let (response, response_rx) = oneshot::channel();
+        let pending = PendingRequest { request, response };
+        let sending = async {
+            if self.0.send(pending).await.is_err() {
+                return Err(not_sent(&"the connection was closed"));
             }
-            let answer = answered.await;
-            answer.unwrap_or_else(|_| Err(TransportError::Lost("the stream ended".to_owned())))
+            let response = response_rx.await;
+            response.unwrap_or_else(|_| Err(TransportError::Lost("the stream ended".to_owned())))
         };
-        let answer = timeout(limit, asking).await;
-        answer.unwrap_or_else(|_| Err(TransportError::Lost(format!("no answer in {limit:?}"))))
+        let response = timeout(limit, sending).await;
+        response.unwrap_or_else(|_| Err(TransportError::Lost(format!("no answer in {limit:?}"))))
     }
 }
 
-struct Asker {
+struct Multiplexer {
     peer: PeerClient,
     cluster_id: MetadataValue<Ascii>,
-    waiting: mpsc::Receiver<Question>,
+    waiting: mpsc::Receiver<PendingRequest>,
 }
 
-impl Asker {
+impl Multiplexer {
     async fn run(mut self) {
-        while let Some(question) = self.waiting.recv().await {
-            // Nobody waits for the answer any more.
-            if question.answer.is_closed() {
+        while let Some(pending) = self.waiting.recv().await {
+            // The caller has stopped waiting.
+            if pending.response.is_closed() {
                 continue;
             }
-            let (messages, body) = mpsc::channel(UNANSWERED);
+            let (messages, body) = mpsc::channel(MAX_IN_FLIGHT);
             let opening = super::request(ReceiverStream::new(body), &self.cluster_id);
             match self.peer.exchange(opening).await {
-                Ok(answers) => {
-                    self.converse(question, &messages, answers.into_inner())
+                Ok(responses) => {
+                    self.run_stream(pending, &messages, responses.into_inner())
                         .await;
                 }
                 Err(status) if status.code() == Code::Unimplemented => {
-                    for question in self.with_others(question) {
-                        self.request(question);
+                    for pending in self.drain_queue(pending) {
+                        self.request(pending);
                     }
                 }
                 Err(status) => {
                     // Requests are only sent once the other side has accepted the stream, so none of these was.
-                    let why = not_sent(&transport_error(&status));
-                    for question in self.with_others(question) {
-                        let _ = question.answer.send(Err(why.clone()));
+                    let reason = not_sent(&transport_error(&status));
+                    for pending in self.drain_queue(pending) {
+                        let _ = pending.response.send(Err(reason.clone()));
                     }
                 }
             }
         }
     }
 
-    /// Sends requests and passes on the answers until the stream ends. Callers still waiting then notice that their channel is
-    /// closed.
-    async fn converse(
+    /// Sends requests and delivers responses until the stream ends. Callers that are still waiting then see their channel close.
+    async fn run_stream(
         &mut self,
-        first: Question,
+        first: PendingRequest,
         messages: &mpsc::Sender<proto::ExchangeRequest>,
-        mut answers: Streaming<proto::ExchangeResponse>,
+        mut responses: Streaming<proto::ExchangeResponse>,
     ) {
-        let mut unanswered = HashMap::new();
+        let mut in_flight = HashMap::new();
         let (mut next, mut number) = (Some(first), 0);
         loop {
-            if let Some(Question { request, answer }) = next.take() {
+            if let Some(PendingRequest { request, response }) = next.take() {
                 number += 1;
                 let request = Some(request);
-                // There is room for as many as may be unanswered.
+                // The channel has room for `MAX_IN_FLIGHT` requests.
                 let sent = messages.try_send(proto::ExchangeRequest { number, request });
                 if sent.is_err() {
-                    let _ = answer.send(Err(not_sent(&"the stream ended")));
+                    let _ = response.send(Err(not_sent(&"the stream ended")));
                     return;
                 }
-                unanswered.insert(number, answer);
+                in_flight.insert(number, response);
             }
             tokio::select! {
-                answer = answers.message() => {
-                    let Ok(Some(answer)) = answer else { return };
-                    let proto::ExchangeResponse { number, payload, refusal } = answer;
-                    if let Some(waiting) = unanswered.remove(&number) {
+                response = responses.message() => {
+                    let Ok(Some(response)) = response else { return };
+                    let proto::ExchangeResponse { number, payload, refusal } = response;
+                    if let Some(waiting) = in_flight.remove(&number) {
                         let refused = refusal.map(TransportError::Refused);
                         let _ = waiting.send(refused.map_or(Ok(payload), Err));
                     }
                 }
-                question = self.waiting.recv(), if unanswered.len() < UNANSWERED => {
-                    let Some(question) = question else { return };
-                    next = Some(question).filter(|question| !question.answer.is_closed());
+                pending = self.waiting.recv(), if in_flight.len() < MAX_IN_FLIGHT => {
+                    let Some(pending) = pending else { return };
+                    next = Some(pending).filter(|pending| !pending.response.is_closed());
                 }
             }
         }
     }
 
-    /// This request and all that are queued behind it.
-    fn with_others(&mut self, question: Question) -> Vec<Question> {
+    /// Returns this request and all that are queued behind it.
+    fn drain_queue(&mut self, pending: PendingRequest) -> Vec<PendingRequest> {
         let others = iter::from_fn(|| self.waiting.try_recv().ok());
-        iter::once(question).chain(others).collect()
+        iter::once(pending).chain(others).collect()
     }
 
-    /// Sends a request as a single call, for replicas of earlier versions.
-    fn request(&self, question: Question) {
-        let request = super::request(question.request, &self.cluster_id);
+    /// Sends a request as a unary call, for replicas of older versions.
+    fn request(&self, pending: PendingRequest) {
+        let request = super::request(pending.request, &self.cluster_id);
         let mut peer = self.peer.clone();
-        let mut waiting = question.answer;
+        let mut waiting = pending.response;
         spawn(TaskKind::Peer, async move {
-            let answer = tokio::select! {
-                answer = peer.request(request) => answer,
-                // Nobody waits for it any more.
+            let response = tokio::select! {
+                response = peer.request(request) => response,
+                // The caller has stopped waiting.
                 () = waiting.closed() => return,
             };
-            let answer = answer.map(|answer| answer.into_inner().payload);
-            let _ = waiting.send(answer.map_err(|status| transport_error(&status)));
+            let response = response.map(|response| response.into_inner().payload);
+            let _ = waiting.send(response.map_err(|status| transport_error(&status)));
         });
     }
 }
 
-fn not_sent(why: &dyn std::fmt::Display) -> TransportError {
-    TransportError::NotSent(why.to_string())
+fn not_sent(reason: &dyn std::fmt::Display) -> TransportError {
+    TransportError::NotSent(reason.to_string())
 }
 
 #[cfg(test)]
@@ -180,9 +178,9 @@ mod tests {
 
     use super::*;
 
-    /// Answers with what it is asked, on a stream in pairs with the later one first, and refuses there what asks nothing.
+    /// Echoes requests. On a stream it responds in pairs, the later request first, and rejects empty payloads.
     struct Peer {
-        knows_streams: bool,
+        supports_streams: bool,
     }
 
     #[tonic::async_trait]
@@ -203,43 +201,43 @@ mod tests {
             &self,
             request: Request<Streaming<proto::ExchangeRequest>>,
         ) -> Result<Response<Self::ExchangeStream>, Status> {
-            if !self.knows_streams {
-                return Err(Status::unimplemented("an earlier build"));
+            if !self.supports_streams {
+                return Err(Status::unimplemented("older version"));
             }
             let pairs = request.into_inner().chunks(2);
-            let answers = pairs.map(|pair| pair.into_iter().rev().map(answer));
-            let answers = answers.flat_map(futures::stream::iter);
-            Ok(Response::new(answers.boxed()))
+            let responses = pairs.map(|pair| pair.into_iter().rev().map(echo));
+            let responses = responses.flat_map(futures::stream::iter);
+            Ok(Response::new(responses.boxed()))
         }
 
         async fn stream_append(
             &self,
             _: Request<Streaming<proto::StreamAppendRequest>>,
         ) -> Result<Response<Self::StreamAppendStream>, Status> {
-            Err(Status::unimplemented("not asked here"))
+            Err(Status::unimplemented("not used by this test"))
         }
 
         async fn install_snapshot(
             &self,
             _: Request<Streaming<proto::InstallSnapshotRequest>>,
         ) -> Result<Response<proto::InstallSnapshotResponse>, Status> {
-            Err(Status::unimplemented("not asked here"))
+            Err(Status::unimplemented("not used by this test"))
         }
 
         async fn call(
             &self,
             _: Request<proto::CallRequest>,
         ) -> Result<Response<Self::CallStream>, Status> {
-            Err(Status::unimplemented("not asked here"))
+            Err(Status::unimplemented("not used by this test"))
         }
     }
 
-    fn answer(
+    fn echo(
         message: Result<proto::ExchangeRequest, Status>,
     ) -> Result<proto::ExchangeResponse, Status> {
         let proto::ExchangeRequest { number, request } = message?;
         let payload = request.unwrap_or_default().payload;
-        let refusal = payload.is_empty().then(|| "nothing asked".to_owned());
+        let refusal = payload.is_empty().then(|| "empty payload".to_owned());
         Ok(proto::ExchangeResponse {
             number,
             payload,
@@ -256,10 +254,10 @@ mod tests {
         spawn(TaskKind::Listener, async move { serving.await.unwrap() });
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let client = PeerServiceClient::new(endpoint.connect_lazy());
-        Exchange::with(client, MetadataValue::from_static("test"))
+        Exchange::new(client, MetadataValue::from_static("test"))
     }
 
-    fn question(payload: &'static str) -> proto::PeerRequest {
+    fn propose(payload: &'static str) -> proto::PeerRequest {
         proto::PeerRequest {
             kind: proto::RequestKind::Propose.into(),
             payload: Bytes::from_static(payload.as_bytes()),
@@ -267,45 +265,46 @@ mod tests {
         }
     }
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn everyone_gets_his_own_answer_whatever_the_order() {
-        for knows_streams in [true, false] {
-            let exchange = exchange_with(Peer { knows_streams }).await;
-            let asked = ["a", "b", "c", "d"];
-            let answers = asked.map(|it| exchange.clone().ask(question(it), PATIENCE));
-            let answers = join_all(answers).await;
+    async fn out_of_order_responses_reach_their_callers() {
+        for supports_streams in [true, false] {
+            let exchange = exchange_with(Peer { supports_streams }).await;
+            let payloads = ["a", "b", "c", "d"];
+            let responses =
+                payloads.map(|payload| exchange.clone().send(propose(payload), TIMEOUT));
+            let responses = join_all(responses).await;
             assert_eq!(
-                answers,
-                asked.map(|it| Answer::Ok(Bytes::from_static(it.as_bytes())))
+                responses,
+                payloads.map(|payload| Reply::Ok(Bytes::from_static(payload.as_bytes())))
             );
         }
     }
 
     #[tokio::test]
-    async fn a_refusal_is_of_one_question_and_what_was_never_sent_is_told() {
+    async fn rejection_affects_one_request_and_unsent_requests_are_reported() {
         let exchange = exchange_with(Peer {
-            knows_streams: true,
+            supports_streams: true,
         })
         .await;
-        let (refused, taken) = tokio::join!(
-            exchange.clone().ask(question(""), PATIENCE),
-            exchange.clone().ask(question("a"), PATIENCE),
+        let (refused, accepted) = tokio::join!(
+            exchange.clone().send(propose(""), TIMEOUT),
+            exchange.clone().send(propose("a"), TIMEOUT),
         );
         assert!(matches!(refused, Err(TransportError::Refused(_))));
-        assert_eq!(taken, Ok(Bytes::from_static(b"a")));
+        assert_eq!(accepted, Ok(Bytes::from_static(b"a")));
 
-        let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = nobody.local_addr().unwrap();
-        drop(nobody);
+        let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = closed.local_addr().unwrap();
+        drop(closed);
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let client = PeerServiceClient::new(endpoint.connect_lazy());
-        let exchange = Exchange::with(client, MetadataValue::from_static("test"));
-        let answer = exchange.ask(question("a"), PATIENCE).await;
+        let exchange = Exchange::new(client, MetadataValue::from_static("test"));
+        let response = exchange.send(propose("a"), TIMEOUT).await;
         assert!(
-            matches!(answer, Err(TransportError::NotSent(_))),
-            "{answer:?}"
+            matches!(response, Err(TransportError::NotSent(_))),
+            "{response:?}"
         );
     }
 }

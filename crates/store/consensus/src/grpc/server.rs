@@ -27,13 +27,13 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::CLUSTER;
-use super::exchange::UNANSWERED;
-use super::strangers::StrangerLog;
+use super::exchange::MAX_IN_FLIGHT;
+use super::foreign_peers::HandshakeFailureLog;
 use super::tls::{self, Keys};
 use crate::StartError;
 use crate::transport::{self, Chunk, Inbound, RequestKind, TransportError};
 
-type Answers<T> = BoxStream<'static, Result<T, Status>>;
+type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Connections of all peers together; a cluster has a handful.
 const CONNECTIONS: usize = 256;
@@ -43,7 +43,6 @@ const WINDOW_BYTES: u32 = 4 << 20;
 /// written separately and wake the follower again.
 const FRAME_BYTES: u32 = 256 << 10;
 
-/// Takes the peer port.
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     let bound = TcpListener::bind(address).await;
     bound.map_err(|error| {
@@ -57,7 +56,6 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, StartError>
     })
 }
 
-/// Serves peers.
 pub(crate) struct Server {
     pub cluster_id: String,
     pub inbound: Arc<dyn Inbound>,
@@ -108,7 +106,9 @@ impl Server {
             .get(CLUSTER)
             .and_then(|id| id.to_str().ok());
         if cluster != Some(self.cluster_id.as_str()) {
-            return Err(Status::permission_denied("another cluster"));
+            return Err(Status::permission_denied(
+                "the caller belongs to another cluster",
+            ));
         }
         let peer = request.extensions().get::<PeerId>();
         peer.map(|peer| peer.0)
@@ -118,9 +118,9 @@ impl Server {
 
 #[tonic::async_trait]
 impl PeerService for Server {
-    type ExchangeStream = Answers<proto::ExchangeResponse>;
-    type StreamAppendStream = Answers<proto::StreamAppendResponse>;
-    type CallStream = Answers<proto::CallResponse>;
+    type ExchangeStream = ResponseStream<proto::ExchangeResponse>;
+    type StreamAppendStream = ResponseStream<proto::StreamAppendResponse>;
+    type CallStream = ResponseStream<proto::CallResponse>;
 
     async fn request(
         &self,
@@ -128,13 +128,13 @@ impl PeerService for Server {
     ) -> Result<Response<proto::PeerResponse>, Status> {
         let from = self.caller(&request)?;
         let context = request.metadata().get(trace::HEADER).cloned();
-        let request = read(request.into_inner())?;
+        let request = decode_request(request.into_inner())?;
         let kind = request.kind;
         let context = context.as_ref().and_then(|context| context.to_str().ok());
-        let answering = self.inbound.request(from, request);
-        let about = || format!("{kind:?} of replica {from}");
-        let answer = trace::follow(context, "peer request", about, answering).await;
-        let payload = answer.map_err(status)?;
+        let responding = self.inbound.request(from, request);
+        let describe = || format!("{kind:?} of replica {from}");
+        let response = trace::follow(context, "peer request", describe, responding).await;
+        let payload = response.map_err(status)?;
         Ok(Response::new(proto::PeerResponse { payload }))
     }
 
@@ -145,8 +145,11 @@ impl PeerService for Server {
         let from = self.caller(&request)?;
         let inbound = Arc::clone(&self.inbound);
         let messages = request.into_inner();
-        let answers = messages.map(move |message| answer(Arc::clone(&inbound), from, message));
-        Ok(Response::new(answers.buffer_unordered(UNANSWERED).boxed()))
+        let responses =
+            messages.map(move |message| handle_exchange(Arc::clone(&inbound), from, message));
+        Ok(Response::new(
+            responses.buffer_unordered(MAX_IN_FLIGHT).boxed(),
+        ))
     }
 
     async fn stream_append(
@@ -157,17 +160,17 @@ impl PeerService for Server {
         let requests = request.into_inner().map(|message| {
             let lost = |status: Status| TransportError::Lost(status.message().to_owned());
             let proto::StreamAppendRequest { payload, sum } = message.map_err(lost)?;
-            check(&payload, sum).map_err(lost)?;
+            verify_checksum(&payload, sum).map_err(lost)?;
             Ok(payload)
         });
-        let answers = self
+        let responses = self
             .inbound
             .append_stream(from, requests.boxed())
-            .map(|answer| {
-                let payload = answer.map_err(status)?;
+            .map(|response| {
+                let payload = response.map_err(status)?;
                 Ok(proto::StreamAppendResponse { payload })
             });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn install_snapshot(
@@ -179,7 +182,7 @@ impl PeerService for Server {
         let first = parts.message().await?.and_then(|message| message.part);
         let Some(Part::Header(header)) = first else {
             return Err(Status::invalid_argument(
-                "a snapshot begins with its header",
+                "a snapshot must begin with its header",
             ));
         };
         let path = std::path::Path::new("snapshot");
@@ -200,7 +203,9 @@ impl PeerService for Server {
                     sum,
                 })
             }
-            Ok(_) => Err(TransportError::Refused("not a chunk".to_owned())),
+            Ok(_) => Err(TransportError::Refused(
+                "expected a snapshot chunk".to_owned(),
+            )),
             Err(status) => Err(TransportError::Lost(status.message().to_owned())),
         });
         let installed = self
@@ -217,30 +222,30 @@ impl PeerService for Server {
     ) -> Result<Response<Self::CallStream>, Status> {
         let from = self.caller(&request)?;
         let proto::CallRequest { method, payload } = request.into_inner();
-        let answers = self
+        let responses = self
             .inbound
             .call(from, method, payload)
             .await
             .map_err(call_status)?;
-        let answers = answers.map(|answer| {
-            let payload = answer.map_err(call_status)?;
+        let responses = responses.map(|response| {
+            let payload = response.map_err(call_status)?;
             Ok(proto::CallResponse { payload })
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 }
 
-/// Answers one request of an exchange stream. An unreadable request ends the stream.
-async fn answer(
+/// Handles one request of an exchange stream. A malformed request ends the stream.
+async fn handle_exchange(
     inbound: Arc<dyn Inbound>,
     from: ReplicaId,
     message: Result<proto::ExchangeRequest, Status>,
 ) -> Result<proto::ExchangeResponse, Status> {
     let proto::ExchangeRequest { number, request } = message?;
-    let request = read(request.unwrap_or_default())?;
+    let request = decode_request(request.unwrap_or_default())?;
     let (payload, refusal) = match inbound.request(from, request).await {
         Ok(payload) => (payload, None),
-        Err(TransportError::Refused(why)) => (Bytes::new(), Some(why)),
+        Err(TransportError::Refused(reason)) => (Bytes::new(), Some(reason)),
         Err(error) => return Err(status(error)),
     };
     Ok(proto::ExchangeResponse {
@@ -259,12 +264,12 @@ async fn accept(
     stopping: watch::Receiver<bool>,
 ) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
-    let strangers = Arc::new(StrangerLog::default());
+    let foreign_peers = Arc::new(HandshakeFailureLog::default());
     loop {
         let (tcp, address) = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                tracing::warn!(%error, "accepting a peer failed");
+                tracing::warn!(%error, "failed to accept a peer connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
@@ -274,7 +279,7 @@ async fn accept(
         };
         let (acceptor, accepted) = (TlsAcceptor::from(keys.server()), accepted.clone());
         let (inbound, mut stopping) = (Arc::clone(&inbound), stopping.clone());
-        let strangers = Arc::clone(&strangers);
+        let foreign_peers = Arc::clone(&foreign_peers);
         spawn(TaskKind::Connection, async move {
             match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake(tcp, acceptor)).await {
                 Ok(Ok((id, stream))) => {
@@ -292,8 +297,8 @@ async fn accept(
                         }))
                         .await;
                 }
-                Ok(Err(error)) => strangers.refused(address, &error),
-                Err(_) => tracing::debug!(%address, "a TLS handshake took too long"),
+                Ok(Err(error)) => foreign_peers.refused(address, &error),
+                Err(_) => tracing::debug!(%address, "TLS handshake timed out"),
             }
         });
     }
@@ -305,12 +310,11 @@ async fn handshake(
 ) -> std::io::Result<(ReplicaId, TlsStream<TcpStream>)> {
     tcp.set_nodelay(true)?;
     let stream = acceptor.accept(tcp).await?;
-    let id = tls::identity(stream.get_ref().1.peer_certificates());
-    let id = id.map_err(std::io::Error::other)?;
+    let id = tls::identity(stream.get_ref().1.peer_certificates())?;
     Ok((id, stream))
 }
 
-/// Who is at the other end of a connection.
+/// The authenticated replica at the other end of a connection.
 #[derive(Debug, Clone, Copy)]
 struct PeerId(ReplicaId);
 
@@ -379,18 +383,19 @@ impl AsyncWrite for PeerStream {
     }
 }
 
-fn read(request: proto::PeerRequest) -> Result<transport::Request, Status> {
+fn decode_request(request: proto::PeerRequest) -> Result<transport::Request, Status> {
     let proto::PeerRequest { kind, payload, sum } = request;
-    check(&payload, sum)?;
-    let kind = kind_from_proto(kind).ok_or_else(|| Status::invalid_argument("unknown kind"))?;
+    verify_checksum(&payload, sum)?;
+    let kind =
+        kind_from_proto(kind).ok_or_else(|| Status::invalid_argument("unknown request kind"))?;
     Ok(transport::Request { kind, payload })
 }
 
-fn check(payload: &[u8], sum: u32) -> Result<(), Status> {
+fn verify_checksum(payload: &[u8], sum: u32) -> Result<(), Status> {
     if crc32fast::hash(payload) == sum {
         Ok(())
     } else {
-        Err(Status::invalid_argument("checksum differs"))
+        Err(Status::invalid_argument("checksum mismatch"))
     }
 }
 
@@ -409,15 +414,17 @@ fn kind_from_proto(kind: i32) -> Option<RequestKind> {
 
 fn status(error: TransportError) -> Status {
     match error {
-        TransportError::Refused(why) => Status::failed_precondition(why),
-        TransportError::NotSent(why) | TransportError::Lost(why) => Status::unavailable(why),
+        TransportError::Refused(reason) => Status::failed_precondition(reason),
+        TransportError::NotSent(reason) | TransportError::Lost(reason) => {
+            Status::unavailable(reason)
+        }
     }
 }
 
 fn call_status(error: CallError) -> Status {
     match error {
         CallError::UnknownMethod(method) => Status::unimplemented(method),
-        CallError::Refused(why) => Status::failed_precondition(why),
+        CallError::Refused(reason) => Status::failed_precondition(reason),
         other => Status::unavailable(other.to_string()),
     }
 }

@@ -3,6 +3,7 @@
 //! A valid certificate is signed by the replicas' own CA, its organization is `kontiki:peer` and its common name is
 //! `replica-<id>`. That CA signs no other certificates, so checking the organization is only an additional safeguard.
 
+use std::io;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -20,7 +21,7 @@ const ORGANIZATION: &str = "kontiki:peer";
 pub(super) const SERVER_NAME: &str = "kontiki-peer";
 const ALPN: &[u8] = b"h2";
 
-/// The current keys. They can be replaced while the replica runs.
+/// The current TLS configurations. They can be replaced while the replica runs.
 pub(crate) struct Keys {
     server: ArcSwap<ServerConfig>,
     client: ArcSwap<ClientConfig>,
@@ -35,7 +36,7 @@ impl Keys {
         })
     }
 
-    /// New connections use the new keys; open ones live on.
+    /// New connections use the new credentials; open ones are not affected.
     pub(crate) fn renew(&self, tls: &PeerTls) -> Result<(), StartError> {
         let (server, client) = configs(tls)?;
         self.server.store(Arc::new(server));
@@ -53,13 +54,15 @@ impl Keys {
 }
 
 pub(crate) fn server_name() -> ServerName<'static> {
-    ServerName::try_from(SERVER_NAME).expect("a constant DNS name")
+    ServerName::try_from(SERVER_NAME).expect("the constant is a valid DNS name")
 }
 
-/// The replica that a verified certificate names.
-pub(crate) fn identity(chain: Option<&[CertificateDer<'_>]>) -> Result<ReplicaId, String> {
-    let leaf = chain.and_then(<[_]>::first).ok_or("no certificate")?;
-    let (_, certificate) = X509Certificate::from_der(leaf).map_err(|error| error.to_string())?;
+/// Extracts the replica id from a verified certificate chain.
+pub(crate) fn identity(chain: Option<&[CertificateDer<'_>]>) -> io::Result<ReplicaId> {
+    let leaf = chain
+        .and_then(<[_]>::first)
+        .ok_or_else(|| io::Error::other("no peer certificate"))?;
+    let (_, certificate) = X509Certificate::from_der(leaf).map_err(io::Error::other)?;
     let subject = certificate.subject();
     let peer = subject
         .iter_organization()
@@ -72,7 +75,9 @@ pub(crate) fn identity(chain: Option<&[CertificateDer<'_>]>) -> Result<ReplicaId
     let id = name.and_then(|name| name.strip_prefix("replica-")?.parse().ok());
     match id {
         Some(id) if peer => Ok(id),
-        _ => Err(format!("{subject} is no peer's certificate")),
+        _ => Err(io::Error::other(format!(
+            "{subject} is not a peer certificate"
+        ))),
     }
 }
 

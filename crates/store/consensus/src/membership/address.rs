@@ -13,9 +13,9 @@ use kontiki_replication::ReplicaId;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::probe::{self, Probed};
+use super::probe::{self, ProbeResult};
 use super::redirects::Redirects;
-use super::{checks, leads, members, not_a_member, record_addresses};
+use super::{checks, is_leader, members, not_a_member, record_addresses};
 use crate::replica::Replica;
 use crate::transport::Peer;
 use crate::types::PeerNode;
@@ -36,9 +36,9 @@ struct Announcement {
 /// Sent between replicas, so only append variants.
 #[derive(Serialize, Deserialize)]
 enum Accepted {
-    /// The leader has the endpoints in the membership.
+    /// The leader has recorded the endpoints in the membership.
     Recorded,
-    /// A follower reaches the caller. It names the leader and its endpoint, if it knows one.
+    /// A follower has reached the caller at the new endpoint. It includes the leader's id and endpoint, if known.
     Verified(Option<(ReplicaId, String)>),
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Starts to answer probes and announcements.
+    /// Registers the handlers for probes and announcements.
     pub(crate) fn serve(replica: &Arc<Replica>, redirects: Arc<Redirects>) -> Self {
         // Proposal ids begin at a random number.
         let instance = replica.next_id.load(Ordering::Relaxed);
@@ -68,9 +68,9 @@ impl Addresses {
         addresses
     }
 
-    /// Whether anybody reaches this process at `endpoint`. The others are asked too, because a machine behind NAT may be unable
-    /// to reach its own public address.
-    pub(crate) async fn answers_at(&self, replica: &Replica, endpoint: &str) -> bool {
+    /// Whether any replica reaches this process at `endpoint`. The others are asked too, because a machine behind NAT may be
+    /// unable to reach its own public address.
+    pub(crate) async fn is_reachable_at(&self, replica: &Replica, endpoint: &str) -> bool {
         let me = Peer {
             id: replica.config.replica_id,
             endpoint: endpoint.to_owned(),
@@ -83,7 +83,7 @@ impl Addresses {
         let relayed = relayed.into_iter().flatten().flatten();
         relayed
             .chain([own])
-            .any(|probed| is_instance(&probed, self.instance))
+            .any(|probe_result| is_instance(&probe_result, self.instance))
     }
 
     /// Announces this replica's endpoints. If it turns out to be a copy, it stops voting and campaigning: two replicas under one
@@ -105,7 +105,7 @@ impl Addresses {
             node,
             instance: self.instance,
         };
-        let result = self.tell_all(replica, announcement).await;
+        let result = self.announce_to_all(replica, announcement).await;
         if matches!(result, Err(MoveError::Copy(_))) {
             replica.admitted.store(false, Ordering::Release);
             replica.raft.runtime_config().elect(false);
@@ -113,16 +113,18 @@ impl Addresses {
         result
     }
 
-    async fn tell_all(
+    async fn announce_to_all(
         &self,
         replica: &Replica,
         announcement: Announcement,
     ) -> Result<(), MoveError> {
         let others = others(replica);
-        let told = others.iter().map(|other| self.tell(other, &announcement));
-        let mut answers = join_all(told).await;
-        // The leader may have joined or moved while this replica was away.
-        let unknown_leader = answers.iter().find_map(|answer| match answer {
+        let announcements = others
+            .iter()
+            .map(|other| self.announce_to(other, &announcement));
+        let mut responses = join_all(announcements).await;
+        // The leader may have joined or moved while this replica was down.
+        let unknown_leader = responses.iter().find_map(|response| match response {
             Some(Ok(Accepted::Verified(Some((id, endpoint))))) => {
                 let leader = Peer {
                     id: *id,
@@ -133,11 +135,11 @@ impl Addresses {
             _ => None,
         });
         if let Some(leader) = unknown_leader {
-            answers.push(self.tell(&leader, &announcement).await);
+            responses.push(self.announce_to(&leader, &announcement).await);
         }
         let (mut is_verified, mut refusal) = (false, None);
-        for answer in answers.into_iter().flatten() {
-            match answer {
+        for response in responses.into_iter().flatten() {
+            match response {
                 Ok(Accepted::Recorded) => return Ok(()),
                 Ok(Accepted::Verified(_)) => is_verified = true,
                 Err(_) if matches!(refusal, Some(MoveError::Copy(_))) => {}
@@ -146,12 +148,12 @@ impl Addresses {
         }
         match refusal {
             Some(error @ MoveError::Copy(_)) => Err(error),
-            Some(error) if !is_verified || !leads(replica) => Err(error),
-            _ if leads(replica) => {
-                // Followers of an earlier version cannot verify the endpoint, and a sole replica depends on nobody reaching it.
+            Some(error) if !is_verified || !is_leader(replica) => Err(error),
+            _ if is_leader(replica) => {
+                // Followers of an older version cannot verify the endpoint, and a single replica does not need to be reachable.
                 if !is_verified {
-                    let must_answer = !others.is_empty();
-                    self.verify(replica, &announcement, must_answer).await?;
+                    let must_be_reachable = !others.is_empty();
+                    self.verify(replica, &announcement, must_be_reachable).await?;
                 }
                 record(replica, announcement).await
             }
@@ -163,15 +165,15 @@ impl Addresses {
         }
     }
 
-    /// Returns `None` if the other replica is away or of an earlier version.
-    async fn tell(
+    /// Returns `None` if the other replica is unreachable or of an older version.
+    async fn announce_to(
         &self,
         other: &Peer,
         announcement: &Announcement,
     ) -> Option<Result<Accepted, MoveError>> {
         let transport = &*self.redirects;
-        let answer = probe::call(transport, other, ANNOUNCE, announcement, ANNOUNCE_TIMEOUT);
-        answer.await.ok()?
+        let response = probe::call(transport, other, ANNOUNCE, announcement, ANNOUNCE_TIMEOUT);
+        response.await.ok()?
     }
 
     async fn accept(
@@ -182,7 +184,7 @@ impl Addresses {
         if let Some(old) = self.verify(replica, &announcement, true).await? {
             self.redirects.insert(old, announcement.node.peer.clone());
         }
-        if leads(replica) {
+        if is_leader(replica) {
             record(replica, announcement).await?;
             return Ok(Accepted::Recorded);
         }
@@ -199,12 +201,12 @@ impl Addresses {
         &self,
         replica: &Replica,
         announcement: &Announcement,
-        must_answer: bool,
+        must_be_reachable: bool,
     ) -> Result<Option<Peer>, MoveError> {
         let Announcement { id, instance, .. } = *announcement;
-        let at = |endpoint| Peer { id, endpoint };
-        let old = at(recorded(replica, id)?.peer);
-        let new = at(announcement.node.peer.clone());
+        let peer_at = |endpoint| Peer { id, endpoint };
+        let old = peer_at(recorded(replica, id)?.peer);
+        let new = peer_at(announcement.node.peer.clone());
         if old == new {
             return Ok(None);
         }
@@ -219,7 +221,7 @@ impl Addresses {
                 old.endpoint
             )));
         }
-        let why = match at_new {
+        let reason = match at_new {
             Ok(Some(health)) if health.instance == instance => match acknowledged {
                 Some(index) if health.last_index < index => {
                     return Err(MoveError::Copy(format!(
@@ -230,23 +232,23 @@ impl Addresses {
                 _ => return Ok(Some(old)),
             },
             Ok(_) => "another process answers there".to_owned(),
-            Err(_) if !must_answer => return Ok(Some(old)),
-            Err(why) => why,
+            Err(_) if !must_be_reachable => return Ok(Some(old)),
+            Err(reason) => reason,
         };
         let me = replica.config.replica_id;
-        Err(failed(checks::unreachable(me, &new, &why)))
+        Err(failed(checks::unreachable(me, &new, &reason)))
     }
 
-    async fn probe(&self, peer: &Peer) -> Probed {
+    async fn probe(&self, peer: &Peer) -> ProbeResult {
         probe::peer(&*self.redirects.direct, peer).await
     }
 }
 
 async fn record(replica: &Replica, announcement: Announcement) -> Result<(), MoveError> {
     let recording = record_addresses(replica, announcement.id, announcement.node);
-    let late = |_| MoveError::Failed("the leader cannot commit the change".to_owned());
+    let timed_out = |_| MoveError::Failed("the leader cannot commit the change".to_owned());
     let recorded = timeout(ANNOUNCE_TIMEOUT, recording).await;
-    recorded.map_err(late)?.map_err(failed)
+    recorded.map_err(timed_out)?.map_err(failed)
 }
 
 fn recorded(replica: &Replica, id: ReplicaId) -> Result<PeerNode, MoveError> {
@@ -265,8 +267,8 @@ fn others(replica: &Replica) -> Vec<Peer> {
         .collect()
 }
 
-fn is_instance(probed: &Probed, instance: u64) -> bool {
-    matches!(probed, Ok(Some(health)) if health.instance == instance)
+fn is_instance(probe_result: &ProbeResult, instance: u64) -> bool {
+    matches!(probe_result, Ok(Some(health)) if health.instance == instance)
 }
 
 fn failed(error: MembershipError) -> MoveError {

@@ -1,4 +1,4 @@
-//! Refuses changes of the voters that would stop the cluster.
+//! Rejects membership changes that would make the cluster unavailable.
 //!
 //! Raft uses a new set of voters as soon as it is in the log. If that set has no running majority, nothing can be committed any
 //! more, not even the change back.
@@ -10,12 +10,12 @@ use futures::future::{join, join_all};
 use kontiki_replication::ReplicaId;
 use tokio::time::timeout;
 
-use super::{Change, caught_up, is_voter, leads, probe, voter_sets};
+use super::{Change, is_leader, is_voter, probe, voter_sets, wait_caught_up};
 use crate::MembershipError;
 use crate::replica::Replica;
 use crate::transport::Peer;
 
-/// A replica that does not get the leader's current entries in this time is not counted on.
+/// A replica that does not receive the leader's current entries within this time counts as unavailable.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Checks a change. Only on the leader does this include whether replicas are up to date.
@@ -26,10 +26,10 @@ pub(super) async fn check(replica: &Replica, change: &Change) -> Result<(), Memb
             let Some(learner) = replica.peer(id) else {
                 return Ok(());
             };
-            answers_with_free_space(replica, id).await?;
-            let away = away(replica, &voters).await;
+            check_reachable_with_free_space(replica, id).await?;
+            let unavailable = unavailable(replica, &voters).await;
             let running: Vec<Peer> = voters
-                .difference(&away)
+                .difference(&unavailable)
                 .filter_map(|id| replica.peer(*id))
                 .collect();
             connections(replica, &learner, &running).await?;
@@ -39,19 +39,29 @@ pub(super) async fn check(replica: &Replica, change: &Change) -> Result<(), Memb
                 )));
             }
             voters.insert(id);
-            quorum(replica, voters, &away, &format!("promoting replica {id}"))
+            check_quorum(
+                replica,
+                voters,
+                &unavailable,
+                &format!("promoting replica {id}"),
+            )
         }
         Change::Remove(id) if is_voter(replica, id) && voters.len() > 1 => {
-            let away = away(replica, &voters).await;
+            let unavailable = unavailable(replica, &voters).await;
             voters.remove(&id);
-            quorum(replica, voters, &away, &format!("removing replica {id}"))
+            check_quorum(
+                replica,
+                voters,
+                &unavailable,
+                &format!("removing replica {id}"),
+            )
         }
         _ => Ok(()),
     }
 }
 
-/// The voters that do not answer or do not keep up.
-async fn away(replica: &Replica, voters: &BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
+/// The voters that are unreachable or lagging.
+async fn unavailable(replica: &Replica, voters: &BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
     let checks = voters.iter().map(|id| async move {
         let is_up = probe::member(replica, *id).await.is_ok() && keeps_up(replica, *id).await;
         (!is_up).then_some(*id)
@@ -60,23 +70,26 @@ async fn away(replica: &Replica, voters: &BTreeSet<ReplicaId>) -> BTreeSet<Repli
 }
 
 async fn keeps_up(replica: &Replica, id: ReplicaId) -> bool {
-    !leads(replica) || timeout(LAG_TIMEOUT, caught_up(replica, id)).await.is_ok()
+    !is_leader(replica)
+        || timeout(LAG_TIMEOUT, wait_caught_up(replica, id))
+            .await
+            .is_ok()
 }
 
-/// A change needs a running majority of both the present and the next voters.
-fn quorum(
+/// A change needs a running majority of both the current and the new voters.
+fn check_quorum(
     replica: &Replica,
     next: BTreeSet<ReplicaId>,
-    away: &BTreeSet<ReplicaId>,
+    unavailable: &BTreeSet<ReplicaId>,
     action: &str,
 ) -> Result<(), MembershipError> {
     for voters in voter_sets(replica).into_iter().chain([next]) {
-        let (n_running, n_needed) = (voters.difference(away).count(), voters.len() / 2 + 1);
+        let (n_running, n_needed) = (voters.difference(unavailable).count(), voters.len() / 2 + 1);
         if n_running >= n_needed {
             continue;
         }
         let nodes = replica.nodes();
-        let names: Vec<String> = away
+        let names: Vec<String> = unavailable
             .iter()
             .filter_map(|id| Some((id, nodes.get(id)?)))
             .map(|(id, node)| format!("replica {id} ({}, {})", node.name, node.peer))
@@ -92,13 +105,13 @@ fn quorum(
 }
 
 /// Checks that a member answers, and that its disk is not nearly full.
-pub(super) async fn answers_with_free_space(
+pub(super) async fn check_reachable_with_free_space(
     replica: &Replica,
     id: ReplicaId,
 ) -> Result<(), MembershipError> {
     let member = replica.peer(id).ok_or_else(|| super::not_a_member(id))?;
     match probe::member(replica, id).await {
-        Err(why) => Err(unreachable(replica.config.replica_id, &member, &why)),
+        Err(reason) => Err(unreachable(replica.config.replica_id, &member, &reason)),
         Ok(Some(health)) if health.is_disk_full => Err(MembershipError::Refused(format!(
             "the disk of replica {id} is nearly full; free space there first"
         ))),
@@ -113,13 +126,13 @@ pub(crate) async fn connections(
     others: &[Peer],
 ) -> Result<(), MembershipError> {
     let others = others.iter().filter(|other| other.id != candidate.id);
-    let both_ways = others.map(|other| {
+    let pairs = others.map(|other| {
         join(
             connection(replica, other, candidate),
             connection(replica, candidate, other),
         )
     });
-    join_all(both_ways)
+    join_all(pairs)
         .await
         .into_iter()
         .try_for_each(|(inbound, outbound)| inbound.and(outbound))
@@ -127,7 +140,7 @@ pub(crate) async fn connections(
 
 async fn connection(replica: &Replica, from: &Peer, to: &Peer) -> Result<(), MembershipError> {
     let me = replica.config.replica_id;
-    let probed = if from.id == me {
+    let probe_result = if from.id == me {
         probe::peer(&*replica.transport, to).await
     } else {
         probe::relayed(&*replica.transport, from, to)
@@ -135,16 +148,16 @@ async fn connection(replica: &Replica, from: &Peer, to: &Peer) -> Result<(), Mem
             .map_err(|error| unreachable(me, from, &error.to_string()))?
             .unwrap_or(Ok(None))
     };
-    probed
+    probe_result
         .map(|_| ())
-        .map_err(|why| unreachable(from.id, to, &why))
+        .map_err(|reason| unreachable(from.id, to, &reason))
 }
 
-pub(super) fn unreachable(from: ReplicaId, to: &Peer, why: &str) -> MembershipError {
+pub(super) fn unreachable(from: ReplicaId, to: &Peer, reason: &str) -> MembershipError {
     let Peer { id, endpoint } = to;
     let port = endpoint.rsplit(':').next().unwrap_or_default();
     MembershipError::Refused(format!(
-        "replica {from} cannot reach replica {id} at {endpoint} ({why}); check that replica {id} is running, that its \
+        "replica {from} cannot reach replica {id} at {endpoint} ({reason}); check that replica {id} is running, that its \
          advertise-peer is right, and that firewalls allow port {port}/tcp between the replicas"
     ))
 }

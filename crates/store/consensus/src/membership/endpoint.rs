@@ -1,4 +1,4 @@
-//! Validates the addresses under which others are to reach a machine. An error is the reason alone; the caller adds the key.
+//! Validates advertised addresses. An error contains only the reason; the caller adds the name of the setting.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

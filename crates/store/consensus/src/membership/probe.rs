@@ -1,6 +1,6 @@
-//! Asks a replica whether it is there and how its disk is, or whether it reaches a third replica.
+//! Health probes between replicas: direct ones, and relayed ones that test whether a replica can reach a third.
 //!
-//! Earlier versions do not know these calls. That they say so still proves that they are reachable.
+//! Older versions do not implement these calls. Their `UnknownMethod` response still proves that they are reachable.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,10 +25,10 @@ const RELAY: &str = "relay-probe";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The answer to a probe. It is sent between replicas, so only append fields.
+/// The response to a probe. It is sent between replicas, so only append fields.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Health {
-    /// Tells apart two processes that have the same replica id.
+    /// Distinguishes two processes that have the same replica id.
     pub instance: u64,
     /// Index of the last entry that the replica has.
     pub last_index: u64,
@@ -36,10 +36,10 @@ pub(crate) struct Health {
     pub is_disk_full: bool,
 }
 
-/// The outcome of a probe: `Ok(None)` for a replica of an earlier version, and the reason if there was no answer.
-pub(crate) type Probed = Result<Option<Health>, String>;
+/// The result of a probe: `Ok(None)` for a replica of an older version. The error text is sent between replicas.
+pub(crate) type ProbeResult = Result<Option<Health>, String>;
 
-/// Answers probes. `direct` is the transport without redirects.
+/// Registers the probe handlers. `direct` is the transport without redirects.
 pub(super) fn serve(replica: &Arc<Replica>, direct: Arc<dyn Transport>, instance: u64) {
     handle(replica, PROBE, move |replica, (): ()| async move {
         health(&replica, instance)
@@ -51,7 +51,7 @@ pub(super) fn serve(replica: &Arc<Replica>, direct: Arc<dyn Transport>, instance
 }
 
 fn health(replica: &Replica, instance: u64) -> Health {
-    // Measured anew: replicas that share a disk must not hand leadership to one that has not noticed yet.
+    // Measured afresh: replicas that share a disk must not hand leadership to one that has not noticed yet that it is full.
     let free_bytes = replica.machine.host.free_bytes().ok();
     let applied = replica.machine.progress.borrow().next_index;
     let logged = replica.log.last().map_or(0, |id| id.index);
@@ -64,8 +64,8 @@ fn health(replica: &Replica, instance: u64) -> Health {
     }
 }
 
-/// Probes a member, which may be this replica. The answer's `instance` is not meaningful in that case.
-pub(crate) async fn member(replica: &Replica, id: ReplicaId) -> Probed {
+/// Probes a member, which may be this replica. The response's `instance` is not meaningful in that case.
+pub(crate) async fn member(replica: &Replica, id: ReplicaId) -> ProbeResult {
     if id == replica.config.replica_id {
         return Ok(Some(health(replica, 0)));
     }
@@ -74,45 +74,45 @@ pub(crate) async fn member(replica: &Replica, id: ReplicaId) -> Probed {
 }
 
 /// Probes a replica at an endpoint.
-pub(super) async fn peer(transport: &dyn Transport, peer: &Peer) -> Probed {
-    let answer = call(transport, peer, PROBE, &(), PROBE_TIMEOUT).await;
-    answer.map_err(|error| error.to_string())
+pub(super) async fn peer(transport: &dyn Transport, peer: &Peer) -> ProbeResult {
+    let response = call(transport, peer, PROBE, &(), PROBE_TIMEOUT).await;
+    response.map_err(|error| error.to_string())
 }
 
-/// Lets `from` probe `to`. The error is about the call to `from`; `Ok(None)` means that its version cannot do this.
+/// Asks `from` to probe `to`. The error concerns the call to `from`; `Ok(None)` means that its version cannot relay probes.
 pub(super) async fn relayed(
     transport: &dyn Transport,
     from: &Peer,
     to: &Peer,
-) -> Result<Option<Probed>, CallError> {
+) -> Result<Option<ProbeResult>, CallError> {
     let target = (to.id, to.endpoint.clone());
     call(transport, from, RELAY, &target, RELAY_TIMEOUT).await
 }
 
-/// Makes a call that has one answer. Returns `None` if the callee does not know the method.
+/// Makes a unary call. Returns `None` if the callee does not implement the method.
 pub(super) async fn call<A: DeserializeOwned>(
     transport: &dyn Transport,
     to: &Peer,
     method: &'static str,
-    question: &(impl Serialize + Sync),
+    request: &(impl Serialize + Sync),
     limit: Duration,
 ) -> Result<Option<A>, CallError> {
-    let calling = transport.call(to, method, types::encode(question).into());
-    let answer = timeout(limit, async { calling.await?.next().await.transpose() });
-    match answer.await {
+    let calling = transport.call(to, method, types::encode(request).into());
+    let response = timeout(limit, async { calling.await?.next().await.transpose() });
+    match response.await {
         Ok(Ok(Some(bytes))) => types::decode(&bytes).map(Some).map_err(malformed),
-        Ok(Ok(None)) => Err(CallError::Unreachable("the answer is empty".to_owned())),
+        Ok(Ok(None)) => Err(CallError::Unreachable("the response is empty".to_owned())),
         Ok(Err(CallError::UnknownMethod(_))) => Ok(None),
         Ok(Err(error)) => Err(error),
         Err(_) => Err(CallError::Unreachable(format!("no answer in {limit:?}"))),
     }
 }
 
-/// Registers the handler of a method that has one answer.
+/// Registers the handler of a unary method.
 pub(super) fn handle<Q, A, F>(
     replica: &Arc<Replica>,
     method: &'static str,
-    answer: impl Fn(Arc<Replica>, Q) -> F + Send + Sync + 'static,
+    response: impl Fn(Arc<Replica>, Q) -> F + Send + Sync + 'static,
 ) where
     Q: DeserializeOwned,
     A: Serialize,
@@ -123,8 +123,10 @@ pub(super) fn handle<Q, A, F>(
     let handler = Handler(Box::new(move |payload| {
         let stopped = || CallError::Unreachable("the replica has stopped".to_owned());
         let replica = weak.upgrade().ok_or_else(stopped)?;
-        let answering = answer(replica, types::decode(payload).map_err(malformed)?);
-        Ok(answering.map(|it| Bytes::from(types::encode(&it))).boxed())
+        let responding = response(replica, types::decode(payload).map_err(malformed)?);
+        Ok(responding
+            .map(|value| Bytes::from(types::encode(&value)))
+            .boxed())
     }));
     let mut calls = replica.calls.write();
     calls.insert(method.to_owned(), Arc::new(handler));
@@ -140,10 +142,10 @@ impl CallHandler for Handler {
         _: ReplicaId,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let answering = (self.0)(&payload);
+        let responding = (self.0)(&payload);
         async move {
-            let answer = answering?.await;
-            Ok(stream::iter([Ok(answer)]).boxed())
+            let response = responding?.await;
+            Ok(stream::iter([Ok(response)]).boxed())
         }
         .boxed()
     }

@@ -18,7 +18,7 @@ use crate::disk::Snapshot;
 use crate::transport::{Messages, Peer, Request, Transport, TransportError};
 
 pub(crate) struct Redirects {
-    /// The transport underneath.
+    /// The underlying transport.
     pub direct: Arc<dyn Transport>,
     /// The recorded and the new endpoint of each replica that has moved.
     moved: Arc<RwLock<HashMap<ReplicaId, (String, String)>>>,
@@ -32,13 +32,13 @@ impl Redirects {
         }
     }
 
-    /// Sends to `endpoint` what is addressed to `recorded`.
+    /// Redirects messages for `recorded` to `endpoint`.
     pub(super) fn insert(&self, recorded: Peer, endpoint: String) {
         let mut moved = self.moved.write();
         moved.insert(recorded.id, (recorded.endpoint, endpoint));
     }
 
-    /// Where a peer is now, if it has moved.
+    /// The peer's new address, if it has moved.
     pub(super) fn resolve(&self, peer: &Peer) -> Option<Peer> {
         let moved = self.moved.read();
         let (recorded, endpoint) = moved.get(&peer.id)?;

@@ -41,7 +41,7 @@ pub(super) fn open(
     error: &Error,
 ) -> Result<(LogStore, Salvaged), Error> {
     let damage = match error {
-        // Its own message advises to replace the replica.
+        // The error's own message advises replacing the replica, which is wrong here.
         Error::LogLost {
             found,
             acknowledged,
@@ -55,7 +55,8 @@ pub(super) fn open(
     };
     // An interrupted attempt may have left one.
     remove(&salvaged.scratch)?;
-    let scratch = DataDir::create(&salvaged.scratch, identity)?.sealed_by(dir.sealer().clone());
+    let scratch =
+        DataDir::create(&salvaged.scratch, identity)?.with_encryptor(dir.encryptor().clone());
     // Creates the empty watermark.
     LogStore::open(&scratch)?.close();
     remove(&scratch.log())?;

@@ -1,6 +1,6 @@
-//! Replicas in one process on loopback: real RocksDB in temporary directories, real TLS, ports chosen by the system.
+//! A test cluster of replicas in one process: real RocksDB in temporary directories, and real TLS on ephemeral loopback ports.
 
-#![allow(dead_code, missing_docs)]
+#![allow(dead_code)]
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,9 +14,9 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
 /// Nothing in these tests takes this long unless it is broken.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A CA of peers.
+/// A CA that issues peer certificates.
 pub struct Pki {
     issuer: Issuer<'static, KeyPair>,
     ca_pem: String,
@@ -64,8 +64,17 @@ pub struct Cluster {
     addresses: Vec<Option<SocketAddr>>,
 }
 
+/// Stops the replicas before their directories are deleted. A replica that is still flushing its state or building a snapshot
+/// would take the missing directory for a disk failure, and abort the process.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let stopping = futures::future::join_all(self.running().map(Consensus::shutdown));
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(stopping));
+    }
+}
+
 impl Cluster {
-    /// Replicas 1 to `n`, bootstrapped.
+    /// Starts and bootstraps replicas 1 to `n`.
     pub async fn start(n: usize) -> Self {
         Self::with(n, Retention::default()).await
     }
@@ -80,7 +89,6 @@ impl Cluster {
         cluster
     }
 
-    /// Without replicas.
     pub fn empty(timing: Timing) -> Self {
         Self {
             pki: Pki::new(),
@@ -92,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// Makes a cluster of the replicas that were launched; the first one leads.
+    /// Forms a cluster of the launched replicas. The first one becomes the leader.
     pub async fn bootstrap(&mut self) {
         let ids = 1..=self.replicas.len() as u64;
         let members = ids.clone().map(|id| self.member(id)).collect();
@@ -107,26 +115,26 @@ impl Cluster {
     }
 
     pub fn config(&self, id: ReplicaId) -> Config {
-        let at = id as usize - 1;
-        let known = self.addresses.get(at).copied().flatten();
+        let idx = id as usize - 1;
+        let previous = self.addresses.get(idx).copied().flatten();
         Config {
             cluster_id: "test".to_owned(),
             replica_id: id,
             name: format!("r{id}"),
             founders: Vec::new(),
             data_dir: self.dir(id),
-            peer_listen: known.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap()),
+            peer_listen: previous.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap()),
             advertise_peer: String::new(),
             advertise_api: format!("api-{id}"),
             peer_tls: self.pki.replica(id),
             timing: self.timing,
             retention: self.retention,
-            sealing: self.sealing(id),
+            sealing: self.encryption_config(id),
         }
     }
 
-    /// Everything that these tests write is sealed.
-    pub fn sealing(&self, id: ReplicaId) -> Sealing {
+    /// Encrypts ConfigMaps, which are the only objects that these tests write.
+    pub fn encryption_config(&self, id: ReplicaId) -> Sealing {
         Sealing {
             keyring: self.root.path().join("keys").join(id.to_string()),
             resources: Resources::exactly(["configmaps"]),
@@ -139,15 +147,15 @@ impl Cluster {
         self.join(id, replica);
     }
 
-    /// Takes a replica that was started with `config`.
+    /// Adds a replica that the test has started itself.
     pub fn join(&mut self, id: ReplicaId, replica: Consensus) {
-        let at = id as usize - 1;
+        let idx = id as usize - 1;
         self.replicas
-            .resize_with(self.replicas.len().max(at + 1), || None);
+            .resize_with(self.replicas.len().max(idx + 1), || None);
         self.addresses
-            .resize(self.addresses.len().max(at + 1), None);
-        self.addresses[at] = replica.peer_address();
-        self.replicas[at] = Some(replica);
+            .resize(self.addresses.len().max(idx + 1), None);
+        self.addresses[idx] = replica.peer_address();
+        self.replicas[idx] = Some(replica);
     }
 
     pub async fn stop(&mut self, id: ReplicaId) {
@@ -176,7 +184,7 @@ impl Cluster {
         self.replicas.iter().flatten()
     }
 
-    /// The leader, once there is one that knows it.
+    /// Waits until a replica considers itself the leader.
     pub async fn leader(&self) -> ReplicaId {
         let watches = self.running().map(|replica| {
             let mut leadership = replica.leadership();
@@ -186,9 +194,9 @@ impl Cluster {
             })
         });
         let found = futures::future::select_all(watches);
-        tokio::time::timeout(PATIENCE, found)
+        tokio::time::timeout(TIMEOUT, found)
             .await
-            .expect("a leader")
+            .expect("no leader was elected")
             .0
     }
 
@@ -203,16 +211,21 @@ impl Cluster {
     /// Waits until a replica can read linearizably.
     pub async fn read(&self, id: ReplicaId) {
         let read = async { while self.get(id).read_barrier().await.is_err() {} };
-        tokio::time::timeout(PATIENCE, read)
+        tokio::time::timeout(TIMEOUT, read)
             .await
-            .expect("a linearizable read");
+            .expect("timed out waiting for a linearizable read");
     }
 
     pub async fn write(&self, id: ReplicaId, name: &str) -> Result<Vec<OpResult>, ProposeError> {
         self.get(id).propose(create(name), Lane::User).await
     }
 
-    /// All running replicas agree on everything.
+    /// Whether a replica has applied the object that `create` makes for `name`.
+    pub fn contains(&self, id: ReplicaId, name: &str) -> bool {
+        self.get(id).store().snapshot().get(&key(name)).is_some()
+    }
+
+    /// Asserts that all running replicas have the same revision and state.
     pub async fn assert_equal(&self) {
         let mut hashes = Vec::new();
         for replica in self.running() {
@@ -232,10 +245,10 @@ pub fn key(name: &str) -> Key {
 }
 
 pub fn create(name: &str) -> Proposal {
-    sized(name, 100)
+    create_with_size(name, 100)
 }
 
-pub fn sized(name: &str, size_bytes: usize) -> Proposal {
+pub fn create_with_size(name: &str, size_bytes: usize) -> Proposal {
     let header = Header {
         uid: name.into(),
         ..Header::default()

@@ -1,4 +1,4 @@
-//! Encodings: golden bytes that must decode for ever, limits, and garbage.
+//! Tests of the encodings: golden bytes that must decode forever, limits, and malformed input.
 
 use std::path::PathBuf;
 
@@ -125,12 +125,14 @@ fn golden_bytes_of_version_1_decode() {
 }
 
 #[test]
-fn a_batch_of_encoded_proposals_is_that_of_the_proposals() {
+fn batch_of_encoded_proposals_equals_the_encoded_batch() {
     let Command::Batch { proposals } = batch() else {
-        unreachable!("as it is made above")
+        unreachable!("`batch` returns a batch")
     };
-    let encoded = proposals.iter().map(|it| Bytes::from(it.encode()));
-    let encoded: Vec<_> = encoded.collect();
+    let encoded: Vec<_> = proposals
+        .iter()
+        .map(|proposal| Bytes::from(proposal.encode()))
+        .collect();
     assert_eq!(
         Command::encode_batch(&encoded, 3)[3..],
         batch().encode()[..]
@@ -138,17 +140,17 @@ fn a_batch_of_encoded_proposals_is_that_of_the_proposals() {
 }
 
 #[test]
-fn garbage_is_an_error_and_never_a_panic() {
+fn malformed_input_is_an_error_and_never_panics() {
     let good = batch().encode();
     assert!(
         batch().size_bytes() + 64 >= good.len(),
-        "the estimate is on the safe side"
+        "the size estimate is too low"
     );
     let random = SeededRandom::new(1);
     for _ in 0..20_000 {
         let mut bad = good.clone();
-        let at = random.below(bad.len() as u64) as usize;
-        bad[at] = random.bits() as u8;
+        let idx = random.below(bad.len() as u64) as usize;
+        bad[idx] = random.bits() as u8;
         bad.truncate(1 + random.below(good.len() as u64) as usize);
         if let Ok(command) = Command::decode(&bad) {
             assert_eq!(Command::decode(&command.encode()).unwrap(), command);
@@ -157,12 +159,12 @@ fn garbage_is_an_error_and_never_a_panic() {
     let mut long = good;
     long.push(0);
     let error = Command::decode(&long).unwrap_err().to_string();
-    assert!(error.contains("1 bytes too many"), "{error}");
+    assert!(error.contains("1 trailing bytes"), "{error}");
     assert_eq!(Command::decode(&[2]).unwrap_err(), DecodeError::Version(2));
 }
 
 #[test]
-fn proposals_beyond_the_limits_are_refused() {
+fn proposals_beyond_the_limits_are_rejected() {
     let check = every_op().pop().unwrap();
     let many = Proposal::batch(vec![check; limits::PROPOSAL_OPS + 1]);
     assert!(
@@ -198,7 +200,7 @@ fn proposals_beyond_the_limits_are_refused() {
     assert_eq!(
         Command::decode(&committed.encode()).unwrap(),
         committed,
-        "what is in the log is applied, whatever the limits are"
+        "committed entries must decode regardless of the limits"
     );
     let nameless = Op::Delete {
         key: Key::new("pods", "a", ""),

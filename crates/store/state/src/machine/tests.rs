@@ -1,4 +1,4 @@
-//! Rules of apply, one by one, and a long random history with its invariants.
+//! Tests of each rule of `apply`, and of the invariants under random operations.
 
 use kontiki_base::random::{Random, SeededRandom};
 
@@ -47,7 +47,7 @@ impl Machine {
     }
 
     fn command(&mut self, command: &Command) -> Applied {
-        let applied = self.0.apply(self.0.view.index + 1, 3, command);
+        let applied = self.0.apply(self.0.current.index + 1, 3, command);
         self.0.validate().unwrap();
         applied
     }
@@ -89,7 +89,7 @@ fn each_write_takes_the_next_revision_and_a_no_op_takes_none() {
         2,
         "equal content keeps the revision"
     );
-    let object = machine.0.view.get(&key("a")).unwrap();
+    let object = machine.0.current.get(&key("a")).unwrap();
     assert_eq!((object.created, object.revision), (1, 2));
     let delete = Op::Delete {
         key: key("a"),
@@ -101,12 +101,12 @@ fn each_write_takes_the_next_revision_and_a_no_op_takes_none() {
     assert_eq!(events[1].kind, EventKind::Deleted);
     assert_eq!(
         events[1].object.revision, 3,
-        "a deletion is seen under its own revision"
+        "a deletion event must have the revision of the deletion"
     );
 }
 
 #[test]
-fn a_create_of_equal_uid_is_its_own_retry() {
+fn create_with_the_same_uid_is_idempotent() {
     let mut machine = Machine::new();
     machine.one(create("a", "u1"));
     machine.one(update("a", "u1", "n1", Precondition::NONE));
@@ -118,7 +118,7 @@ fn a_create_of_equal_uid_is_its_own_retry() {
 }
 
 #[test]
-fn preconditions_tell_another_revision_from_another_object() {
+fn conflicts_distinguish_revision_and_uid_mismatches() {
     let mut machine = Machine::new();
     machine.one(create("a", "u1"));
     let conflict = |uid_mismatch| OpResult::Conflict {
@@ -144,11 +144,11 @@ fn preconditions_tell_another_revision_from_another_object() {
         pre: Precondition::uid("u2"),
     };
     assert_eq!(machine.one(delete), conflict(true));
-    assert_eq!(machine.0.view.revision, 1);
+    assert_eq!(machine.0.current.revision, 1);
 }
 
 #[test]
-fn a_transaction_is_all_or_nothing() {
+fn transactions_are_atomic() {
     let mut machine = Machine::new();
     machine.one(create("a", "u1"));
     let missing = Op::Check {
@@ -167,18 +167,18 @@ fn a_transaction_is_all_or_nothing() {
             uid_mismatch: false
         }
     );
-    assert_eq!(machine.0.view.len(), 1);
-    let there = Op::Check {
+    assert_eq!(machine.0.current.len(), 1);
+    let existing = Op::Check {
         key: key("a"),
         pre: Precondition::uid("u1"),
         not_deleting: true,
     };
-    let results = machine.propose(Proposal::transaction(vec![there, create("b", "u2")]));
+    let results = machine.propose(Proposal::transaction(vec![existing, create("b", "u2")]));
     assert!(results.iter().all(OpResult::is_done), "{results:?}");
 }
 
 #[test]
-fn a_check_refuses_what_is_being_deleted() {
+fn check_can_reject_objects_that_are_being_deleted() {
     let mut machine = Machine::new();
     let deleting = Header {
         deleting: true,
@@ -199,7 +199,7 @@ fn a_check_refuses_what_is_being_deleted() {
 }
 
 #[test]
-fn the_fence_refuses_another_term() {
+fn fenced_proposal_is_rejected_in_another_term() {
     let mut machine = Machine::new();
     let results = machine.propose(Proposal::batch(vec![create("a", "u1")]).fenced(2));
     assert_eq!(results, [OpResult::Fenced { term: 3 }]);
@@ -235,7 +235,7 @@ fn changes_are_the_net_effect_of_an_entry() {
 }
 
 #[test]
-fn settings_are_objects_and_compaction_never_passes_the_present() {
+fn settings_are_stored_as_objects_and_compaction_stops_at_the_current_revision() {
     let mut machine = Machine::new();
     let name: Arc<str> = Arc::from("level");
     for value in ["1", "2", "2"] {
@@ -246,17 +246,17 @@ fn settings_are_objects_and_compaction_never_passes_the_present() {
         };
         assert!(machine.command(&command).results[0][0].is_done());
     }
-    let setting = machine.0.view.find(CONFIGURATION, "", "level").unwrap();
+    let setting = machine.0.current.find(CONFIGURATION, "", "level").unwrap();
     assert_eq!((&*setting.bytes(), setting.revision), (&b"2"[..], 2));
     machine.command(&Command::Compact { below: 2 });
-    assert_eq!(machine.0.view.compacted, 1);
+    assert_eq!(machine.0.current.compacted, 1);
     assert!(machine.0.events_since(CONFIGURATION, 0, 9).is_err());
     assert_eq!(
         machine.0.events_since(CONFIGURATION, 1, 9).unwrap().len(),
         1
     );
     machine.command(&Command::Compact { below: 99 });
-    assert_eq!(machine.0.view.compacted, 2);
+    assert_eq!(machine.0.current.compacted, 2);
 }
 
 /// A random operation over few names, so that conflicts, retries and deletions all happen.
@@ -308,13 +308,13 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
             let decoded = Command::decode(&command.encode()).unwrap();
             assert_eq!(applied.results, two.command(&decoded).results);
             let failed = applied.results[0].iter().any(|result| !result.is_done());
-            let told = |(_, result): &(usize, &OpResult)| {
+            let is_failure = |(_, result): &(usize, &OpResult)| {
                 !result.is_done() && **result != OpResult::Aborted
             };
-            let first = applied.results[0].iter().enumerate().find(told);
+            let first = applied.results[0].iter().enumerate().find(is_failure);
             if atomic {
                 let first = first.map(|(idx, result)| (idx, result.clone()));
-                assert_eq!(refusal, first, "what a dry run says is what happens");
+                assert_eq!(refusal, first, "the dry run must predict the result");
             }
             if atomic && failed {
                 assert_eq!(
@@ -342,7 +342,7 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
 }
 
 #[test]
-fn stored_objects_that_contradict_each_other_are_refused() {
+fn inconsistent_stored_objects_are_rejected() {
     let object = |revision| {
         Object::new(
             key("a"),
@@ -352,25 +352,25 @@ fn stored_objects_that_contradict_each_other_are_refused() {
             Bytes::from_static(b"{}"),
         )
     };
-    let origin = Origin {
+    let position = Origin {
         revision: 5,
         compacted: 0,
         index: 9,
         term: 1,
     };
     assert!(
-        State::load(origin, [object(6)])
+        State::load(position, [object(6)])
             .unwrap_err()
             .to_string()
             .contains("after 5")
     );
-    let twice = State::load(origin, [object(4), object(4)]);
+    let twice = State::load(position, [object(4), object(4)]);
     assert!(twice.unwrap_err().to_string().contains("stored twice"));
 }
 
 #[test]
 #[should_panic(expected = "again")]
-fn an_entry_is_applied_once() {
+fn applying_an_entry_twice_panics() {
     let mut state = State::new();
     state.apply(4, 1, &Command::Compact { below: 0 });
     state.apply(4, 1, &Command::Compact { below: 0 });

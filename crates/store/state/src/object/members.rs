@@ -9,20 +9,25 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Result, Value};
 
-/// Members by name, sorted as canonical bytes have them.
+/// The members of a JSON object, sorted by name as in canonical JSON.
 #[derive(Debug, Default, Serialize)]
+#[deprecated = "Members=>JsonMembers later 355980028"]
 pub struct Members<'a>(BTreeMap<String, Cow<'a, RawValue>>);
 
 impl<'a> Members<'a> {
-    /// The members of an object's text.
+    /// Splits a JSON object into its members, without decoding their values.
+    #[deprecated = "of=>parse later 355980029"]
     pub fn of(text: &'a [u8]) -> Result<Self> {
         let members: BTreeMap<String, &'a RawValue> = serde_json::from_slice(text)?;
-        let members = members.into_iter();
-        let members = members.map(|(name, text)| (name, Cow::Borrowed(text)));
-        Ok(Self(members.collect()))
+        Ok(Self(
+            members
+                .into_iter()
+                .map(|(name, text)| (name, Cow::Borrowed(text)))
+                .collect(),
+        ))
     }
 
-    /// A member as a tree; null if it is not there.
+    /// Decodes a member; null if it is missing.
     pub fn value(&self, name: &str) -> Result<Value> {
         match self.0.get(name) {
             Some(text) => serde_json::from_str(text.get()),
@@ -30,7 +35,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// All members but one as a tree.
+    /// Decodes all members except one.
+    #[deprecated = "without=>value_without later 355980031"]
     pub fn without(&self, name: &str) -> Result<Value> {
         let mut others = Map::new();
         for (other, text) in self.0.iter().filter(|(other, _)| *other != name) {
@@ -39,14 +45,15 @@ impl<'a> Members<'a> {
         Ok(Value::Object(others))
     }
 
-    /// Gives a member another value, or adds it.
+    /// Sets or adds a member.
     pub fn set<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<()> {
         let text = Cow::Owned(to_raw_value(value)?);
         self.0.insert(name.to_owned(), text);
         Ok(())
     }
 
-    /// Changes the members of a member; one that is not there has none yet.
+    /// Edits a member that is itself an object. A missing one starts out empty.
+    #[deprecated = "within=>edit later 355980030"]
     pub fn within(
         &mut self,
         name: &str,
@@ -72,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_changed_stays_to_the_letter() {
+    fn unchanged_members_are_preserved_byte_for_byte() {
         let stored = br#"{"kind":"Pod","metadata":{"name":"a"},"spec":{"x":[1.50,"\u0041"]}}"#;
         let mut members = Members::of(stored).unwrap();
         assert_eq!(members.bytes().unwrap(), &stored[..]);
@@ -81,7 +88,9 @@ mod tests {
         assert_eq!(members.value("status").unwrap(), Value::Null);
 
         members.within("spec", |spec| spec.set("a", "b")).unwrap();
-        members.within("status", |it| it.set("n", &1)).unwrap();
+        members
+            .within("status", |status| status.set("n", &1))
+            .unwrap();
         let changed = r#"{"kind":"Pod","metadata":{"name":"a"},"spec":{"a":"b","x":[1.50,"\u0041"]},"status":{"n":1}}"#;
         assert_eq!(members.bytes().unwrap(), changed);
         assert!(Members::of(b"[]").is_err());

@@ -10,58 +10,58 @@ pub(crate) fn metadata_offset(json: &[u8]) -> Option<usize> {
     (end < json.len()).then_some(end)
 }
 
-/// The member `"managedFields":[..]` of the metadata whose members start at `from`, with one comma.
+/// The range of `"managedFields":[..]` and one adjacent comma, in the metadata whose members start at `from`.
 pub(crate) fn managed_fields(json: &[u8], from: usize) -> Option<Range<usize>> {
     const NEEDLE: &[u8] = b"\"managedFields\":[";
     let start = find_member(json, from, NEEDLE)?;
     let mut depth = 1usize;
-    let mut at = start + NEEDLE.len();
+    let mut pos = start + NEEDLE.len();
     while depth > 0 {
-        match json.get(at)? {
+        match json.get(pos)? {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
-            b'"' => at = string_end(json, at)?,
+            b'"' => pos = string_end(json, pos)?,
             _ => {}
         }
-        at += 1;
+        pos += 1;
     }
     match (
-        json.get(at),
+        json.get(pos),
         start.checked_sub(1).map(|before| json[before]),
     ) {
-        (Some(b','), _) => Some(start..at + 1),
-        (_, Some(b',')) => Some(start - 1..at),
-        _ => Some(start..at),
+        (Some(b','), _) => Some(start..pos + 1),
+        (_, Some(b',')) => Some(start - 1..pos),
+        _ => Some(start..pos),
     }
 }
 
 /// Finds a member by the bytes that it begins with, among the members that start at `from` (1 for those of the outermost
 /// object). Deeper members and text inside strings are skipped.
 pub fn find_member(json: &[u8], from: usize, needle: &[u8]) -> Option<usize> {
-    let (mut depth, mut at) = (0usize, from);
-    while at < json.len() {
-        match json[at] {
+    let (mut depth, mut pos) = (0usize, from);
+    while pos < json.len() {
+        match json[pos] {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth = depth.checked_sub(1)?,
-            b'"' if depth == 0 && json[at..].starts_with(needle) => return Some(at),
-            b'"' => at = string_end(json, at)?,
+            b'"' if depth == 0 && json[pos..].starts_with(needle) => return Some(pos),
+            b'"' => pos = string_end(json, pos)?,
             _ => {}
         }
-        at += 1;
+        pos += 1;
     }
     None
 }
 
 /// Index of the quote that closes the string opened at `start`.
 fn string_end(json: &[u8], start: usize) -> Option<usize> {
-    let mut at = start + 1;
-    while at < json.len() {
-        match json[at] {
-            b'\\' => at += 1,
-            b'"' => return Some(at),
+    let mut pos = start + 1;
+    while pos < json.len() {
+        match json[pos] {
+            b'\\' => pos += 1,
+            b'"' => return Some(pos),
             _ => {}
         }
-        at += 1;
+        pos += 1;
     }
     None
 }
@@ -71,7 +71,7 @@ mod tests {
     use super::find_member;
 
     #[test]
-    fn members_are_found_in_their_own_object_only() {
+    fn nested_members_and_strings_are_skipped() {
         let json = br#"{"data":{"kind":"Pod","x":"\"kind\":\"Pod\","},"kind":"Pod","metadata":{}}"#;
         assert_eq!(find_member(json, 1, b"\"kind\":\"Pod\","), Some(47));
         assert_eq!(find_member(json, 9, b"\"kind\":\"Pod\","), Some(9));

@@ -10,14 +10,14 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-/// Namespaced objects that keep their typed values. The values that were decoded first are dropped first, and decoded again if needed.
-const KEPT: usize = 1 << 14;
+/// Most namespaced objects that keep typed values. The oldest values are dropped first, and decoded again if needed.
+const MAX_CACHED: usize = 1 << 14;
 
 /// Typed values of one revision of one object.
 #[derive(Default)]
 pub(super) struct TypedValues(RwLock<Vec<Arc<dyn Any + Send + Sync>>>);
 
-static LATELY: Mutex<VecDeque<Weak<TypedValues>>> = Mutex::new(VecDeque::new());
+static CACHED: Mutex<VecDeque<Weak<TypedValues>>> = Mutex::new(VecDeque::new());
 
 impl TypedValues {
     pub(super) fn find<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
@@ -38,16 +38,18 @@ impl TypedValues {
         values.push(Arc::clone(&fresh) as Arc<dyn Any + Send + Sync>);
         drop(values);
         if is_first && is_namespaced {
-            self.note();
+            self.track();
         }
         fresh
     }
 
-    fn note(self: &Arc<Self>) {
-        let mut lately = LATELY.lock();
-        lately.push_back(Arc::downgrade(self));
-        let oldest = (lately.len() > KEPT).then(|| lately.pop_front()).flatten();
-        drop(lately);
+    fn track(self: &Arc<Self>) {
+        let mut cached = CACHED.lock();
+        cached.push_back(Arc::downgrade(self));
+        let oldest = (cached.len() > MAX_CACHED)
+            .then(|| cached.pop_front())
+            .flatten();
+        drop(cached);
         if let Some(oldest) = oldest.and_then(|oldest| oldest.upgrade()) {
             let values = std::mem::take(&mut *oldest.0.write());
             drop(values);
@@ -65,19 +67,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_namespaced_objects_that_were_read_long_ago_go() {
+    fn oldest_values_of_namespaced_objects_are_evicted() {
         let [pod, node] = [true, false].map(|is_namespaced| {
             let values = Arc::new(TypedValues::default());
             values.keep(Arc::new(1_u32), is_namespaced);
             values
         });
         assert_eq!(pod.find::<u32>().as_deref(), Some(&1));
-        for _ in 0..KEPT {
+        for _ in 0..MAX_CACHED {
             Arc::new(TypedValues::default()).keep(Arc::new(2_u32), true);
         }
         assert!(pod.find::<u32>().is_none());
         assert_eq!(node.find::<u32>().as_deref(), Some(&1));
         pod.keep(Arc::new(3_u32), true);
-        assert_eq!(pod.find::<u32>().as_deref(), Some(&3), "made again");
+        assert_eq!(
+            pod.find::<u32>().as_deref(),
+            Some(&3),
+            "an evicted value can be cached again"
+        );
     }
 }

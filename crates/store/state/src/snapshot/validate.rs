@@ -1,5 +1,4 @@
-//! What must hold of a snapshot: trees, indexes, revisions and the digest agree. It reads every object: for tests and
-//! simulation.
+//! Checks the invariants of a snapshot. This reads every object, so it is meant for tests and the simulation.
 
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ impl Snapshot {
             let mut n_indexed = [0; INDEXED_FIELDS.len()];
             for (path, object) in &tree.objects {
                 let key = &object.key;
-                if key.resource != *resource || Path::of(key) != *path {
+                if key.resource != *resource || Path::from_key(key) != *path {
                     return Err(format!("{key} is stored at {resource} {path:?}"));
                 }
                 if object.created > object.revision || object.revision > self.revision {
@@ -34,17 +33,15 @@ impl Snapshot {
                 digest = digest.wrapping_add(object.digest());
             }
             if tree.fields.each_ref().map(OrdSet::len) != n_indexed {
-                return Err(format!(
-                    "a field index of {resource} names what is not there"
-                ));
+                return Err(format!("a field index of {resource} has a dangling entry"));
             }
         }
         if self.owners.len() != n_owned {
-            return Err("the owner index names what is not there".into());
+            return Err("the owner index has a dangling entry".into());
         }
         (digest == self.digest)
             .then_some(())
-            .ok_or_else(|| "the digest is off".into())
+            .ok_or_else(|| "the digest does not match the objects".into())
     }
 
     fn validate_indexes(
@@ -53,12 +50,12 @@ impl Snapshot {
         object: &Object,
         n_indexed: &mut [usize],
     ) -> Result<(), String> {
-        for (at, field) in INDEXED_FIELDS.iter().enumerate() {
+        for (idx, field) in INDEXED_FIELDS.iter().enumerate() {
             if let Some(value) = value(&object.header, field) {
-                n_indexed[at] += 1;
-                if !tree.fields[at].contains(&Indexed {
+                n_indexed[idx] += 1;
+                if !tree.fields[idx].contains(&Indexed {
                     value,
-                    place: Path::of(&object.key),
+                    target: Path::from_key(&object.key),
                 }) {
                     return Err(format!("{object:?} is missing from the index by {field}"));
                 }
@@ -67,7 +64,7 @@ impl Snapshot {
         for uid in &object.header.owners {
             let entry = Indexed {
                 value: Arc::clone(uid),
-                place: object.key.clone(),
+                target: object.key.clone(),
             };
             if !self.owners.contains(&entry) {
                 return Err(format!("{object:?} is missing from the index by owner"));

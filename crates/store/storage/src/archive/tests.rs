@@ -1,4 +1,4 @@
-//! Archives restore with a later revision and their keys; a flipped bit and every cut are refused.
+//! Tests of restoring archives, and of detecting corrupt and truncated ones.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,10 @@ use super::*;
 use crate::state::tests::{apply, create, dir};
 
 fn sample(root: &Path) -> (PathBuf, u64) {
-    sample_of(root, dir(&root.join("source")), keys())
+    sample_from(root, dir(&root.join("source")), keys())
 }
 
-fn sample_of(root: &Path, dir: DataDir, keys: Keys) -> (PathBuf, u64) {
+fn sample_from(root: &Path, dir: DataDir, keys: Keys) -> (PathBuf, u64) {
     let (mut state, store) = (State::new(), StateStore::open(&dir).unwrap());
     for index in 1..=5 {
         apply(
@@ -46,7 +46,7 @@ fn target() -> Restore {
 }
 
 #[test]
-fn an_archive_restores_into_an_empty_directory_with_a_later_revision() {
+fn restores_into_an_empty_directory_with_a_later_revision() {
     let temp = tempfile::tempdir().unwrap();
     let (path, revision) = sample(temp.path());
     let summary = status(&path).unwrap();
@@ -68,7 +68,7 @@ fn an_archive_restores_into_an_empty_directory_with_a_later_revision() {
     assert_eq!(meta.origin.revision, revision + 1_000_000);
     assert_eq!(
         meta.origin.compacted, meta.origin.revision,
-        "older history is gone"
+        "older history must count as compacted"
     );
     assert_eq!(meta.membership, "alone since 5");
     let state = State::load(meta.origin, store.objects().unwrap()).unwrap();
@@ -82,7 +82,7 @@ fn an_archive_restores_into_an_empty_directory_with_a_later_revision() {
 }
 
 #[test]
-fn archives_of_the_first_version_are_read_and_hold_no_keys() {
+fn version_1_archives_are_readable_and_have_no_keys() {
     let temp = tempfile::tempdir().unwrap();
     let (path, revision) = sample(temp.path());
     let mut reader = Reader::open(&path).unwrap();
@@ -103,42 +103,42 @@ fn archives_of_the_first_version_are_read_and_hold_no_keys() {
 }
 
 #[test]
-fn a_flipped_bit_and_every_cut_are_refused() {
+fn bit_flips_and_truncation_are_detected() {
     let temp = tempfile::tempdir().unwrap();
     let (path, _) = sample(temp.path());
     let good = std::fs::read(&path).unwrap();
     let bad_path = temp.path().join("bad");
-    for at in (0..good.len()).step_by(7) {
+    for idx in (0..good.len()).step_by(7) {
         let mut bad = good.clone();
-        bad[at] ^= 1 << (at % 8);
+        bad[idx] ^= 1 << (idx % 8);
         std::fs::write(&bad_path, &bad).unwrap();
-        assert!(status(&bad_path).is_err(), "bit flipped at {at}");
-        std::fs::write(&bad_path, &good[..at]).unwrap();
-        assert!(status(&bad_path).is_err(), "cut at {at}");
+        assert!(status(&bad_path).is_err(), "bit flipped at {idx}");
+        std::fs::write(&bad_path, &good[..idx]).unwrap();
+        assert!(status(&bad_path).is_err(), "cut at {idx}");
     }
     std::fs::write(&bad_path, [&good[..], b"x"].concat()).unwrap();
     assert!(status(&bad_path).is_err(), "trailing bytes");
 }
 
 #[test]
-fn a_sealed_archive_brings_its_keys_and_is_restored_sealed() {
+fn encrypted_archive_includes_its_keys_and_is_restored_encrypted() {
     let temp = tempfile::tempdir().unwrap();
-    let sealer = Sealer::in_memory(Resources::exactly(["configmaps"]));
-    let source = dir(&temp.path().join("source")).sealed_by(sealer.clone());
-    let keys = Keys::from([(KEYRING.to_owned(), sealer.export())]);
-    let (path, _) = sample_of(temp.path(), source, keys);
+    let encryptor = Encryptor::in_memory(Resources::exactly(["configmaps"]));
+    let source = dir(&temp.path().join("source")).with_encryptor(encryptor.clone());
+    let keys = Keys::from([(KEYRING.to_owned(), encryptor.export())]);
+    let (path, _) = sample_from(temp.path(), source, keys);
     let root = temp.path().join("restored");
     restore(&path, &root, &target(), |_| Bytes::new()).unwrap();
     let (dir, _) = DataDir::existing(&root).unwrap();
     let error = StateStore::open(&dir).unwrap().objects().unwrap_err();
-    let key = sealer.keys()[0].id.to_string();
+    let key = encryptor.keys()[0].id.to_string();
     assert!(error.to_string().contains(&key), "{error}");
-    let store = StateStore::open(&dir.sealed_by(sealer)).unwrap();
+    let store = StateStore::open(&dir.with_encryptor(encryptor)).unwrap();
     assert_eq!(store.objects().unwrap().len(), 5);
 
     let dir = crate::state::tests::dir(&temp.path().join("2"));
-    let sealer = Sealer::in_memory(Resources::exactly(["configmaps"]));
-    let (path, _) = sample_of(temp.path(), dir.sealed_by(sealer), Keys::new());
+    let encryptor = Encryptor::in_memory(Resources::exactly(["configmaps"]));
+    let (path, _) = sample_from(temp.path(), dir.with_encryptor(encryptor), Keys::new());
     let root = temp.path().join("without");
     let error = restore(&path, &root, &target(), |_| Bytes::new()).unwrap_err();
     assert!(matches!(error, Error::KeyMissing { .. }), "{error}");

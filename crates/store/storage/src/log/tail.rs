@@ -23,7 +23,7 @@ impl Tail {
         self.trim();
     }
 
-    /// Entries below `index` are on disk.
+    /// Records that all entries below `index` are on disk.
     pub(super) fn flushed(&mut self, index: u64) {
         self.flushed = self.flushed.max(index);
         self.trim();
@@ -31,28 +31,20 @@ impl Tail {
 
     /// Drops entries from `from` on.
     pub(super) fn truncate(&mut self, from: u64) {
-        while self
-            .entries
-            .back()
-            .is_some_and(|entry| entry.id.index >= from)
-        {
-            self.bytes -= self.entries.pop_back().as_ref().map_or(0, cost);
+        while let Some(entry) = self.entries.pop_back_if(|entry| entry.id.index >= from) {
+            self.bytes -= cost(&entry);
         }
         self.flushed = self.flushed.min(from);
     }
 
-    /// Drops entries up to and with `upto`.
+    /// Drops entries up to and including `upto`.
     pub(super) fn purge(&mut self, upto: u64) {
-        while self
-            .entries
-            .front()
-            .is_some_and(|entry| entry.id.index <= upto)
-        {
-            self.bytes -= self.entries.pop_front().as_ref().map_or(0, cost);
+        while let Some(entry) = self.entries.pop_front_if(|entry| entry.id.index <= upto) {
+            self.bytes -= cost(&entry);
         }
     }
 
-    /// The range, when all of it is here.
+    /// Reads a range up to `max_bytes`; `None` unless all of the range is in memory.
     pub(super) fn read(&self, range: Range<u64>, max_bytes: usize) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.id.index;
         let skip = usize::try_from(range.start.checked_sub(first)?).ok()?;
@@ -73,12 +65,11 @@ impl Tail {
 
     fn trim(&mut self) {
         while self.bytes > KEEP_BYTES
-            && self
+            && let Some(entry) = self
                 .entries
-                .front()
-                .is_some_and(|entry| entry.id.index < self.flushed)
+                .pop_front_if(|entry| entry.id.index < self.flushed)
         {
-            self.bytes -= self.entries.pop_front().as_ref().map_or(0, cost);
+            self.bytes -= cost(&entry);
         }
     }
 }

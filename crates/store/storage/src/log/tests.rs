@@ -1,4 +1,4 @@
-//! The log over restarts: entries come back without a hole, and a log that lost something is refused.
+//! Tests of the log: restarts, concurrent readers, detection of lost data, and encryption.
 
 use std::sync::mpsc;
 
@@ -6,18 +6,8 @@ use bytes::Bytes;
 use kontiki_state::resource_set::Resources;
 
 use super::*;
-use crate::{Identity, Sealing};
-
-fn dir(root: &Path) -> DataDir {
-    DataDir::open(
-        root,
-        &Identity {
-            cluster_id: "test".into(),
-            replica_id: 1,
-        },
-    )
-    .unwrap()
-}
+use crate::Sealing;
+use crate::state::tests::dir;
 
 fn entries(term: u64, range: Range<u64>) -> Vec<Entry> {
     let entry = |index: u64| Entry {
@@ -27,9 +17,9 @@ fn entries(term: u64, range: Range<u64>) -> Vec<Entry> {
     range.map(entry).collect()
 }
 
-fn wait(ask: impl FnOnce(Done)) {
+fn wait(submit: impl FnOnce(Done)) {
     let (sender, receiver) = mpsc::channel();
-    ask(Box::new(move || sender.send(()).unwrap()));
+    submit(Box::new(move || sender.send(()).unwrap()));
     receiver.recv().unwrap();
 }
 
@@ -53,7 +43,7 @@ fn entries_are_readable_at_once_and_after_a_restart() {
         assert_eq!(
             log.entries(1..3, usize::MAX).unwrap(),
             entries(1, 1..3),
-            "before the sync"
+            "entries must be readable before the sync"
         );
         wait(|done| log.append(entries(3, 5..8), done));
         wait(|done| log.save_vote(vote, done));
@@ -61,7 +51,7 @@ fn entries_are_readable_at_once_and_after_a_restart() {
         assert_eq!(
             log.entries(0..100, 1).unwrap().len(),
             1,
-            "a byte limit still yields one"
+            "a byte limit must still yield one entry"
         );
         log.close();
     }
@@ -78,13 +68,13 @@ fn entries_are_readable_at_once_and_after_a_restart() {
     assert_eq!(
         log.entries(6..9, usize::MAX).unwrap().len(),
         3,
-        "from disk and memory"
+        "a read must combine disk and memory"
     );
 }
 
-/// Of large entries memory keeps few: those that a slow follower asks for are on their way to the disk.
+/// Only a few large entries fit into memory, so a lagging reader asks for entries that are moving to disk.
 #[test]
-fn a_reader_misses_nothing_while_entries_leave_memory() {
+fn reader_misses_nothing_while_entries_move_to_disk() {
     const ENTRIES: u64 = 200;
     let temp = tempfile::tempdir().unwrap();
     let log = LogStore::open(&dir(temp.path())).unwrap();
@@ -102,15 +92,18 @@ fn a_reader_misses_nothing_while_entries_leave_memory() {
             let from = next.saturating_sub(6);
             let found = log.entries(from..next + 2, usize::MAX).unwrap();
             let ids = found.iter().map(|entry| entry.id.index);
-            assert!(ids.eq(from..from + found.len() as u64), "without a hole");
+            assert!(
+                ids.eq(from..from + found.len() as u64),
+                "entries must be consecutive"
+            );
             next = from + found.len() as u64;
         }
     });
 }
 
-/// A leader that was deposed may still read for its followers while the next one replaces the end of its log.
+/// A deposed leader may still be reading for its followers while the next leader replaces the end of its log.
 #[test]
-fn a_reader_never_joins_an_old_end_to_a_new_one() {
+fn reader_never_mixes_entries_from_before_and_after_a_truncation() {
     const TERMS: u64 = 20;
     let temp = tempfile::tempdir().unwrap();
     let log = LogStore::open(&dir(temp.path())).unwrap();
@@ -134,7 +127,7 @@ fn a_reader_never_joins_an_old_end_to_a_new_one() {
             let found = log.entries(0..9, usize::MAX).unwrap();
             let mut terms: Vec<u64> = found.iter().skip(1).map(|entry| entry.id.term).collect();
             terms.dedup();
-            assert!(terms.len() <= 1, "of one log at a time: {terms:?}");
+            assert!(terms.len() <= 1, "read entries of several terms: {terms:?}");
         }
     });
 }
@@ -167,7 +160,7 @@ fn truncation_and_purge_leave_no_hole_and_survive_a_restart() {
         assert_eq!(
             (log.purged(), log.last()),
             (id(5, 40), id(5, 40)),
-            "a snapshot beyond the log"
+            "purging beyond the end must advance the log"
         );
         log.close();
     }
@@ -178,13 +171,13 @@ fn truncation_and_purge_leave_no_hole_and_survive_a_restart() {
 }
 
 #[test]
-fn a_log_that_lost_its_end_is_refused() {
+fn log_with_a_lost_tail_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
     std::fs::write(dir.watermark(), b"").unwrap();
-    let log = LogStore::open(&dir).expect("a first start that was cut off promised nothing");
+    let log = LogStore::open(&dir).expect("an interrupted first start leaves an empty watermark");
     wait(|done| log.append(entries(1, 0..10), done));
-    // What leaves at its beginning does not change where it ends.
+    // Purging the beginning of the log must not lower the watermark.
     wait(|done| log.purge(LogId { term: 1, index: 3 }, done));
     log.close();
     drop(log);
@@ -203,12 +196,12 @@ fn a_log_that_lost_its_end_is_refused() {
     let error = LogStore::open(&dir).err().unwrap();
     assert!(
         matches!(error, Error::LogLost { .. }),
-        "a wiped log too: {error}"
+        "a wiped log must be rejected too: {error}"
     );
 }
 
 #[test]
-fn what_is_committed_is_noted_only_with_its_entry() {
+fn committed_index_is_saved_only_if_its_entry_is_on_disk() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
     let reopened = |committed: Option<LogId>| {
@@ -227,7 +220,7 @@ fn what_is_committed_is_noted_only_with_its_entry() {
     assert_eq!(
         reopened(id(1, 2)),
         id(1, 2),
-        "a quorum had more than this log"
+        "a committed index beyond the log must not be saved"
     );
     {
         let db = DB::open(&options::log(), dir.log()).unwrap();
@@ -237,34 +230,34 @@ fn what_is_committed_is_noted_only_with_its_entry() {
     assert_eq!(
         reopened(None),
         id(1, 2),
-        "earlier builds could leave what is ahead in the log"
+        "a committed index beyond the log, as older versions wrote it, must be ignored"
     );
 }
 
 #[test]
-fn a_watermark_of_earlier_builds_is_kept_to() {
+fn watermark_of_older_versions_is_enforced() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
     let log = LogStore::open(&dir).unwrap();
     wait(|done| log.append(entries(1, 0..5), done));
     log.close();
     drop(log);
-    let note = |last: Option<LogId>| {
+    let write_watermark = |last: Option<LogId>| {
         let (sequence, vote_term) = (99_u64, 0_u64);
         let slot = record::encode_meta(&(sequence, last, vote_term));
         let slot = [&[slot.len() as u8][..], &slot].concat();
         std::fs::write(dir.watermark(), slot).unwrap();
     };
-    note(id(1, 4));
+    write_watermark(id(1, 4));
     LogStore::open(&dir).unwrap().close();
-    note(id(1, 5));
+    write_watermark(id(1, 5));
     let error = LogStore::open(&dir).err().unwrap();
     assert!(matches!(error, Error::LogLost { .. }), "{error}");
 }
 
-/// As `format` lets them open the directory.
+/// The format version is unchanged, so older versions may open the directory.
 #[test]
-fn earlier_builds_read_what_was_promised_since() {
+fn older_versions_can_read_the_watermark() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
     let log = LogStore::open(&dir).unwrap();
@@ -272,17 +265,17 @@ fn earlier_builds_read_what_was_promised_since() {
     log.save_committed(id(1, 3));
     log.close();
     let file = std::fs::read(dir.watermark()).unwrap();
-    let slots = [0, 4096].map(|at| {
-        let slot = &file[at + 1..][..usize::from(file[at])];
+    let slots = [0, 4096].map(|idx| {
+        let slot = &file[idx + 1..][..usize::from(file[idx])];
         record::decode_meta::<(u64, Option<LogId>, u64)>(temp.path(), slot).unwrap()
     });
     let (_, last, vote_term) = slots.into_iter().max().unwrap();
     assert_eq!((last, vote_term), (id(1, 4), 0));
 }
 
-/// Or else each new file of entries overlaps with the last one, and all entries are written once more.
+/// Otherwise each new file of entries would overlap with the last one, and compaction would rewrite all entries.
 #[test]
-fn merged_files_hold_the_vote_apart_from_entries() {
+fn compaction_keeps_the_vote_in_a_separate_file() {
     let temp = tempfile::tempdir().unwrap();
     let db = DB::open(&options::log(), temp.path()).unwrap();
     for index in 0..2 {
@@ -296,12 +289,12 @@ fn merged_files_hold_the_vote_apart_from_entries() {
         .map(|file| (file.start_key.unwrap(), file.end_key.unwrap()))
         .collect();
     ranges.sort();
-    let of_entries = (record::key(0).to_vec(), record::key(1).to_vec());
-    assert_eq!(ranges, [of_entries, (VOTE.to_vec(), VOTE.to_vec())]);
+    let entry_range = (record::key(0).to_vec(), record::key(1).to_vec());
+    assert_eq!(ranges, [entry_range, (VOTE.to_vec(), VOTE.to_vec())]);
 }
 
 #[test]
-fn a_lost_vote_a_hole_and_damage_are_refused() {
+fn lost_vote_gap_and_corruption_are_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
     let vote = Vote {
@@ -318,37 +311,37 @@ fn a_lost_vote_a_hole_and_damage_are_refused() {
         let db = DB::open(&options::log(), dir.log()).unwrap();
         edit(&db);
     };
-    let refused = |expected: &str| {
+    let assert_rejected = |expected: &str| {
         let error = LogStore::open(&dir).err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
     };
     edit(&|db| db.delete(VOTE).unwrap());
-    refused("vote of term 9");
+    assert_rejected("vote of term 9");
     edit(&|db| db.put(VOTE, record::encode_meta(&vote)).unwrap());
     LogStore::open(&dir).unwrap().close();
-    let good = record::encode(&Sealer::off(), &entries(1, 4..5)[0]);
+    let good = record::encode(&Encryptor::disabled(), &entries(1, 4..5)[0]);
     edit(&|db| db.delete(record::key(4)).unwrap());
-    refused("follows");
+    assert_rejected("follows");
     edit(&|db| {
         let mut bad = good.clone();
         bad[22] ^= 1;
         db.put(record::key(4), bad).unwrap();
     });
-    refused("checksum differs");
+    assert_rejected("checksum mismatch");
     edit(&|db| db.put(record::key(4), &good).unwrap());
     std::fs::write(dir.watermark(), b"").unwrap();
-    refused("missing beside a log");
+    assert_rejected("missing beside a log");
 }
 
-fn sealed(root: &Path, resources: Resources) -> DataDir {
+fn encrypted_dir(root: &Path, resources: Resources) -> DataDir {
     let keyring = root.join("keys").join("ring");
-    let sealer = Sealer::open(&Sealing { keyring, resources }).unwrap();
-    sealer.save().unwrap();
-    dir(root).sealed_by(sealer)
+    let encryptor = Encryptor::open(&Sealing { keyring, resources }).unwrap();
+    encryptor.save().unwrap();
+    dir(root).with_encryptor(encryptor)
 }
 
-/// Whether bytes are in any file of a folder.
-fn holds(folder: &Path, bytes: &[u8]) -> bool {
+/// Whether any file in `folder` contains `bytes`.
+fn dir_contains(folder: &Path, bytes: &[u8]) -> bool {
     let files = std::fs::read_dir(folder).unwrap();
     files
         .map(|file| std::fs::read(file.unwrap().path()).unwrap())
@@ -360,74 +353,83 @@ fn mixed(range: Range<u64>) -> Vec<Entry> {
         id: LogId { term: 1, index },
         payload: match index % 2 {
             0 => Bytes::from(format!("canary {index} \x07secrets")),
-            // Of some length: what compression takes for a repetition may reach into its beginning.
+            // Long enough that compression, which may replace its beginning by a back reference, leaves the rest readable.
             _ => Bytes::from(format!("in the open {index}")),
         },
     };
     range.map(entry).collect()
 }
 
-fn reseal_all(log: &LogStore) {
+fn reencrypt_all(log: &LogStore) {
     let mut from = Some(0);
     while let Some(index) = from {
-        from = log.reseal(index).unwrap();
+        from = log.reencrypt(index).unwrap();
     }
 }
 
 #[test]
-fn entries_with_sealed_resources_are_sealed_and_are_rewritten_under_a_new_key() {
+fn entries_are_encrypted_and_reencrypted_after_a_key_rotation() {
     let temp = tempfile::tempdir().unwrap();
     let plain = dir(&temp.path().join("1"));
     let log = LogStore::open(&plain).unwrap();
     wait(|done| log.append(mixed(0..10), done));
     log.close();
-    assert!(holds(&plain.log(), b"canary 4"), "as older builds wrote it");
+    assert!(
+        dir_contains(&plain.log(), b"canary 4"),
+        "expected plaintext without encryption"
+    );
     drop(log);
 
-    let dir = sealed(&temp.path().join("1"), Resources::default());
-    let (sealer, log) = (dir.sealer().clone(), LogStore::open(&dir).unwrap());
+    let dir = encrypted_dir(&temp.path().join("1"), Resources::default());
+    let (encryptor, log) = (dir.encryptor().clone(), LogStore::open(&dir).unwrap());
     wait(|done| log.append(mixed(10..20), done));
-    let tally = log.tally().unwrap();
-    assert_eq!(tally.sealed, [(sealer.keys()[0].id, 5)].into());
-    reseal_all(&log);
+    let usage = log.tally().unwrap();
+    assert_eq!(usage.sealed, [(encryptor.keys()[0].id, 5)].into());
+    reencrypt_all(&log);
     log.compact_entries().unwrap();
     assert_eq!(
         log.tally().unwrap().sealed,
-        [(sealer.keys()[0].id, 10)].into()
+        [(encryptor.keys()[0].id, 10)].into()
     );
-    assert!(!holds(&dir.log(), b"canary"), "nothing is left of it");
-    assert!(holds(&dir.log(), b"open 1"), "the rest is as it was");
+    assert!(
+        !dir_contains(&dir.log(), b"canary"),
+        "found plaintext on disk"
+    );
+    assert!(
+        dir_contains(&dir.log(), b"open 1"),
+        "other entries must stay plain"
+    );
 
-    sealer.rotate(1).unwrap();
+    encryptor.rotate(1).unwrap();
     wait(|done| log.append(mixed(20..22), done));
-    reseal_all(&log);
+    reencrypt_all(&log);
     assert_eq!(
         log.tally().unwrap().sealed,
-        [(sealer.keys()[0].id, 11)].into()
+        [(encryptor.keys()[0].id, 11)].into()
     );
-    assert!(sealer.settle(sealer.epoch()).unwrap());
+    assert!(encryptor.settle(encryptor.epoch()).unwrap());
     assert_eq!(log.entries(0..99, usize::MAX).unwrap(), mixed(0..22));
     log.close();
     drop(log);
-    let dir = sealed(&temp.path().join("1"), Resources::default());
+    let dir = encrypted_dir(&temp.path().join("1"), Resources::default());
     let log = LogStore::open(&dir).unwrap();
-    assert!(dir.sealer().is_settled());
+    assert!(dir.encryptor().is_settled());
     assert_eq!(log.entries(0..99, usize::MAX).unwrap(), mixed(0..22));
     log.close();
     drop(log);
 
-    let off = sealed(&temp.path().join("1"), Resources::NONE);
+    let off = encrypted_dir(&temp.path().join("1"), Resources::NONE);
     let log = LogStore::open(&off).unwrap();
-    assert!(!off.sealer().is_settled());
-    reseal_all(&log);
+    assert!(!off.encryptor().is_settled());
+    reencrypt_all(&log);
     assert!(log.tally().unwrap().sealed.is_empty());
     assert_eq!(log.entries(0..99, usize::MAX).unwrap(), mixed(0..22));
 }
 
 #[test]
-fn a_log_whose_key_is_missing_is_refused_by_its_name() {
+fn missing_key_is_named_in_the_error() {
     let temp = tempfile::tempdir().unwrap();
-    let dir = sealed(temp.path(), Resources::default());
+    let dir = encrypted_dir(temp.path(), Resources::default());
     let log = LogStore::open(&dir).unwrap();
     wait(|done| log.append(mixed(0..1), done));
     log.close();
@@ -435,13 +437,15 @@ fn a_log_whose_key_is_missing_is_refused_by_its_name() {
     let keyring = temp.path().join("keys").join("ring");
     std::fs::remove_file(&keyring).unwrap();
     let resources = Resources::default();
-    let fresh = Sealer::open(&Sealing {
+    let fresh = Encryptor::open(&Sealing {
         keyring: keyring.clone(),
         resources,
     })
     .unwrap();
-    let error = LogStore::open(&dir.clone().sealed_by(fresh)).err().unwrap();
-    let missing = dir.sealer().keys()[0].id.to_string();
+    let error = LogStore::open(&dir.clone().with_encryptor(fresh))
+        .err()
+        .unwrap();
+    let missing = dir.encryptor().keys()[0].id.to_string();
     assert!(error.to_string().contains(&missing), "{error}");
-    assert!(!keyring.exists(), "no new keys hide what is missing");
+    assert!(!keyring.exists(), "a missing keyring must not be replaced");
 }

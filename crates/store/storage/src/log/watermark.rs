@@ -16,39 +16,39 @@ use crate::{Error, LogId, Vote, files};
 const SLOT_BYTES: u64 = 4096;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Promise {
-    /// Last entry acknowledged.
+pub(super) struct Mark {
+    /// The last acknowledged entry.
     pub(super) last: Option<LogId>,
-    /// Term of the last vote.
+    /// The term of the last saved vote.
     pub(super) vote_term: u64,
     /// Last entry known to be committed. This is only stored here because it changes as often.
     pub(super) committed: Option<LogId>,
 }
 
-/// On disk; append fields only.
+/// Persisted: only append fields.
 #[derive(Serialize, Deserialize)]
 struct Slot {
     sequence: u64,
-    promise: Promise,
+    mark: Mark,
 }
 
 /// Whether the file has content. An interrupted first start leaves an empty file.
-pub(super) fn is_there(path: &Path) -> bool {
+pub(super) fn exists(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|file| file.len() > 0)
 }
 
 pub(super) struct Watermark {
     path: PathBuf,
     file: File,
-    /// Rises with each write: the newer slot has the higher one.
+    /// Increases with each write, and so identifies the newer slot.
     sequence: u64,
-    promise: Promise,
+    mark: Mark,
 }
 
 impl Watermark {
-    /// Opens the file, or makes it with nothing promised.
+    /// Opens the file, or creates it with an empty mark.
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        let fresh = !is_there(path);
+        let fresh = !exists(path);
         let open = OpenOptions::new()
             .read(true)
             .write(true)
@@ -61,22 +61,22 @@ impl Watermark {
             path: path.to_owned(),
             file,
             sequence: 0,
-            promise: Promise::default(),
+            mark: Mark::default(),
         };
         if fresh {
-            watermark.write(Promise::default())?;
+            watermark.write(Mark::default())?;
             files::sync_dir(path.parent().unwrap_or(Path::new("/")))?;
             return Ok(watermark);
         }
         let slots = [watermark.read_slot(0), watermark.read_slot(1)];
         let newest = slots.into_iter().flatten().max_by_key(|slot| slot.sequence);
         let newest = newest.ok_or_else(|| Error::damaged(path, "no slot is readable"))?;
-        (watermark.sequence, watermark.promise) = (newest.sequence, newest.promise);
+        (watermark.sequence, watermark.mark) = (newest.sequence, newest.mark);
         Ok(watermark)
     }
 
-    pub(super) fn promise(&self) -> Promise {
-        self.promise
+    pub(super) fn mark(&self) -> Mark {
+        self.mark
     }
 
     /// Fails if the log lacks acknowledged entries.
@@ -86,8 +86,8 @@ impl Watermark {
         last: Option<LogId>,
         vote: Option<Vote>,
     ) -> Result<(), Error> {
-        let lost = last < self.promise.last;
-        let vote_lost = vote.map_or(0, |vote| vote.term) < self.promise.vote_term;
+        let lost = last < self.mark.last;
+        let vote_lost = vote.map_or(0, |vote| vote.term) < self.mark.vote_term;
         if !lost && !vote_lost {
             return Ok(());
         }
@@ -98,24 +98,24 @@ impl Watermark {
         Err(Error::LogLost {
             path: log.to_owned(),
             found: describe(last, vote.map_or(0, |vote| vote.term)),
-            acknowledged: describe(self.promise.last, self.promise.vote_term),
+            acknowledged: describe(self.mark.last, self.mark.vote_term),
         })
     }
 
-    /// Notes a promise durably.
-    pub(super) fn write(&mut self, promise: Promise) -> Result<(), Error> {
+    /// Durably records a new mark.
+    pub(super) fn write(&mut self, mark: Mark) -> Result<(), Error> {
         let sequence = self.sequence + 1;
-        let mut slot = record::encode_meta(&Slot { sequence, promise });
+        let mut slot = record::encode_meta(&Slot { sequence, mark });
         slot.insert(
             0,
-            u8::try_from(slot.len()).expect("a promise is a few dozen bytes"),
+            u8::try_from(slot.len()).expect("a slot takes a few dozen bytes"),
         );
         let offset = (sequence % 2) * SLOT_BYTES;
         self.file
             .write_all_at(&slot, offset)
             .and_then(|()| self.file.sync_data())
             .map_err(Error::io(&self.path))?;
-        (self.sequence, self.promise) = (sequence, promise);
+        (self.sequence, self.mark) = (sequence, mark);
         Ok(())
     }
 
@@ -129,19 +129,19 @@ impl Watermark {
             .read_exact_at(&mut bytes, slot * SLOT_BYTES + 1)
             .ok()?;
         record::decode_meta(&self.path, &bytes)
-            .or_else(|_| self.read_before_committed(&bytes))
+            .or_else(|_| self.read_legacy_slot(&bytes))
             .ok()
     }
 
-    /// A slot written by earlier versions, without the committed entry.
-    fn read_before_committed(&self, bytes: &[u8]) -> Result<Slot, Error> {
+    /// Decodes a slot of older versions, which has no committed entry.
+    fn read_legacy_slot(&self, bytes: &[u8]) -> Result<Slot, Error> {
         let (sequence, last, vote_term) = record::decode_meta(&self.path, bytes)?;
         let committed = None;
-        let promise = Promise {
+        let mark = Mark {
             last,
             vote_term,
             committed,
         };
-        Ok(Slot { sequence, promise })
+        Ok(Slot { sequence, mark })
     }
 }

@@ -11,11 +11,11 @@ use kontiki_base::metrics::METRICS;
 use parking_lot::Mutex;
 use rocksdb::{WriteBatch, WriteOptions};
 
-use super::seal::Resealed;
-use super::watermark::{Promise, Watermark};
+use super::reencrypt::ReencryptReply;
+use super::watermark::{Mark, Watermark};
 use super::{Done, PURGED, Shared, VOTE, record};
 use crate::error::fatal;
-use crate::{Entry, Error, LogId, Sealer, Vote};
+use crate::{Encryptor, Entry, Error, LogId, Vote};
 
 /// A batch stops taking requests at this size.
 const BATCH_BYTES: usize = 8 << 20;
@@ -28,25 +28,25 @@ pub(super) enum Request {
     Vote(Vote, Done),
     Truncate(Option<LogId>, Done),
     Purge(LogId, Done),
-    /// Rewrites entries from an index on whose sealing is not as wanted.
-    Reseal(u64, Resealed),
+    /// Re-encrypts entries, starting at an index.
+    Reencrypt(u64, ReencryptReply),
     Stop,
 }
 
-/// Handle on the thread.
+/// A handle to the writer thread.
 pub(super) struct Writer {
     requests: Sender<Request>,
     thread: Mutex<Option<JoinHandle<()>>>,
     clock: SharedClock,
-    /// When the running sync began, in milliseconds of `clock`, plus one; 0 for none.
-    sync_began: Arc<AtomicU64>,
+    /// When the running sync began, in milliseconds of `clock`, plus one; 0 if none is running.
+    sync_start: Arc<AtomicU64>,
 }
 
 impl Writer {
     pub(super) fn start(shared: Arc<Shared>, watermark: Watermark) -> Result<Self, Error> {
         let (requests, inbox) = channel();
         let clock = SystemClock::shared();
-        let sync_began = Arc::new(AtomicU64::new(0));
+        let sync_start = Arc::new(AtomicU64::new(0));
         let (last, vote) = {
             let memory = shared.memory.lock();
             (memory.last, memory.vote)
@@ -58,8 +58,8 @@ impl Writer {
             shared,
             watermark,
             clock: Arc::clone(&clock),
-            sync_began: Arc::clone(&sync_began),
-            noted_at: Duration::ZERO,
+            sync_start: Arc::clone(&sync_start),
+            saved_at: Duration::ZERO,
         };
         let name = "kontiki-log".to_owned();
         let path = worker.path.clone();
@@ -71,7 +71,7 @@ impl Writer {
             requests,
             thread: Mutex::new(Some(thread)),
             clock,
-            sync_began,
+            sync_start,
         })
     }
 
@@ -81,11 +81,11 @@ impl Writer {
     }
 
     pub(super) fn sync_running_for(&self) -> Option<Duration> {
-        let began_ms = self.sync_began.load(Ordering::Relaxed).checked_sub(1)?;
+        let start_ms = self.sync_start.load(Ordering::Relaxed).checked_sub(1)?;
         Some(
             self.clock
                 .monotonic()
-                .saturating_sub(Duration::from_millis(began_ms)),
+                .saturating_sub(Duration::from_millis(start_ms)),
         )
     }
 
@@ -110,11 +110,11 @@ struct Worker {
     shared: Arc<Shared>,
     watermark: Watermark,
     clock: SharedClock,
-    sync_began: Arc<AtomicU64>,
+    sync_start: Arc<AtomicU64>,
     /// Last durable entry and vote. The watermark may lag behind them.
     last: Option<LogId>,
     vote_term: u64,
-    noted_at: Duration,
+    saved_at: Duration,
 }
 
 /// Requests that become durable together.
@@ -134,7 +134,7 @@ impl Worker {
             let mut next = match self.wait(inbox) {
                 Ok(request) => Some(request),
                 Err(RecvTimeoutError::Timeout) => {
-                    self.note_watermark();
+                    self.save_watermark();
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => Some(Request::Stop),
@@ -147,11 +147,11 @@ impl Worker {
                         self.commit(std::mem::take(&mut group));
                         self.truncate(after, done);
                     }
-                    Request::Reseal(from, resealed) => {
+                    Request::Reencrypt(from, reply) => {
                         self.commit(std::mem::take(&mut group));
-                        let _ = resealed.send(self.reseal(from));
+                        let _ = reply.send(self.reencrypt(from));
                     }
-                    other => group.add(&self.shared.sealer, other),
+                    other => group.add(&self.shared.encryptor, other),
                 }
                 if group.bytes < BATCH_BYTES {
                     next = inbox.try_recv().ok();
@@ -172,7 +172,7 @@ impl Worker {
 
     fn finish(&mut self, group: Group) {
         self.commit(group);
-        self.note_watermark();
+        self.save_watermark();
     }
 
     fn commit(&mut self, group: Group) {
@@ -181,7 +181,7 @@ impl Worker {
         }
         self.write(group.batch, group.sync);
         if let Some(last) = group.last {
-            // What is purged lies behind the last entry, as a rule.
+            // `last` may come from a purge, which usually lies before the last entry.
             self.last = self.last.max(Some(last));
             self.shared.memory.lock().tail.flushed(last.index + 1);
         }
@@ -189,10 +189,10 @@ impl Worker {
         METRICS.log_bytes_total.add(group.bytes as u64);
         group.done.into_iter().for_each(|done| done());
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        let lag = index(self.last).saturating_sub(index(self.watermark.promise().last));
-        let long_ago = self.clock.monotonic().saturating_sub(self.noted_at) >= LAG;
-        if lag >= LAG_ENTRIES || (long_ago && self.watermark_lags()) {
-            self.note_watermark();
+        let lag = index(self.last).saturating_sub(index(self.watermark.mark().last));
+        let is_due = self.clock.monotonic().saturating_sub(self.saved_at) >= LAG;
+        if lag >= LAG_ENTRIES || (is_due && self.watermark_lags()) {
+            self.save_watermark();
         }
     }
 
@@ -200,7 +200,7 @@ impl Worker {
     fn truncate(&mut self, after: Option<LogId>, done: Done) {
         let keep = after.or_else(|| self.shared.memory.lock().purged);
         self.last = self.last.min(keep);
-        self.note_watermark();
+        self.save_watermark();
         let mut batch = WriteBatch::default();
         let from = after.map_or(0, |id| id.index + 1);
         batch.delete_range(record::key(from), [record::ENTRY + 1; 9]);
@@ -208,8 +208,8 @@ impl Worker {
         done();
     }
 
-    /// A bounded part of the log; between what is appended and truncated, so that no entry comes back.
-    fn reseal(&self, from: u64) -> Result<Option<u64>, Error> {
+    /// Re-encrypts a bounded part of the log. It runs between appends and truncations, so that it cannot resurrect an entry.
+    fn reencrypt(&self, from: u64) -> Result<Option<u64>, Error> {
         let (batch, next) = self.shared.stale(from)?;
         if !batch.is_empty() {
             self.write(batch, true);
@@ -221,7 +221,7 @@ impl Worker {
         let mut write = WriteOptions::default();
         write.set_sync(sync);
         let db = self.shared.db.read();
-        let written = watched(&self.clock, &self.sync_began, || {
+        let written = timed(&self.clock, &self.sync_start, || {
             db.as_ref().map(|db| db.write_opt(batch, &write))
         });
         if let Some(Err(error)) = written {
@@ -233,43 +233,42 @@ impl Worker {
     /// Whether the watermark must be written. A change of the committed index alone does not count: it follows every write
     /// immediately, and would cause another timer and sync.
     fn watermark_lags(&self) -> bool {
-        let noted = self.watermark.promise();
-        (noted.last, noted.vote_term) != (self.last, self.vote_term)
+        let saved = self.watermark.mark();
+        (saved.last, saved.vote_term) != (self.last, self.vote_term)
     }
 
-    /// The values for the watermark.
-    fn promise(&self) -> Promise {
+    fn mark(&self) -> Mark {
         // Other replicas may have committed entries that are not on this disk yet, and the next start could not replay those.
         let committed = self.shared.memory.lock().committed;
-        let is_here = committed <= self.last;
-        Promise {
+        let is_on_disk = committed <= self.last;
+        Mark {
             last: self.last,
             vote_term: self.vote_term,
-            committed: if is_here {
+            committed: if is_on_disk {
                 committed
             } else {
-                self.watermark.promise().committed
+                self.watermark.mark().committed
             },
         }
     }
 
-    fn note_watermark(&mut self) {
-        let promise = self.promise();
-        if promise != self.watermark.promise() {
-            let write = || self.watermark.write(promise);
-            if let Err(error) = watched(&self.clock, &self.sync_began, write) {
+    fn save_watermark(&mut self) {
+        let mark = self.mark();
+        if mark != self.watermark.mark() {
+            let write = || self.watermark.write(mark);
+            if let Err(error) = timed(&self.clock, &self.sync_start, write) {
                 fatal("writing the watermark", &self.path, &error);
             }
         }
-        self.noted_at = self.clock.monotonic();
+        self.saved_at = self.clock.monotonic();
     }
 }
 
 /// Runs a disk operation and records when it began, for the task that watches the disk.
-fn watched<T>(clock: &SharedClock, began: &AtomicU64, work: impl FnOnce() -> T) -> T {
-    began.store(clock.monotonic().as_millis() as u64 + 1, Ordering::Relaxed);
+fn timed<T>(clock: &SharedClock, start: &AtomicU64, work: impl FnOnce() -> T) -> T {
+    start.store(clock.monotonic().as_millis() as u64 + 1, Ordering::Relaxed);
     let done = work();
-    began.store(0, Ordering::Relaxed);
+    start.store(0, Ordering::Relaxed);
     done
 }
 
@@ -278,11 +277,11 @@ impl Group {
         self.batch.is_empty() && self.done.is_empty()
     }
 
-    fn add(&mut self, sealer: &Sealer, request: Request) {
+    fn add(&mut self, encryptor: &Encryptor, request: Request) {
         match request {
             Request::Append(entries, done) => {
                 for entry in &entries {
-                    let value = record::encode(sealer, entry);
+                    let value = record::encode(encryptor, entry);
                     self.bytes += value.len();
                     self.batch.put(record::key(entry.id.index), value);
                     self.last = Some(entry.id);
@@ -301,11 +300,11 @@ impl Group {
                 self.batch
                     .delete_range(record::key(0), record::key(upto.index + 1));
                 self.last = self.last.max(Some(upto));
-                // The watermark may promise it next.
+                // Synced, because the watermark may record this position next.
                 self.sync = true;
                 self.done.push(done);
             }
-            Request::Truncate(..) | Request::Reseal(..) | Request::Stop => {}
+            Request::Truncate(..) | Request::Reencrypt(..) | Request::Stop => {}
         }
     }
 }
@@ -313,16 +312,12 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{DataDir, Identity, LogStore};
+    use crate::LogStore;
 
     #[test]
-    fn a_commit_alone_is_noted_with_the_next_write() {
+    fn committed_index_alone_is_saved_with_the_next_write() {
         let temp = tempfile::tempdir().unwrap();
-        let identity = Identity {
-            cluster_id: "test".into(),
-            replica_id: 1,
-        };
-        let dir = DataDir::open(temp.path(), &identity).unwrap();
+        let dir = crate::state::tests::dir(temp.path());
         let log = LogStore::open(&dir).unwrap();
         let entry = |index| Entry {
             id: LogId { term: 1, index },
@@ -335,17 +330,17 @@ mod tests {
             shared: Arc::clone(&log.shared),
             watermark: Watermark::open(&dir.watermark()).unwrap(),
             clock: SystemClock::shared(),
-            sync_began: Arc::default(),
+            sync_start: Arc::default(),
             last: log.last(),
             vote_term: 0,
-            noted_at: Duration::ZERO,
+            saved_at: Duration::ZERO,
         };
         log.save_committed(log.last());
         assert!(!worker.watermark_lags());
         worker.last = Some(entry(2).id);
         assert!(worker.watermark_lags());
-        worker.note_watermark();
+        worker.save_watermark();
         assert!(!worker.watermark_lags());
-        assert_eq!(worker.watermark.promise().committed, log.last());
+        assert_eq!(worker.watermark.mark().committed, log.last());
     }
 }

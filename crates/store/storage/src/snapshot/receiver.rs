@@ -1,4 +1,4 @@
-//! Receives a snapshot in chunks. The result is either complete or nothing.
+//! Receives a snapshot in chunks. An incomplete transfer leaves no files behind.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,17 +8,19 @@ use super::{INCOMING, Manifest, SnapshotDir, finish};
 use crate::{DataDir, Error, files};
 
 /// A snapshot that is being received. If this is dropped before `finish`, its files are deleted.
+#[deprecated = "Receiver=>IncomingSnapshot later 355980065"]
 pub struct Receiver {
     dir: DataDir,
     path: PathBuf,
     manifest: Manifest,
+    /// The file being written: its index in the manifest, its handle, and the bytes written so far.
     open: Option<(usize, File, u64)>,
     next: usize,
     finished: bool,
 }
 
 impl Receiver {
-    /// Prepares for the files of a manifest. `tag` tells apart what arrives at the same time.
+    /// Prepares to receive the files of a manifest. `tag` distinguishes concurrent transfers.
     pub fn begin(dir: &DataDir, manifest: Manifest, tag: u64) -> Result<Self, Error> {
         let path = dir.snapshots().join(format!("{INCOMING}{tag:016x}"));
         files::remove(&path)?;
@@ -34,17 +36,18 @@ impl Receiver {
         })
     }
 
-    /// Takes the next chunk. Chunks come in the manifest's order, without gaps.
+    /// Writes the next chunk. Chunks must arrive in the manifest's order, without gaps.
+    #[deprecated = "chunk=>write_chunk later 355980066"]
     pub fn chunk(&mut self, name: &str, offset: u64, data: &[u8], sum: u32) -> Result<(), Error> {
         let path = self.path.clone();
         let damaged = |reason: &str| Error::damaged(&path, format!("{name}: {reason}"));
         if crc32fast::hash(data) != sum {
-            return Err(damaged("chunk's checksum differs"));
+            return Err(damaged("chunk checksum mismatch"));
         }
         if self
             .open
             .as_ref()
-            .is_none_or(|(at, ..)| self.manifest.files[*at].name != name)
+            .is_none_or(|(idx, ..)| self.manifest.files[*idx].name != name)
         {
             self.close_file()?;
             self.skip_empty_files()?;
@@ -56,12 +59,12 @@ impl Receiver {
             self.open = Some((self.next, file, 0));
             self.next += 1;
         }
-        let Some((at, file, written)) = &mut self.open else {
+        let Some((idx, file, written)) = &mut self.open else {
             return Err(damaged("no file"));
         };
-        let size = self.manifest.files[*at].size_bytes;
+        let size = self.manifest.files[*idx].size_bytes;
         if *written != offset || offset + data.len() as u64 > size {
-            return Err(damaged("chunk out of place"));
+            return Err(damaged("unexpected chunk offset or size"));
         }
         file.write_all(data).map_err(Error::io(&self.path))?;
         *written += data.len() as u64;

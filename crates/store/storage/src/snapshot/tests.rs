@@ -1,4 +1,4 @@
-//! Snapshots in transfer and on disk: whole ones arrive, damaged and incomplete ones are refused and leave nothing.
+//! Tests of transferring and installing snapshots, including corrupt and incomplete ones.
 
 use kontiki_state::State;
 
@@ -34,7 +34,7 @@ fn send(from: &SnapshotDir, to: &DataDir, damage: Option<usize>) -> Result<Snaps
 }
 
 #[test]
-fn a_snapshot_travels_in_chunks_and_arrives_whole() {
+fn snapshot_is_transferred_in_chunks() {
     let temp = tempfile::tempdir().unwrap();
     let (_, snapshot) = sample(temp.path());
     let target = dir(&temp.path().join("target"));
@@ -48,11 +48,11 @@ fn a_snapshot_travels_in_chunks_and_arrives_whole() {
     drop(found);
     assert!(
         again.path().exists(),
-        "an old handle does not take the new directory with it"
+        "dropping an old handle must not delete the new directory"
     );
     assert!(
         SnapshotDir::is_alone(&target).unwrap(),
-        "one that nobody keeps goes with its last holder"
+        "a snapshot that is not kept must be deleted with its last handle"
     );
     again.keep();
     drop(again);
@@ -60,13 +60,13 @@ fn a_snapshot_travels_in_chunks_and_arrives_whole() {
 }
 
 #[test]
-fn a_damaged_or_incomplete_transfer_is_refused_and_leaves_nothing() {
+fn corrupt_or_incomplete_transfer_is_rejected_and_cleaned_up() {
     let temp = tempfile::tempdir().unwrap();
     let (_, snapshot) = sample(temp.path());
     let target = dir(&temp.path().join("target"));
     for n in 0..snapshot.chunks().count() {
         let error = send(&snapshot, &target, Some(n)).err().unwrap().to_string();
-        assert!(error.contains("checksum differs"), "{error}");
+        assert!(error.contains("checksum mismatch"), "{error}");
     }
     let mut receiver = Receiver::begin(&target, snapshot.manifest().clone(), 1).unwrap();
     let (name, offset, bytes) = snapshot.chunks().next().unwrap().unwrap();
@@ -99,7 +99,7 @@ fn a_damaged_or_incomplete_transfer_is_refused_and_leaves_nothing() {
 }
 
 #[test]
-fn a_flipped_bit_on_disk_keeps_a_snapshot_from_being_installed() {
+fn corrupt_snapshot_is_not_installed() {
     let temp = tempfile::tempdir().unwrap();
     let (source, snapshot) = sample(temp.path());
     let store = StateStore::open(&source).unwrap();
@@ -115,18 +115,21 @@ fn a_flipped_bit_on_disk_keeps_a_snapshot_from_being_installed() {
     bytes[100] ^= 4;
     fs::write(&path, bytes).unwrap();
     let target = StateStore::open(&dir(&temp.path().join("target"))).unwrap();
-    // It links the same table, and knows the sum of what was written.
+    // The next snapshot links the same table, and reuses the checksum from before the corruption.
     let next = SnapshotDir::build(&source, &store, "next", Some(&snapshot)).unwrap();
     for snapshot in [snapshot, next] {
         let error = target.install(&snapshot).err().unwrap().to_string();
         assert!(error.contains("differs from the manifest"), "{error}");
     }
-    assert!(target.meta().applied.is_none(), "the old state stays");
+    assert!(
+        target.meta().applied.is_none(),
+        "the old state must be kept"
+    );
 }
 
 #[test]
-fn a_manifest_that_names_a_path_is_refused() {
-    let sum = FileSum {
+fn manifest_with_path_traversal_is_rejected() {
+    let sum = FileChecksum {
         name: "../../etc/passwd".into(),
         size_bytes: 1,
         sum: 0,

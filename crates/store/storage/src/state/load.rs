@@ -11,7 +11,7 @@ use rocksdb::DB;
 
 use super::record;
 use crate::range::{self, Pair};
-use crate::{Error, Sealer};
+use crate::{Encryptor, Error};
 
 /// Records that a thread takes at once.
 const CHUNK: usize = 256;
@@ -19,7 +19,11 @@ const CHUNK: usize = 256;
 const THREADS: usize = 4;
 
 /// All objects, in the order of their records.
-pub(super) fn read_objects(db: &DB, path: &Path, sealer: &Sealer) -> Result<Vec<Object>, Error> {
+pub(super) fn read_objects(
+    db: &DB,
+    path: &Path,
+    encryptor: &Encryptor,
+) -> Result<Vec<Object>, Error> {
     let records = Mutex::new(
         range::read(db, record::START, record::END)
             .enumerate()
@@ -34,7 +38,7 @@ pub(super) fn read_objects(db: &DB, path: &Path, sealer: &Sealer) -> Result<Vec<
             };
             let objects = chunk
                 .into_iter()
-                .map(|(_, pair)| decode(&pair.map_err(Error::database(path))?, path, sealer));
+                .map(|(_, pair)| decode(&pair.map_err(Error::database(path))?, path, encryptor));
             chunks.push((first_idx, objects.collect::<Result<Vec<_>, _>>()?));
         }
     };
@@ -52,10 +56,10 @@ pub(super) fn read_objects(db: &DB, path: &Path, sealer: &Sealer) -> Result<Vec<
     Ok(chunks.into_iter().flat_map(|(_, chunk)| chunk).collect())
 }
 
-fn decode((key, value): &Pair, path: &Path, sealer: &Sealer) -> Result<Object, Error> {
-    let object = record::decode(sealer, path, key, value)?;
-    if !record::is_as_wanted(sealer, key, value) {
-        sealer.unsettle();
+fn decode((key, value): &Pair, path: &Path, encryptor: &Encryptor) -> Result<Object, Error> {
+    let object = record::decode(encryptor, path, key, value)?;
+    if !record::is_up_to_date(encryptor, key, value) {
+        encryptor.mark_stale();
     }
     Ok(object)
 }

@@ -12,7 +12,7 @@ use kontiki_state::{Applied, Key, Object};
 use rocksdb::{DB, IngestExternalFileOptions, SstFileWriter};
 
 use super::{META, Meta, encode_meta, record};
-use crate::{Error, Sealer, files, options};
+use crate::{Encryptor, Error, files, options};
 
 /// If there are this many bytes of changes, `apply` has to wait for a flush. Normally the periodic flush comes much earlier.
 const PENDING_BYTES: usize = 64 << 20;
@@ -27,7 +27,6 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    /// Adds what entries did.
     pub(super) fn add(&mut self, applied: &[Applied], meta: Meta) {
         for one in applied {
             for object in &one.puts {
@@ -46,13 +45,13 @@ impl Pending {
         self.records.insert(key, object.cloned());
     }
 
-    /// Whether more must not wait.
+    /// Whether a flush is required before more changes are added.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= PENDING_BYTES
     }
 
     /// Writes all changes to the database atomically. `table` is the path of a temporary file on the same file system.
-    pub(super) fn write(&self, db: &DB, sealer: &Sealer, table: &Path) -> Result<(), Error> {
+    pub(super) fn write(&self, db: &DB, encryptor: &Encryptor, table: &Path) -> Result<(), Error> {
         let Some(meta) = &self.meta else {
             return Ok(());
         };
@@ -62,11 +61,11 @@ impl Pending {
             let options = options::state();
             let mut writer = SstFileWriter::create(&options);
             writer.open(table)?;
-            // Keys rise within a table, and this one is below those of objects.
+            // A table needs ascending keys, and this one sorts before those of objects.
             writer.put(META, encode_meta(meta))?;
             for (key, object) in &self.records {
                 match object {
-                    Some(object) => writer.put(key, record::encode(sealer, key, object))?,
+                    Some(object) => writer.put(key, record::encode(encryptor, key, object))?,
                     None => writer.delete(key)?,
                 }
             }

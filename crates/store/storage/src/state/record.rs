@@ -6,110 +6,109 @@ use std::path::Path;
 
 use kontiki_state::{Key, Object};
 
-use crate::{Error, KeyId, Sealer};
+use crate::{Encryptor, Error, KeyId};
 
 /// First byte of the keys of objects.
 const OBJECT: u8 = b'o';
-/// Objects' keys, from and below.
+/// The key range of all objects; `END` is exclusive.
 pub(super) const START: &[u8] = b"o";
 pub(super) const END: &[u8] = b"p";
 /// First byte of an encrypted record. Versions of the encoding are always lower.
-const SEALED: u8 = b'S';
+const ENCRYPTED: u8 = b'S';
 
-/// The key of an object.
+/// The database key of an object.
 pub(crate) fn key(key: &Key) -> Vec<u8> {
     let parts = [&key.resource, &key.namespace, &key.name].map(|part| part.as_bytes());
     [&[OBJECT][..], parts[0], &[0], parts[1], &[0], parts[2]].concat()
 }
 
-/// Keys from one on and below another.
+/// An inclusive start key and an exclusive end key.
 pub(super) type Range = (Vec<u8>, Vec<u8>);
 
-/// The keys of all objects of a resource, from and below.
+/// The key range of all objects of a resource.
 pub(super) fn range(resource: &str) -> Range {
     let start = [&[OBJECT], resource.as_bytes()].concat();
     ([&start[..], &[0]].concat(), [&start[..], &[1]].concat())
 }
 
-/// The record of an object under a key.
-pub(crate) fn encode(sealer: &Sealer, key: &[u8], object: &Object) -> Vec<u8> {
-    of_plain(sealer, key, object.encode())
+pub(crate) fn encode(encryptor: &Encryptor, key: &[u8], object: &Object) -> Vec<u8> {
+    from_plain(encryptor, key, object.encode())
 }
 
-/// The record that an encoding becomes.
-pub(super) fn of_plain(sealer: &Sealer, key: &[u8], plain: Vec<u8>) -> Vec<u8> {
-    if !is_wanted_sealed(sealer, key) {
+/// Encrypts an encoded object if its resource is configured for that.
+pub(super) fn from_plain(encryptor: &Encryptor, key: &[u8], plain: Vec<u8>) -> Vec<u8> {
+    if !should_encrypt(encryptor, key) {
         return plain;
     }
-    let mut record = vec![SEALED];
-    sealer.seal(key, &plain, &mut record);
+    let mut record = vec![ENCRYPTED];
+    encryptor.encrypt(key, &plain, &mut record);
     record
 }
 
-/// The encoding that a record holds; `path` is for the error.
+/// Returns the encoded object in a record, decrypting it if necessary. `path` is only used in errors.
 pub(super) fn plain<'a>(
-    sealer: &Sealer,
+    encryptor: &Encryptor,
     path: &Path,
     key: &[u8],
     record: &'a [u8],
 ) -> Result<Cow<'a, [u8]>, Error> {
     match record.split_first() {
-        Some((&SEALED, sealed)) => {
-            let plain = sealer.unseal(key, sealed);
+        Some((&ENCRYPTED, encrypted)) => {
+            let plain = encryptor.decrypt(key, encrypted);
             plain
                 .map(Cow::Owned)
-                .map_err(|refusal| sealer.refused(refusal, path, &name(key)))
+                .map_err(|error| encryptor.to_error(error, path, &name(key)))
         }
         _ => Ok(Cow::Borrowed(record)),
     }
 }
 
-/// The object that a record under a key is.
 pub(crate) fn decode(
-    sealer: &Sealer,
+    encryptor: &Encryptor,
     path: &Path,
     key_bytes: &[u8],
     record: &[u8],
 ) -> Result<Object, Error> {
-    let plain = plain(sealer, path, key_bytes, record)?;
+    let plain = plain(encryptor, path, key_bytes, record)?;
     let object = Object::decode(&plain)
         .map_err(|error| Error::damaged(path, format!("{}: {error}", name(key_bytes))))?;
     if *key_bytes != *key(&object.key) {
-        let reason = format!("{} under another key", object.key);
+        let reason = format!("{} is stored under the wrong key", object.key);
         return Err(Error::damaged(path, reason));
     }
     Ok(object)
 }
 
-/// The key that a record is sealed with.
-pub(super) fn sealed_with(record: &[u8]) -> Option<KeyId> {
+/// The key that a record is encrypted with, if any.
+pub(super) fn encryption_key_id(record: &[u8]) -> Option<KeyId> {
     match record.split_first() {
-        Some((&SEALED, sealed)) => KeyId::of_sealed(sealed),
+        Some((&ENCRYPTED, encrypted)) => KeyId::from_ciphertext(encrypted),
         _ => None,
     }
 }
 
-/// Whether a record is sealed as it would be if it were written now, or as plain.
-pub(super) fn is_as_wanted(sealer: &Sealer, key: &[u8], record: &[u8]) -> bool {
-    match (is_wanted_sealed(sealer, key), record.split_first()) {
-        (true, Some((&SEALED, sealed))) => sealer.is_of_writer(sealed),
-        (wanted, first) => !wanted && first.is_none_or(|(first, _)| *first != SEALED),
+/// Whether a record is stored as it would be written now: encrypted with the current key, or plain.
+pub(super) fn is_up_to_date(encryptor: &Encryptor, key: &[u8], record: &[u8]) -> bool {
+    match (should_encrypt(encryptor, key), record.split_first()) {
+        (true, Some((&ENCRYPTED, encrypted))) => encryptor.uses_current_key(encrypted),
+        (is_sensitive, first) => {
+            !is_sensitive && first.is_none_or(|(first, _)| *first != ENCRYPTED)
+        }
     }
 }
 
-/// Whether records under a key ought to be sealed.
-pub(super) fn is_wanted_sealed(sealer: &Sealer, key: &[u8]) -> bool {
-    sealer.resources().contain(&resource(key))
+pub(super) fn should_encrypt(encryptor: &Encryptor, key: &[u8]) -> bool {
+    encryptor.resources().contain(&resource(key))
 }
 
-/// The resource that a key is of.
+/// The resource part of a database key.
 pub(super) fn resource(key: &[u8]) -> Cow<'_, str> {
     let name = key.get(1..).unwrap_or_default();
     let end = name.iter().position(|byte| *byte == 0);
     String::from_utf8_lossy(&name[..end.unwrap_or(name.len())])
 }
 
-/// What to call a record: `secrets/default/x`.
+/// A record's name for error messages, such as `secrets/default/x`.
 fn name(key: &[u8]) -> String {
     let parts = key.get(1..).unwrap_or_default().split(|byte| *byte == 0);
     let parts = parts.filter(|part| !part.is_empty());

@@ -1,4 +1,4 @@
-//! The state over restarts and its replacement by a snapshot; `apply`, `create` and `dir` serve the other modules too.
+//! Tests of restarts and of installing snapshots. The tests of other modules use `apply`, `create` and `dir` too.
 
 use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal, State};
 
@@ -55,7 +55,7 @@ fn reload(store: &StateStore) -> State {
 }
 
 #[test]
-fn what_was_flushed_is_there_after_a_restart() {
+fn flushed_state_survives_a_restart() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
     let mut state = State::new();
@@ -79,7 +79,7 @@ fn what_was_flushed_is_there_after_a_restart() {
 }
 
 #[test]
-fn after_a_crash_it_is_the_whole_state_of_the_last_flush() {
+fn crash_restores_the_state_of_the_last_flush() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
     let mut state = State::new();
@@ -95,7 +95,7 @@ fn after_a_crash_it_is_the_whole_state_of_the_last_flush() {
         assert_eq!(store.needed_from(), 6);
         flushed
     };
-    // Killed while the next flush made its table.
+    // As if the process was killed while the next flush wrote its table.
     std::fs::write(dir.state().join(TABLE), b"half a table").unwrap();
     let store = StateStore::open(&dir).unwrap();
     assert_eq!(store.meta().applied, Some(LogId { term: 1, index: 5 }));
@@ -103,17 +103,17 @@ fn after_a_crash_it_is_the_whole_state_of_the_last_flush() {
 }
 
 #[test]
-fn the_last_word_on_an_object_counts_within_a_flush_and_over_several() {
+fn last_change_of_an_object_wins_within_and_across_flushes() {
     let temp = tempfile::tempdir().unwrap();
     let store = StateStore::open(&dir(temp.path())).unwrap();
     let mut state = State::new();
     let (lasting, brief) = (create("lasting", 10), create("brief", 10));
-    let (lasting_goes, brief_goes) = (delete("lasting"), delete("brief"));
+    let (delete_lasting, delete_brief) = (delete("lasting"), delete("brief"));
     let mut index = 0;
     for commands in [
-        &[&lasting, &brief, &brief_goes][..],
-        &[&lasting_goes, &lasting, &brief],
-        &[&lasting_goes, &brief_goes],
+        &[&lasting, &brief, &delete_brief][..],
+        &[&delete_lasting, &lasting, &brief],
+        &[&delete_lasting, &delete_brief],
         &[&brief],
     ] {
         for command in commands {
@@ -127,7 +127,7 @@ fn the_last_word_on_an_object_counts_within_a_flush_and_over_several() {
 }
 
 #[test]
-fn a_snapshot_replaces_the_state_in_one_step() {
+fn installing_a_snapshot_replaces_the_state_atomically() {
     let temp = tempfile::tempdir().unwrap();
     let (one, two) = (dir(&temp.path().join("1")), dir(&temp.path().join("2")));
     let mut state = State::new();
@@ -153,10 +153,10 @@ fn a_snapshot_replaces_the_state_in_one_step() {
     assert_eq!(
         reload(&target).hash(),
         state.hash(),
-        "it goes on from there"
+        "entries must apply on top of the snapshot"
     );
     drop(target);
-    // Killed while the pointer was replaced.
+    // As if the process was killed while it replaced the pointer.
     std::fs::write(two.state().join("current.tmp"), b"g3").unwrap();
     let target = StateStore::open(&two).unwrap();
     assert_eq!(reload(&target).validate(), Ok(()));
@@ -181,5 +181,5 @@ fn many_objects_are_read_completely_and_in_order() {
     }
     let snapshot = state.snapshot();
     let read = store.objects().unwrap();
-    assert!(read.iter().eq(snapshot.objects().map(|it| &**it)));
+    assert!(read.iter().eq(snapshot.objects().map(|object| &**object)));
 }

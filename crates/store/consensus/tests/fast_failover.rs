@@ -1,4 +1,4 @@
-//! A leader that is gone is succeeded at once, however long its lease.
+//! A leader whose process has exited is replaced immediately, however long its lease.
 
 #![allow(clippy::unwrap_used)]
 
@@ -7,11 +7,11 @@ mod common;
 
 use std::time::Duration;
 
-use common::{Cluster, PATIENCE, key};
+use common::{Cluster, TIMEOUT};
 use kontiki_consensus::{Consensus, Timing};
 
-/// Nobody stands for election by time while these tests run.
-const FOR_EVER: Timing = Timing {
+/// Time-outs so long that no election is triggered by them during a test.
+const NO_TIMEOUTS: Timing = Timing {
     heartbeat: Duration::from_millis(100),
     election_min: Duration::from_secs(3600),
     election_max: Duration::from_secs(7200),
@@ -19,9 +19,9 @@ const FOR_EVER: Timing = Timing {
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_process_ended_is_succeeded_before_its_lease_is_over() {
-    let mut cluster = Cluster::empty(FOR_EVER);
-    // A runtime of its own, whose end takes the leader's tasks and sockets away as a kill does.
+async fn exited_leader_is_replaced_before_its_lease_expires() {
+    let mut cluster = Cluster::empty(NO_TIMEOUTS);
+    // Shutting this runtime down drops the leader's tasks and sockets, as killing its process would.
     let process = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -38,18 +38,17 @@ async fn a_leader_whose_process_ended_is_succeeded_before_its_lease_is_over() {
     process.shutdown_background();
     cluster.replicas[0] = None;
     // The proposal waits for a leader, and finds the new one.
-    let written = tokio::time::timeout(PATIENCE, cluster.write(3, "after"));
+    let written = tokio::time::timeout(TIMEOUT, cluster.write(3, "after"));
     assert!(written.await.unwrap().unwrap()[0].is_done());
     for id in [2, 3] {
         cluster.read(id).await;
-        let snapshot = cluster.get(id).store().snapshot();
-        assert!(snapshot.get(&key("before")).is_some() && snapshot.get(&key("after")).is_some());
+        assert!(cluster.contains(id, "before") && cluster.contains(id, "after"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_end_of_a_follower_changes_no_leader() {
-    let mut cluster = Cluster::empty(FOR_EVER);
+async fn stopping_a_follower_does_not_change_the_leader() {
+    let mut cluster = Cluster::empty(NO_TIMEOUTS);
     for id in 1..=3 {
         cluster.launch(id).await;
     }

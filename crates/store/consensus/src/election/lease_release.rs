@@ -1,13 +1,13 @@
-//! Lets the followers of a leader that receives no answers elect another one.
+//! Releases the lease of a leader that receives no responses, so that its followers can elect another one.
 //!
 //! If a leader can send to the others but receives nothing from them, it cannot commit anything, yet its heartbeats prevent an
 //! election. Therefore openraft stops sending once no quorum has answered for the length of a lease
 //! (`quorum_loss_probe_interval`). The followers would still wait for their lease to run out; this module tells them not to.
 //!
-//! A slow disk looks the same to Raft, because answers wait for syncs. So the leader first asks the others whether they are
-//! there at all. If they are, it stays leader.
+//! A slow disk looks the same to Raft, because responses wait for syncs. So the leader first probes the other voters. If they
+//! respond, it stays leader.
 //!
-//! Not here: anything that safety depends on, and leaders whose process has ended (`succession`).
+//! Not here: anything that safety depends on, and leaders whose process has exited (`fast_failover`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,34 +24,34 @@ use crate::replica::Replica;
 use crate::transport::{Peer, Request, RequestKind, TransportError};
 use crate::types::{self, TypeConfig, Vote};
 
-/// Time-out for that question. It can be answered without touching the disk.
-const ANSWER: Duration = Duration::from_millis(300);
+/// Time-out for a probe, which can be answered without touching the disk.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Watches for missing answers whenever this replica leads.
+/// Watches for the loss of quorum whenever this replica is the leader.
 pub(crate) async fn run(replica: Arc<Replica>) {
     let me = replica.config.replica_id;
     let mut leadership = replica.leadership.subscribe();
     let mut released: Term = 0;
     loop {
-        let leads = leadership.wait_for(|now| now.leader == Some(me));
-        if leads.await.is_err() {
+        let is_leader = leadership.wait_for(|now| now.leader == Some(me));
+        if is_leader.await.is_err() {
             return;
         }
         sleep(replica.config.timing.heartbeat).await;
-        let Some(vote) = unheard(&replica) else {
+        let Some(vote) = vote_without_quorum(&replica) else {
             continue;
         };
         let term = vote.leader_id.term;
         let others = others(&replica);
-        if term == released || hears_enough(&replica, &others).await {
+        if term == released || quorum_responds(&replica, &others).await {
             continue;
         }
-        tracing::warn!(term, "no quorum answers: the others may elect a leader");
+        tracing::warn!(term, "no quorum is responding; releasing the leader lease");
         released = term;
         // A request to transfer leadership to the leader itself has just one effect: it ends the lease.
         let release = TransferLeaderRequest::<TypeConfig>::new(vote, me, None);
         let release = types::encode(&release);
-        ask(
+        broadcast(
             &replica,
             &others,
             RequestKind::TransferLeader,
@@ -61,14 +61,14 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     }
 }
 
-/// The vote by which this replica leads, if no quorum has answered for the length of a lease.
-fn unheard(replica: &Replica) -> Option<Vote> {
+/// This leader's vote, if no quorum has responded for the length of a lease.
+fn vote_without_quorum(replica: &Replica) -> Option<Vote> {
     let metrics = replica.raft.metrics();
     let metrics = metrics.borrow_watched();
     // `None` if this is the only voter, or if it has just become leader.
     let acknowledged = metrics.last_quorum_acked?;
-    let is_over = acknowledged.elapsed() >= replica.config.timing.election_max;
-    (is_over && metrics.state.is_leader()).then_some(metrics.vote)
+    let is_expired = acknowledged.elapsed() >= replica.config.timing.election_max;
+    (is_expired && metrics.state.is_leader()).then_some(metrics.vote)
 }
 
 fn others(replica: &Replica) -> Vec<Peer> {
@@ -79,21 +79,21 @@ fn others(replica: &Replica) -> Vec<Peer> {
 
 /// Whether enough others answer to form a quorum together with this replica. A replica that does not lead answers a ReadIndex
 /// request without using its disk.
-async fn hears_enough(replica: &Replica, others: &[Peer]) -> bool {
-    let heard = ask(replica, others, RequestKind::ReadIndex, Bytes::new()).await;
-    heard >= others.len().div_ceil(2)
+async fn quorum_responds(replica: &Replica, others: &[Peer]) -> bool {
+    let responded = broadcast(replica, others, RequestKind::ReadIndex, Bytes::new()).await;
+    responded >= others.len().div_ceil(2)
 }
 
-/// Sends a request to all others at once. Returns how many answered, whatever the answer.
-async fn ask(replica: &Replica, others: &[Peer], kind: RequestKind, payload: Bytes) -> usize {
-    let asked = others.iter().map(|peer| {
+/// Sends a request to all `others` concurrently, and returns how many responded, even if with an error.
+async fn broadcast(replica: &Replica, others: &[Peer], kind: RequestKind, payload: Bytes) -> usize {
+    let requests = others.iter().map(|peer| {
         let payload = payload.clone();
         let request = Request { kind, payload };
-        replica.transport.request(peer, request, ANSWER)
+        replica.transport.request(peer, request, PROBE_TIMEOUT)
     });
-    let answers = join_all(asked).await.into_iter();
-    let heard = |answer: &Result<Bytes, TransportError>| {
-        matches!(answer, Ok(_) | Err(TransportError::Refused(_)))
+    let responses = join_all(requests).await.into_iter();
+    let responded = |response: &Result<Bytes, TransportError>| {
+        matches!(response, Ok(_) | Err(TransportError::Refused(_)))
     };
-    answers.filter(heard).count()
+    responses.filter(responded).count()
 }

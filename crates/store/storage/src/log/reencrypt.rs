@@ -7,20 +7,20 @@ use rocksdb::{DB, WriteBatch};
 
 use super::writer::Request;
 use super::{LogStore, Shared, record};
-use crate::state::seal::Tally;
+use crate::state::reencrypt::Tally;
 use crate::{Error, range};
 
 /// Receives the index at which to continue; `None` at the end.
-pub(super) type Resealed = Sender<Result<Option<u64>, Error>>;
+pub(super) type ReencryptReply = Sender<Result<Option<u64>, Error>>;
 
-/// Bytes looked at in one step; appends wait meanwhile.
+/// Bytes scanned in one step. Appends wait meanwhile.
 const STEP_BYTES: usize = 2 << 20;
 
 impl LogStore {
     /// Rewrites a limited number of entries, starting at `from`. Returns where to continue; `None` at the end.
-    pub fn reseal(&self, from: u64) -> Result<Option<u64>, Error> {
-        let (answer, step) = channel();
-        self.writer.send(Request::Reseal(from, answer));
+    pub fn reencrypt(&self, from: u64) -> Result<Option<u64>, Error> {
+        let (reply, step) = channel();
+        self.writer.send(Request::Reencrypt(from, reply));
         step.recv()
             .unwrap_or_else(|_| Err(Error::Closed(self.shared.path.clone())))
     }
@@ -32,34 +32,35 @@ impl LogStore {
         })
     }
 
-    /// How many entries lie under which key.
+    /// Counts the entries by encryption key.
+    #[deprecated = "tally=>key_usage later 355980056"]
     pub fn tally(&self) -> Result<Tally, Error> {
-        let mut tally = Tally::default();
+        let mut usage = Tally::default();
         self.shared.with_db(|db| {
             for item in range::read(db, &record::key(0), record::END) {
                 let (_, value) = item.map_err(Error::database(&self.shared.path))?;
-                tally.count(record::sealed_with(&value), false);
+                usage.count(record::encryption_key_id(&value), false);
             }
             Ok(())
         })??;
-        Ok(tally)
+        Ok(usage)
     }
 }
 
 impl Shared {
-    /// What a step writes, and where the next one goes on.
+    /// Returns the writes of one step, and the index at which the next step continues.
     pub(super) fn stale(&self, from: u64) -> Result<(WriteBatch, Option<u64>), Error> {
         self.with_db(|db| {
             let (mut batch, mut bytes) = (WriteBatch::default(), 0);
             for item in range::read(db, &record::key(from), record::END) {
                 let (key, value) = item.map_err(Error::database(&self.path))?;
-                let entry = record::decode(&self.sealer, &self.path, &key, &value)?;
+                let entry = record::decode(&self.encryptor, &self.path, &key, &value)?;
                 if bytes >= STEP_BYTES {
                     return Ok((batch, Some(entry.id.index)));
                 }
                 bytes += value.len();
-                if !record::is_as_wanted(&self.sealer, &entry, &value) {
-                    batch.put(&key, record::encode(&self.sealer, &entry));
+                if !record::is_up_to_date(&self.encryptor, &entry, &value) {
+                    batch.put(&key, record::encode(&self.encryptor, &entry));
                 }
             }
             Ok((batch, None))

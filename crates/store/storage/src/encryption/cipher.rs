@@ -5,8 +5,8 @@
 //! ```text
 //! id of the keyring's key (8) · salt (24) · ciphertext · tag (16)
 //! ```
-//! The place of a record (its key in the database or its index in the log) is authenticated too, so a record that was moved to
-//! another place cannot be decrypted.
+//! The location of a record (its key in the database or its index in the log) is authenticated as associated data, so a record
+//! that was moved cannot be decrypted.
 
 use std::fmt;
 
@@ -17,10 +17,9 @@ use ring::{digest, hkdf};
 
 const ID_BYTES: usize = 8;
 const SALT_BYTES: usize = 24;
-/// Bytes of a key.
 pub(super) const SECRET_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
-/// Context string of the key derivation.
+/// Context string of the key derivation. It is part of the on-disk format.
 const PURPOSE: &[u8] = b"kontiki sealed record 1";
 /// Constant, because every derived key encrypts only one record.
 const NONCE: [u8; NONCE_LEN] = [0; NONCE_LEN];
@@ -30,23 +29,23 @@ const NONCE: [u8; NONCE_LEN] = [0; NONCE_LEN];
 pub struct KeyId([u8; ID_BYTES]);
 
 impl KeyId {
-    fn of(secret: &[u8; SECRET_BYTES]) -> Self {
+    fn from_secret(secret: &[u8; SECRET_BYTES]) -> Self {
         let digest = digest::digest(&digest::SHA256, secret);
         let mut id = [0; ID_BYTES];
         id.copy_from_slice(&digest.as_ref()[..ID_BYTES]);
         Self(id)
     }
 
-    /// The key that sealed a record.
-    pub(crate) fn of_sealed(sealed: &[u8]) -> Option<Self> {
-        let (id, _) = sealed.split_first_chunk::<ID_BYTES>()?;
+    /// The id of the key that encrypted a record.
+    pub(crate) fn from_ciphertext(encrypted: &[u8]) -> Option<Self> {
+        let (id, _) = encrypted.split_first_chunk::<ID_BYTES>()?;
         Some(Self(*id))
     }
 }
 
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&to_hex(&self.0))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -58,21 +57,21 @@ impl fmt::Debug for KeyId {
 
 /// A key of the keyring. Its debug output only contains its id.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct SealingKey {
+pub(super) struct DataKey {
     pub(super) id: KeyId,
     pub(super) created_unix_ms: u64,
     secret: [u8; SECRET_BYTES],
 }
 
-impl fmt::Debug for SealingKey {
+impl fmt::Debug for DataKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "key {}", self.id)
     }
 }
 
-impl SealingKey {
+impl DataKey {
     pub(super) fn new(secret: [u8; SECRET_BYTES], created_unix_ms: u64) -> Self {
-        let id = KeyId::of(&secret);
+        let id = KeyId::from_secret(&secret);
         Self {
             id,
             created_unix_ms,
@@ -81,17 +80,16 @@ impl SealingKey {
     }
 
     pub(super) fn generate(random: &dyn Random, clock: &dyn Clock) -> Self {
-        Self::new(draw(random), clock.unix_ms())
+        Self::new(random_bytes(random), clock.unix_ms())
     }
 
-    /// The key itself, for the keyring's file.
     pub(super) fn secret_hex(&self) -> String {
-        to_hex(&self.secret)
+        hex::encode(self.secret)
     }
 
-    /// Appends a sealed record.
-    pub(super) fn seal(&self, random: &dyn Random, place: &[u8], plain: &[u8], out: &mut Vec<u8>) {
-        let salt: [u8; SALT_BYTES] = draw(random);
+    /// Encrypts a record and appends it to `out`.
+    pub(super) fn encrypt(&self, random: &dyn Random, aad: &[u8], plain: &[u8], out: &mut Vec<u8>) {
+        let salt: [u8; SALT_BYTES] = random_bytes(random);
         out.reserve(ID_BYTES + SALT_BYTES + plain.len() + TAG_BYTES);
         out.extend_from_slice(&self.id.0);
         out.extend_from_slice(&salt);
@@ -100,20 +98,20 @@ impl SealingKey {
         let nonce = Nonce::assume_unique_for_key(NONCE);
         let tag = self
             .derive(&salt)
-            .seal_in_place_separate_tag(nonce, Aad::from(place), &mut out[start..])
+            .seal_in_place_separate_tag(nonce, Aad::from(aad), &mut out[start..])
             .expect("a record is far shorter than 64 GiB");
         out.extend_from_slice(tag.as_ref());
     }
 
-    /// Decrypts a record; `None` if the record or its place was modified.
-    pub(super) fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let (_, rest) = sealed.split_first_chunk::<ID_BYTES>()?;
+    /// Decrypts a record; `None` if the record or its associated data was modified.
+    pub(super) fn decrypt(&self, aad: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
+        let (_, rest) = encrypted.split_first_chunk::<ID_BYTES>()?;
         let (salt, rest) = rest.split_first_chunk::<SALT_BYTES>()?;
         let mut bytes = rest.to_vec();
         let nonce = Nonce::assume_unique_for_key(NONCE);
         let n_bytes = self
             .derive(salt)
-            .open_in_place(nonce, Aad::from(place), &mut bytes)
+            .open_in_place(nonce, Aad::from(aad), &mut bytes)
             .ok()?
             .len();
         bytes.truncate(n_bytes);
@@ -124,12 +122,12 @@ impl SealingKey {
         let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.secret);
         let derived = extracted
             .expand(&[PURPOSE], &AES_256_GCM)
-            .expect("32 bytes are fewer than HKDF yields");
+            .expect("HKDF can expand to 32 bytes");
         LessSafeKey::new(UnboundKey::from(derived))
     }
 }
 
-fn draw<const N: usize>(random: &dyn Random) -> [u8; N] {
+fn random_bytes<const N: usize>(random: &dyn Random) -> [u8; N] {
     let mut bytes = [0; N];
     for chunk in bytes.chunks_mut(8) {
         chunk.copy_from_slice(&random.bits().to_be_bytes()[..chunk.len()]);
@@ -137,19 +135,9 @@ fn draw<const N: usize>(random: &dyn Random) -> [u8; N] {
     bytes
 }
 
-pub(super) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// A key from its hex digits.
 pub(super) fn secret_from_hex(text: &str) -> Option<[u8; SECRET_BYTES]> {
     let mut secret = [0; SECRET_BYTES];
-    if text.len() != 2 * SECRET_BYTES || !text.is_ascii() {
-        return None;
-    }
-    for (byte, digits) in secret.iter_mut().zip(text.as_bytes().chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
+    hex::decode_to_slice(text, &mut secret).ok()?;
     Some(secret)
 }
 
@@ -160,31 +148,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_opens_in_its_place_and_under_its_key_only() {
+    fn decryption_needs_the_same_key_and_associated_data() {
         let random = SeededRandom::new(7);
-        let (one, two) = (SealingKey::new([1; 32], 0), SealingKey::new([2; 32], 0));
-        let mut sealed = Vec::new();
-        one.seal(&random, b"here", b"a secret", &mut sealed);
-        assert_eq!(KeyId::of_sealed(&sealed), Some(one.id));
-        assert_eq!(one.open(b"here", &sealed).unwrap(), b"a secret");
-        assert_eq!(one.open(b"there", &sealed), None);
-        assert_eq!(two.open(b"here", &sealed), None);
-        for bit in ID_BYTES * 8..sealed.len() * 8 {
-            let mut bad = sealed.clone();
+        let (one, two) = (DataKey::new([1; 32], 0), DataKey::new([2; 32], 0));
+        let mut encrypted = Vec::new();
+        one.encrypt(&random, b"here", b"a secret", &mut encrypted);
+        assert_eq!(KeyId::from_ciphertext(&encrypted), Some(one.id));
+        assert_eq!(one.decrypt(b"here", &encrypted).unwrap(), b"a secret");
+        assert_eq!(one.decrypt(b"there", &encrypted), None);
+        assert_eq!(two.decrypt(b"here", &encrypted), None);
+        for bit in ID_BYTES * 8..encrypted.len() * 8 {
+            let mut bad = encrypted.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(one.open(b"here", &bad), None, "bit {bit}");
+            assert_eq!(one.decrypt(b"here", &bad), None, "bit {bit}");
         }
-        for cut in 0..sealed.len() {
-            assert_eq!(one.open(b"here", &sealed[..cut]), None, "cut at {cut}");
+        for cut in 0..encrypted.len() {
+            assert_eq!(
+                one.decrypt(b"here", &encrypted[..cut]),
+                None,
+                "cut at {cut}"
+            );
         }
         let mut again = Vec::new();
-        one.seal(&random, b"here", b"a secret", &mut again);
-        assert_ne!(sealed, again, "another salt, hence other bytes");
+        one.encrypt(&random, b"here", b"a secret", &mut again);
+        assert_ne!(encrypted, again, "each encryption must use a new salt");
     }
 
     #[test]
-    fn keys_read_back_and_show_their_ids_only() {
-        let key = SealingKey::new([0xab; 32], 0);
+    fn keys_round_trip_through_hex_and_debug_hides_the_secret() {
+        let key = DataKey::new([0xab; 32], 0);
         assert_eq!(secret_from_hex(&key.secret_hex()), Some(key.secret));
         assert_eq!(secret_from_hex("ab"), None);
         assert_eq!(secret_from_hex(&"zz".repeat(32)), None);

@@ -16,66 +16,71 @@ pub(super) struct Draft {
 }
 
 /// The effect of an operation.
-pub(super) enum Verdict {
+pub(super) enum Effect {
     Create(Draft),
     Update(Draft, Arc<Object>),
     Delete(Arc<Object>),
     Keep(OpResult),
-    Refuse(OpResult),
+    Fail(OpResult),
 }
 
 impl Draft {
-    pub(super) fn at(self, revision: Revision, created: Revision) -> Object {
+    pub(super) fn into_object(self, revision: Revision, created: Revision) -> Object {
         Object::stored(self.key, revision, created, self.header, self.bytes)
     }
 }
 
 impl State {
     /// Decides the effect of an operation without changing anything.
-    pub(super) fn judge(&self, op: Op) -> Verdict {
-        let current = match admit(&op, self.view.get(op.key())) {
+    pub(super) fn evaluate(&self, op: Op) -> Effect {
+        let current = match check_preconditions(&op, self.current.get(op.key())) {
             Ok(current) => current,
-            Err(refusal) => return Verdict::Refuse(refusal),
+            Err(refusal) => return Effect::Fail(refusal),
         };
         match (op, current) {
             (Op::Create { key, header, bytes }, None) => {
-                Verdict::Create(Draft { key, header, bytes })
+                Effect::Create(Draft { key, header, bytes })
             }
             (Op::Update { header, bytes, .. }, Some(current)) => {
                 if header == current.header && current.has_bytes(&bytes) {
-                    return Verdict::Keep(done(&current));
+                    return Effect::Keep(done(&current));
                 }
                 let key = current.key.clone();
-                Verdict::Update(Draft { key, header, bytes }, current)
+                Effect::Update(Draft { key, header, bytes }, current)
             }
-            (Op::Delete { .. }, Some(current)) => Verdict::Delete(current),
-            (_, Some(current)) => Verdict::Keep(done(&current)),
-            (_, None) => Verdict::Refuse(OpResult::NotFound),
+            (Op::Delete { .. }, Some(current)) => Effect::Delete(current),
+            (_, Some(current)) => Effect::Keep(done(&current)),
+            (_, None) => Effect::Fail(OpResult::NotFound),
         }
     }
 }
 
 impl Snapshot {
-    /// Returns the first operation because of which a transaction of all of them would fail now, by index.
+    /// Dry-runs `ops` as a transaction. Returns the index and the result of the first operation that would fail.
+    #[deprecated = "refusal=>first_failure later 355980027"]
     pub fn refusal(&self, ops: &[Op]) -> Option<(usize, OpResult)> {
         let mut written = BTreeSet::new();
-        let mut refused = ops.iter().enumerate().filter_map(|(idx, op)| {
+        ops.iter().enumerate().find_map(|(idx, op)| {
             let current = self.get(op.key());
             if op.writes() && !written.insert(op.key()) {
-                return Some((idx, conflict_with(current.as_deref())));
+                return Some((idx, duplicate_write(current.as_deref())));
             }
-            admit(op, current).err().map(|refusal| (idx, refusal))
-        });
-        refused.next()
+            check_preconditions(op, current)
+                .err()
+                .map(|refusal| (idx, refusal))
+        })
     }
 }
 
 /// The stored object that an operation refers to, or the reason why the operation fails.
-fn admit(op: &Op, current: Option<Arc<Object>>) -> Result<Option<Arc<Object>>, OpResult> {
+fn check_preconditions(
+    op: &Op,
+    current: Option<Arc<Object>>,
+) -> Result<Option<Arc<Object>>, OpResult> {
     let (current, pre) = match (op, current) {
         (Op::Create { .. }, None) => return Ok(None),
         (Op::Create { header, .. }, Some(current)) if header.uid == current.header.uid => {
-            return Ok(Some(current)); // its own retry
+            return Ok(Some(current)); // A retry of the same creation.
         }
         (Op::Create { .. }, Some(current)) => {
             let current = current.revision;
@@ -102,8 +107,8 @@ fn admit(op: &Op, current: Option<Arc<Object>>) -> Result<Option<Arc<Object>>, O
     }
 }
 
-/// Two operations of a transaction must not write one key.
-pub(super) fn conflict_with(current: Option<&Object>) -> OpResult {
+/// The result for a second write to the same key within one transaction.
+pub(super) fn duplicate_write(current: Option<&Object>) -> OpResult {
     OpResult::Conflict {
         current: current.map_or(0, |object| object.revision),
         uid_mismatch: false,

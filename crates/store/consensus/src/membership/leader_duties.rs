@@ -1,5 +1,5 @@
-//! Changes that a leader makes on its own: it hands over while its disk is nearly full, and completes a change of the voters
-//! that was interrupted.
+//! Changes that a leader makes on its own: it transfers leadership while its disk is nearly full, and completes an interrupted
+//! change of the voters.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,14 +11,12 @@ use super::{leave_joint_configuration, transfer, voter_sets};
 use crate::MembershipError;
 use crate::replica::Replica;
 
-/// Short, because writes are refused between the disk filling up and the handover.
+/// Short, because writes are rejected from when the disk fills up until leadership is transferred.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Time-out of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a handover has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Runs whenever this replica leads, until it stops.
+/// Runs until the replica stops, and acts only while it is the leader.
 pub(crate) async fn run(replica: Arc<Replica>) {
     let mut leadership = replica.leadership.subscribe();
     let mut warned_in_term = None;
@@ -28,16 +26,17 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             return;
         };
         // The joint configuration needs majorities of the old and the new voters, so it survives fewer failures than either.
-        // It stays if its leader fails or its caller goes away between the two steps. A change that is under way holds the lock.
+        // It remains if its leader fails or its caller cancels between the two steps. A change in progress holds the lock.
         if voter_sets(&replica).len() > 1
             && let Ok(Ok(())) = timeout(ATTEMPT_TIMEOUT, leave_joint_configuration(&replica)).await
         {
             tracing::info!("completed an interrupted membership change");
         }
         if replica.disk_full.load(Ordering::Relaxed) && replica.raft.voter_ids().count() > 1 {
-            let late = |_| MembershipError::Timeout("no other voter has taken over".to_owned());
+            let timed_out =
+                |_| MembershipError::Timeout("no other voter has taken over".to_owned());
             let handover = timeout(ATTEMPT_TIMEOUT, transfer(&replica, None)).await;
-            match handover.map_err(late).and_then(|result| result) {
+            match handover.map_err(timed_out).and_then(|result| result) {
                 Ok(leader) => {
                     tracing::warn!(leader, "handed leadership over: the disk is nearly full");
                 }

@@ -1,4 +1,4 @@
-//! Starts an election immediately when the leader's process has ended.
+//! Starts an election immediately when the leader's process has exited.
 //!
 //! Normally, followers wait for the leader's whole lease, because silence may just mean load or a slow network. But if the
 //! leader's connections break and nobody listens at its address any more, its process has certainly ended. Then a follower
@@ -37,13 +37,13 @@ pub(crate) async fn run(replica: Arc<Replica>, mut broken: mpsc::Receiver<Replic
     while let Some(peer) = broken.recv().await {
         let now = *replica.leadership.borrow();
         if now.leader == Some(peer) && peer != replica.config.replica_id {
-            succeed(&replica, now.term, peer).await;
+            replace_leader(&replica, now.term, peer).await;
         }
     }
 }
 
-async fn succeed(replica: &Replica, term: Term, leader: ReplicaId) {
-    if !has_ended(replica, term, leader).await {
+async fn replace_leader(replica: &Replica, term: Term, leader: ReplicaId) {
+    if !has_exited(replica, term, leader).await {
         return;
     }
     tracing::info!(leader, term, "the leader's process has ended");
@@ -70,8 +70,8 @@ async fn succeed(replica: &Replica, term: Term, leader: ReplicaId) {
     }
 }
 
-/// Whether nobody listens at the leader's address any more.
-async fn has_ended(replica: &Replica, term: Term, leader: ReplicaId) -> bool {
+/// Whether the leader's address refuses connections.
+async fn has_exited(replica: &Replica, term: Term, leader: ReplicaId) -> bool {
     let Some(peer) = replica.peer(leader) else {
         return false;
     };

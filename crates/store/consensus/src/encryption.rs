@@ -23,47 +23,47 @@ use crate::replica::Replica;
 
 /// How often a replica checks for a new rotation or unfinished work.
 const PERIOD: Duration = Duration::from_secs(1);
-/// After a pass that failed.
+/// Delay after a failed pass.
 const RETRY: Duration = Duration::from_secs(30);
 /// The setting with the number of the requested rotation.
 const ROTATION: &str = "encryption-rotation";
 
-/// How encryption at rest stands on a replica.
+/// The status of encryption at rest on a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated = "Encryption=>EncryptionStatus later 355980071"]
 pub struct Encryption {
-    /// What is sealed, as it was configured.
+    /// The configured resources to encrypt.
     pub resources: String,
-    /// The rotation that the sealing key is of.
+    /// The number of the rotation that created the current key.
     pub rotation: u64,
-    /// Every record is as wanted and under the sealing key.
+    /// Whether every record is stored as configured, and encrypted ones use the current key.
+    #[deprecated = "settled=>is_migrated later 355980072"]
     pub settled: bool,
-    /// All keys, the sealing one first.
+    /// All keys, the current one first.
     pub keys: Vec<KeyInfo>,
-    /// Objects by key.
     pub objects: Tally,
-    /// Log entries by key.
     pub entries: Tally,
 }
 
-/// Looks after this replica's keys and records until it stops.
+/// Rotates keys and migrates records until the replica stops.
 pub(crate) async fn run(replica: Arc<Replica>, files: Files) {
-    let sealer = files.dir.sealer();
+    let encryptor = files.dir.encryptor();
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let wanted = wanted_rotation(&replica.machine.store.snapshot());
+        let requested = requested_rotation(&replica.machine.store.snapshot());
         // Rewriting needs free space.
         if replica.disk_full.load(Ordering::Relaxed) {
             continue;
         }
-        let done = match (sealer.is_settled(), wanted > sealer.rotation()) {
+        let result = match (encryptor.is_settled(), requested > encryptor.rotation()) {
             (true, false) => continue,
             // The previous rotation is finished first, so that the keyring stays short.
-            (true, true) => sealer.rotate(wanted),
-            (false, _) => settle(&replica, &files).await,
+            (true, true) => encryptor.rotate(requested),
+            (false, _) => migrate(&replica, &files).await,
         };
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::error!(%error, "some records on the disk are not encrypted as configured");
             sleep(RETRY).await;
         }
@@ -72,14 +72,14 @@ pub(crate) async fn run(replica: Arc<Replica>, files: Files) {
 
 /// Rewrites every record on disk that is not encrypted as configured. If new such records appear meanwhile, the next pass
 /// handles them.
-async fn settle(replica: &Replica, files: &Files) -> Result<(), Error> {
-    let sealer = files.dir.sealer();
-    let epoch = sealer.epoch();
+async fn migrate(replica: &Replica, files: &Files) -> Result<(), Error> {
+    let encryptor = files.dir.encryptor();
+    let epoch = encryptor.epoch();
     let (state, log) = (files.state.clone(), files.log.clone());
     let mut from = None;
     loop {
         let state = state.clone();
-        from = blocking(move || state.reseal(from.as_deref())).await?;
+        from = blocking(move || state.reencrypt(from.as_deref())).await?;
         if from.is_none() {
             break;
         }
@@ -87,10 +87,10 @@ async fn settle(replica: &Replica, files: &Files) -> Result<(), Error> {
     let mut from = Some(0);
     while let Some(index) = from {
         let log = log.clone();
-        from = blocking(move || log.reseal(index)).await?;
+        from = blocking(move || log.reencrypt(index)).await?;
     }
     blocking(move || {
-        state.compact_sealed()?;
+        state.compact_encrypted()?;
         log.compact_entries()?;
         state.flush();
         // This fails if the state was closed meanwhile, in which case nothing was flushed.
@@ -98,8 +98,8 @@ async fn settle(replica: &Replica, files: &Files) -> Result<(), Error> {
     })
     .await?;
     replace_snapshot(replica, files).await?;
-    if sealer.settle(epoch)? {
-        tracing::info!(key = %sealer.keys()[0].id, "all encrypted records use the current key");
+    if encryptor.settle(epoch)? {
+        tracing::info!(key = %encryptor.keys()[0].id, "all encrypted records use the current key");
     }
     Ok(())
 }
@@ -117,29 +117,34 @@ async fn replace_snapshot(replica: &Replica, files: &Files) -> Result<(), Error>
     }
 }
 
+/// Runs work on the blocking pool, which only cancels it when the runtime shuts down. The caller is about to be dropped then,
+/// and must not panic, because that would abort the process.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.expect("this work does not panic and is not cancelled")
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_cancelled() => std::future::pending().await,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
 }
 
 fn rotation_key() -> Key {
     Key::new(CONFIGURATION, "", ROTATION)
 }
 
-/// The last rotation that was asked for.
-pub(crate) fn wanted_rotation(snapshot: &Snapshot) -> u64 {
+/// The number of the latest requested rotation.
+pub(crate) fn requested_rotation(snapshot: &Snapshot) -> u64 {
     let stored = snapshot.get(&rotation_key());
     let number = stored.and_then(|object| std::str::from_utf8(&object.bytes()).ok()?.parse().ok());
     number.unwrap_or(0)
 }
 
-/// Asks all replicas for new keys. Answers the rotation that was asked for, by this call or by one at the same time.
+/// Requests new keys on all replicas, and returns the number of the rotation.
 pub(crate) async fn rotate(replica: &Replica) -> Result<u64, ProposeError> {
     for _ in 0..limits::UPDATE_RETRIES {
         let snapshot = replica.machine.store.snapshot();
-        let rotation = wanted_rotation(&snapshot) + 1;
+        let rotation = requested_rotation(&snapshot) + 1;
         let (key, header) = (rotation_key(), Header::default());
         let bytes = Bytes::from(rotation.to_string());
         let op = match snapshot.get(&key) {
@@ -160,20 +165,19 @@ pub(crate) async fn rotate(replica: &Replica) -> Result<u64, ProposeError> {
     Err(ProposeError::Unknown)
 }
 
-/// How this replica's disk stands.
 pub(crate) async fn status(replica: &Arc<Replica>) -> Result<Encryption, ReadError> {
     let files = replica.files.clone();
-    let looked = blocking(move || match files {
+    let counted = blocking(move || match files {
         Some(files) => Ok((files.state.tally()?, files.log.tally()?)),
         None => Ok(Default::default()),
     });
-    let (objects, entries) = looked.await.map_err(|_| ReadError::Stopping)?;
-    let sealer = &replica.machine.sealer;
+    let (objects, entries) = counted.await.map_err(|_| ReadError::Stopping)?;
+    let encryptor = &replica.machine.encryptor;
     Ok(Encryption {
-        resources: sealer.resources().to_string(),
-        rotation: sealer.rotation(),
-        settled: sealer.is_settled(),
-        keys: sealer.keys(),
+        resources: encryptor.resources().to_string(),
+        rotation: encryptor.rotation(),
+        settled: encryptor.is_settled(),
+        keys: encryptor.keys(),
         objects,
         entries,
     })

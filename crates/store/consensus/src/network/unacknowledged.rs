@@ -1,9 +1,9 @@
-//! Limits how long entries may stay unanswered: if a follower has not answered the oldest entries in time, nothing further is
-//! sent to it.
+//! Limits how long entries may stay unacknowledged: if a follower has not acknowledged the oldest ones in time, nothing further
+//! is sent to it.
 //!
 //! This protects linearizable reads. openraft records when it last heard from a follower, and reads rely on that time. It
-//! interprets an answer to entries as an answer to everything sent up to then, including later messages that only announce
-//! commits. An old answer that arrives after a network failure or a pause could therefore make a deposed leader believe that it
+//! interprets a response to entries as a response to everything sent up to then, including later messages that only announce
+//! commits. An old response that arrives after a network failure or a pause could therefore make a deposed leader believe that it
 //! still leads, and it would serve stale reads. With this limit the recorded time is wrong by less than the lease, during which
 //! no other leader can be elected anyway.
 
@@ -22,45 +22,46 @@ use tokio::time::Instant;
 
 use crate::types::{self, TypeConfig};
 
-pub(super) struct Unanswered {
-    patience: Duration,
-    /// Last index and time of each unanswered message with entries, oldest first.
+pub(super) struct Unacknowledged {
+    max_age: Duration,
+    /// The last index and the send time of each unacknowledged message with entries, oldest first.
     sent: Mutex<VecDeque<(u64, Instant)>>,
     /// The task that waits to send.
     sender: AtomicWaker,
 }
 
-impl Unanswered {
+impl Unacknowledged {
     /// `lease` is how long a follower supports a leader after hearing from it. The limit is not much shorter, because followers
     /// with slow disks always answer late.
-    pub(super) fn within(lease: Duration) -> Self {
+    pub(super) fn new(lease: Duration) -> Self {
         Self {
-            patience: lease * 3 / 4,
+            max_age: lease * 3 / 4,
             sent: Mutex::default(),
             sender: AtomicWaker::new(),
         }
     }
 
-    /// The follower has answered everything up to an index, and openraft has counted that.
-    pub(super) fn answered(&self, upto: u64) {
+    /// Records that the follower has acknowledged everything up to `upto`, and that openraft has processed that.
+    pub(super) fn acknowledge(&self, upto: u64) {
         let mut sent = self.sent.lock();
         while sent.pop_front_if(|(last, _)| *last <= upto).is_some() {}
         drop(sent);
         self.sender.wake();
     }
 
-    fn is_late(&self) -> bool {
-        let sent = self.sent.lock();
-        let first = sent.front();
-        first.is_some_and(|(_, since)| since.elapsed() >= self.patience)
+    fn is_overdue(&self) -> bool {
+        self.sent
+            .lock()
+            .front()
+            .is_some_and(|(_, sent_at)| sent_at.elapsed() >= self.max_age)
     }
 
-    /// Waits while an answer is late.
-    fn poll_in_time(&self, context: &Context<'_>) -> Poll<()> {
-        if self.is_late() {
+    /// Pending while an acknowledgement is overdue.
+    fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
+        if self.is_overdue() {
             self.sender.register(context.waker());
-            // The answer may have arrived before we registered.
-            if self.is_late() {
+            // The response may have arrived before we registered.
+            if self.is_overdue() {
                 return Poll::Pending;
             }
         }
@@ -68,20 +69,20 @@ impl Unanswered {
     }
 }
 
-/// Encodes messages, but yields none while an answer is late. openraft records the time of a message when it is taken from
-/// here.
+/// Encodes messages, but yields none while an acknowledgement is overdue. openraft records a message's send time when it is taken
+/// from this stream.
 pub(super) fn paced(
     mut requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-    unanswered: Arc<Unanswered>,
+    unacknowledged: Arc<Unacknowledged>,
 ) -> impl Stream<Item = Bytes> {
     poll_fn(move |context| {
-        ready!(unanswered.poll_in_time(context));
+        ready!(unacknowledged.poll_ready(context));
         let Some(request) = ready!(requests.poll_next_unpin(context)) else {
             return Poll::Ready(None);
         };
         if let Some(last) = request.entries.last() {
             let sent = (last.log_id.index, Instant::now());
-            unanswered.sent.lock().push_back(sent);
+            unacknowledged.sent.lock().push_back(sent);
         }
         Poll::Ready(Some(Bytes::from(types::encode_append(&request))))
     })
@@ -108,18 +109,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_new_is_sent_while_an_answer_is_late() {
-        let unanswered = Arc::new(Unanswered::within(Duration::ZERO));
+    async fn nothing_is_sent_while_an_acknowledgement_is_overdue() {
+        let unacknowledged = Arc::new(Unacknowledged::new(Duration::ZERO));
         let requests = [None, Some(1), None].map(request);
-        let sent = paced(futures::stream::iter(requests), Arc::clone(&unanswered));
+        let sent = paced(futures::stream::iter(requests), Arc::clone(&unacknowledged));
         let mut sent = sent.boxed();
         for _ in 0..2 {
             assert!(sent.next().now_or_never().flatten().is_some());
         }
-        unanswered.answered(0);
+        unacknowledged.acknowledge(0);
         assert!(sent.next().now_or_never().is_none());
-        let answer = async { unanswered.answered(1) };
-        let (last, ()) = tokio::join!(sent.next(), answer);
+        let response = async { unacknowledged.acknowledge(1) };
+        let (last, ()) = tokio::join!(sent.next(), response);
         assert!(last.is_some());
     }
 }

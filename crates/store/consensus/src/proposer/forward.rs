@@ -2,8 +2,8 @@
 //! more than their contents. Requests do not wait for one another: an urgent proposal must not wait behind a lane that is full
 //! of others.
 //!
-//! A request consists of several encoded `Forward`s, and its answer of their outcomes in the same order. A leader of an earlier
-//! version only reads the first one and answers for that alone; the others were definitely not proposed then.
+//! A request consists of several encoded `Forward`s, and its response of their outcomes in the same order. A leader of an older
+//! version only reads the first one and responds for that alone; the others were then definitely not proposed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) const QUEUE: usize = 1024;
 /// A forwarded proposal.
 #[derive(Serialize, Deserialize)]
 struct Forward {
-    /// Only the leader of this term may take it.
+    /// Only the leader of this term may accept the proposal.
     term: Term,
     lane: u8,
     /// How long the sender waits.
@@ -56,11 +56,11 @@ pub(crate) struct Item {
     pub trace: Option<String>,
 }
 
-/// Sends what is queued, for as long as the replica runs.
+/// Forwards queued proposals until the replica stops.
 pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Item>) {
     let mut waiting = VecDeque::new();
     // Every request that is being sent holds a clone, so the reference count shows how many there are.
-    let on_their_way = Arc::new(());
+    let in_flight = Arc::new(());
     loop {
         if waiting.is_empty() {
             let Some(first) = queue.recv().await else {
@@ -71,7 +71,7 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Item>) 
         // A single proposal is sent immediately. If other requests are being sent, more proposals are probably about to arrive.
         // Without yielding, the runtime would run this task right after the one that woke it, and each proposal would become a
         // request of its own.
-        if Arc::strong_count(&on_their_way) > 1 {
+        if Arc::strong_count(&in_flight) > 1 {
             yield_now().await;
         }
         while waiting.len() < QUEUE
@@ -79,32 +79,32 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Item>) 
         {
             waiting.push_back(item);
         }
-        let batch = take(&mut waiting);
+        let batch = take_batch(&mut waiting);
         if batch.is_empty() {
             continue;
         }
-        let (replica, on_its_way) = (Arc::clone(&replica), Arc::clone(&on_their_way));
+        let (replica, in_flight_guard) = (Arc::clone(&replica), Arc::clone(&in_flight));
         spawn(TaskKind::Peer, async move {
             send(&replica, batch).await;
-            drop(on_its_way);
+            drop(in_flight_guard);
         });
     }
 }
 
 /// Takes proposals for the same leader and term that fit into one request.
-fn take(waiting: &mut VecDeque<Item>) -> Vec<Item> {
+fn take_batch(waiting: &mut VecDeque<Item>) -> Vec<Item> {
     let (mut batch, mut bytes) = (Vec::<Item>::new(), 0);
     while let Some(item) = waiting.pop_front() {
-        // Nobody waits for this proposal any more.
+        // The caller has stopped waiting.
         if item.outcome.is_closed() {
             continue;
         }
         bytes += item.proposal.len();
-        let goes_along = batch.first().is_none_or(|first| {
+        let fits_batch = batch.first().is_none_or(|first| {
             (first.term, first.leader, &first.trace) == (item.term, item.leader, &item.trace)
                 && bytes <= limits::ENTRY_SOFT_BYTES
         });
-        if !goes_along {
+        if !fits_batch {
             waiting.push_front(item);
             break;
         }
@@ -115,15 +115,15 @@ fn take(waiting: &mut VecDeque<Item>) -> Vec<Item> {
 
 async fn send(replica: &Replica, batch: Vec<Item>) {
     let now = Instant::now();
-    let left = |item: &Item| item.deadline.saturating_duration_since(now);
-    let longest = batch.iter().map(left).max().unwrap_or_default();
+    let remaining = |item: &Item| item.deadline.saturating_duration_since(now);
+    let longest = batch.iter().map(remaining).max().unwrap_or_default();
     let sizes = batch.iter().map(|item| item.proposal.len() + FORWARD_BYTES);
     let mut payload = Vec::with_capacity(sizes.sum());
     for item in &batch {
         let forward = Forward {
             term: item.term,
             lane: item.lane as u8,
-            timeout_ms: left(item).as_millis() as u32,
+            timeout_ms: remaining(item).as_millis() as u32,
             proposal: item.proposal.clone(),
         };
         payload = types::encode_onto(&forward, payload);
@@ -133,27 +133,29 @@ async fn send(replica: &Replica, batch: Vec<Item>) {
         payload: payload.into(),
     };
     let peer = batch.first().and_then(|first| replica.peer(first.leader));
-    let answer = match peer {
+    let response = match peer {
         Some(peer) => {
             let context = batch.first().and_then(|first| first.trace.as_deref());
-            let about = || format!("to replica {}", peer.id);
-            let asking = async { replica.transport.request(&peer, request, longest).await };
-            trace::follow(context, "forward", about, asking).await
+            let describe = || format!("to replica {}", peer.id);
+            let sending = async { replica.transport.request(&peer, request, longest).await };
+            trace::follow(context, "forward", describe, sending).await
         }
-        None => Err(TransportError::NotSent("no such member".to_owned())),
+        None => Err(TransportError::NotSent(
+            "the leader is not a member".to_owned(),
+        )),
     };
-    let (answer, otherwise) = match answer {
-        Ok(answer) => (answer, Outcome::NotProposed),
+    let (response, default_outcome) = match response {
+        Ok(response) => (response, Outcome::NotProposed),
         Err(TransportError::NotSent(_) | TransportError::Refused(_)) => {
             (Bytes::new(), Outcome::NotProposed)
         }
         Err(TransportError::Lost(_)) => (Bytes::new(), Outcome::Unknown),
     };
-    let mut rest = &answer[..];
+    let mut rest = &response[..];
     for item in batch {
         let outcome = match types::take(&mut rest) {
             Ok(Some(outcome)) => outcome,
-            Ok(None) => otherwise,
+            Ok(None) => default_outcome,
             Err(_) => Outcome::Unknown,
         };
         let _ = item.outcome.send(outcome);
@@ -178,9 +180,11 @@ pub(crate) async fn accept(replica: &Replica, payload: Bytes) -> std::io::Result
     }
     // The message may be much larger than the proposals that are still waiting, so free it now.
     drop(payload);
-    let outcomes = join_all(accepted).await.into_iter();
-    let outcomes = outcomes.map(|outcome| outcome.unwrap_or(Outcome::Unknown));
-    Ok(outcomes.flat_map(|it| types::encode(&it)).collect())
+    let outcomes = join_all(accepted).await;
+    Ok(outcomes
+        .into_iter()
+        .flat_map(|outcome| types::encode(&outcome.unwrap_or(Outcome::Unknown)))
+        .collect())
 }
 
 #[cfg(test)]
@@ -188,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proposal_is_read_as_earlier_builds_write_it_and_keeps_nothing_of_its_message() {
+    fn forward_keeps_its_wire_format_and_does_not_borrow_the_message() {
         let written = [3, 1, 0xac, 2, 2, b'a', b'b'];
         let message = Bytes::from(written.to_vec());
         let forward: Forward = types::take(&mut &message[..]).unwrap().unwrap();

@@ -10,35 +10,34 @@ use rocksdb::{DB, WriteBatch};
 use super::{StateStore, record, write_without_log};
 use crate::{Error, KeyId, range};
 
-/// Records looked at, and rewritten, in one step.
+/// Most records that one step scans, and that it rewrites.
 const SCAN_RECORDS: usize = 4096;
 const REWRITE_RECORDS: usize = 64;
 
-/// Keys of records.
 type Keys = Vec<Vec<u8>>;
 
-/// How many records lie under which key.
+/// The number of records for each encryption key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[deprecated = "Tally=>KeyUsage later 355980051"]
 pub struct Tally {
-    /// Sealed records by key.
+    #[deprecated = "sealed=>encrypted later 355980052"]
     pub sealed: BTreeMap<KeyId, u64>,
-    /// Plain records that ought to be sealed.
+    /// Plain records that should be encrypted.
     pub plain: u64,
 }
 
 impl Tally {
-    /// Counts one more under its key.
-    pub(crate) fn count(&mut self, key: Option<KeyId>, wanted_sealed: bool) {
+    pub(crate) fn count(&mut self, key: Option<KeyId>, should_encrypt: bool) {
         match key {
             Some(key) => *self.sealed.entry(key).or_default() += 1,
-            None => self.plain += u64::from(wanted_sealed),
+            None => self.plain += u64::from(should_encrypt),
         }
     }
 }
 
 impl StateStore {
     /// Rewrites a limited number of records, starting at `from`. Returns where to continue; `None` at the end.
-    pub fn reseal(&self, from: Option<&[u8]>) -> Result<Option<Vec<u8>>, Error> {
+    pub fn reencrypt(&self, from: Option<&[u8]>) -> Result<Option<Vec<u8>>, Error> {
         let _working = self.0.working.lock();
         // Otherwise a simultaneous flush could write a newer version of a record that was read here, or encrypt with the
         // previous key.
@@ -54,16 +53,16 @@ impl StateStore {
             let Some(old) = db.get(&key).map_err(Error::database(&path))? else {
                 continue;
             };
-            if !record::is_as_wanted(&self.0.sealer, &key, &old) {
-                let plain = record::plain(&self.0.sealer, &path, &key, &old)?.into_owned();
-                batch.put(&key, record::of_plain(&self.0.sealer, &key, plain));
+            if !record::is_up_to_date(&self.0.encryptor, &key, &old) {
+                let plain = record::plain(&self.0.encryptor, &path, &key, &old)?.into_owned();
+                batch.put(&key, record::from_plain(&self.0.encryptor, &key, plain));
             }
         }
         write_without_log(db, batch, &self.0.root);
         Ok(next)
     }
 
-    /// Keys of records that are not as wanted, and where to go on.
+    /// Returns the keys of stale records, and the key at which the next step continues.
     fn stale(&self, from: Option<&[u8]>) -> Result<(Keys, Option<Vec<u8>>), Error> {
         let db = self.shared_db()?;
         let start = from.unwrap_or(record::START);
@@ -73,7 +72,7 @@ impl StateStore {
             if n_scanned >= SCAN_RECORDS || stale.len() >= REWRITE_RECORDS {
                 return Ok((stale, Some(key.into_vec())));
             }
-            if !record::is_as_wanted(&self.0.sealer, &key, &value) {
+            if !record::is_up_to_date(&self.0.encryptor, &key, &value) {
                 stale.push(key.into_vec());
             }
         }
@@ -81,7 +80,7 @@ impl StateStore {
     }
 
     /// Rewrites the files of encrypted resources, so that they contain no overwritten data. This takes long if they are large.
-    pub fn compact_sealed(&self) -> Result<(), Error> {
+    pub fn compact_encrypted(&self) -> Result<(), Error> {
         let _working = self.0.working.lock();
         let db = self.shared_db()?;
         for (start, end) in self.ranges(true) {
@@ -90,26 +89,33 @@ impl StateStore {
         Ok(())
     }
 
-    /// Counts the records by their key. Reads all records that may be encrypted: those of the configured resources, or
-    /// everything while some records do not comply.
+    /// Counts the records by encryption key. Reads all records that may be encrypted: those of the configured resources, or
+    /// all of them during a migration.
+    #[deprecated = "tally=>key_usage later 355980053"]
     pub fn tally(&self) -> Result<Tally, Error> {
         let _working = self.0.working.lock();
         self.flush();
         let db = self.shared_db()?;
-        let mut tally = Tally::default();
-        for (start, end) in self.ranges(self.0.sealer.is_settled()) {
+        let mut usage = Tally::default();
+        for (start, end) in self.ranges(self.0.encryptor.is_settled()) {
             for item in range::read(&db, &start, &end) {
                 let (key, value) = item.map_err(Error::database(&self.0.root))?;
-                let wanted = record::is_wanted_sealed(&self.0.sealer, &key);
-                tally.count(record::sealed_with(&value), wanted);
+                let is_sensitive = record::should_encrypt(&self.0.encryptor, &key);
+                usage.count(record::encryption_key_id(&value), is_sensitive);
             }
         }
-        Ok(tally)
+        Ok(usage)
     }
 
-    /// Where sealed records are: all keys, unless only those of the sealed resources may be.
-    fn ranges(&self, sealed_only: bool) -> Vec<record::Range> {
-        match self.0.sealer.resources().names().filter(|_| sealed_only) {
+    /// The key ranges of the configured resources if `encrypted_only` is set and there are no wildcards; otherwise all keys.
+    fn ranges(&self, encrypted_only: bool) -> Vec<record::Range> {
+        match self
+            .0
+            .encryptor
+            .resources()
+            .names()
+            .filter(|_| encrypted_only)
+        {
             Some(names) => names.into_iter().map(record::range).collect(),
             None => vec![(record::START.to_vec(), record::END.to_vec())],
         }

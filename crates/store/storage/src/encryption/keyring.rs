@@ -13,27 +13,26 @@ use std::path::Path;
 
 use kontiki_state::resource_set::Resources;
 
-use super::cipher::{SealingKey, secret_from_hex};
-use super::{KeyId, Refusal};
+use super::cipher::{DataKey, secret_from_hex};
+use super::{CryptoError, KeyId};
 use crate::Error;
 
 const TITLE: &str = "kontiki-keyring 1";
 /// Largest number of keys. There are two during a rotation, and snapshots from other replicas bring further ones.
-pub(super) const KEYS: usize = 16;
+pub(super) const MAX_KEYS: usize = 16;
 
-/// Keys, and how far they are in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Keyring {
-    /// The first seals. Never empty.
-    pub(super) keys: Vec<SealingKey>,
-    /// The rotation that the first key was made for.
+    /// The first key encrypts. Never empty.
+    pub(super) keys: Vec<DataKey>,
+    /// The rotation that created the first key.
     pub(super) rotation: u64,
-    /// `agreement` when it last held.
+    /// The value of `migration_target` when the last migration finished.
     pub(super) settled: Option<String>,
 }
 
 impl Keyring {
-    pub(super) fn new(key: SealingKey) -> Self {
+    pub(super) fn new(key: DataKey) -> Self {
         Self {
             keys: vec![key],
             rotation: 0,
@@ -41,48 +40,46 @@ impl Keyring {
         }
     }
 
-    /// The key that seals.
-    pub(super) fn writer(&self) -> &SealingKey {
+    pub(super) fn current_key(&self) -> &DataKey {
         &self.keys[0]
     }
 
-    pub(super) fn find(&self, id: KeyId) -> Option<&SealingKey> {
+    pub(super) fn find(&self, id: KeyId) -> Option<&DataKey> {
         self.keys.iter().find(|key| key.id == id)
     }
 
     /// The value of `settled` once all records comply with the configuration.
-    pub(super) fn agreement(&self, resources: &Resources) -> String {
-        format!("{} {resources}", self.writer().id)
+    pub(super) fn migration_target(&self, resources: &Resources) -> String {
+        format!("{} {resources}", self.current_key().id)
     }
 
-    /// Makes a new key the one that seals.
-    pub(super) fn rotate(&mut self, key: SealingKey, rotation: u64) {
+    /// Makes `key` the current key.
+    pub(super) fn rotate(&mut self, key: DataKey, rotation: u64) {
         self.keys.insert(0, key);
         (self.rotation, self.settled) = (rotation, None);
     }
 
     /// Adds the keys of another keyring, for decryption only.
-    pub(super) fn add(&mut self, others: Vec<SealingKey>) -> Result<(), Refusal> {
+    pub(super) fn add(&mut self, others: Vec<DataKey>) -> Result<(), CryptoError> {
         for key in others {
             if self.find(key.id).is_none() {
                 self.keys.push(key);
             }
         }
         self.settled = None;
-        if self.keys.len() <= KEYS {
+        if self.keys.len() <= MAX_KEYS {
             Ok(())
         } else {
-            Err(Refusal::TooManyKeys)
+            Err(CryptoError::TooManyKeys)
         }
     }
 
-    /// Drops all keys but the one that seals.
-    pub(super) fn settle(&mut self, resources: &Resources) {
+    /// Drops all keys but the current one.
+    pub(super) fn finish_migration(&mut self, resources: &Resources) {
         self.keys.truncate(1);
-        self.settled = Some(self.agreement(resources));
+        self.settled = Some(self.migration_target(resources));
     }
 
-    /// The file's content.
     pub(super) fn encode(&self) -> String {
         let mut text = format!("{TITLE}\nrotation {}\n", self.rotation);
         if let Some(settled) = &self.settled {
@@ -95,7 +92,7 @@ impl Keyring {
         text
     }
 
-    /// Reads a file's content; errors name the line and never its content.
+    /// Parses a keyring file. Errors name the line number, but never its content.
     pub(super) fn decode(path: &Path, text: &str) -> Result<Self, Error> {
         let mut lines = text.lines().enumerate();
         if lines.next().is_none_or(|(_, title)| title != TITLE) {
@@ -104,18 +101,19 @@ impl Keyring {
         }
         let (mut keys, mut rotation, mut settled) = (Vec::new(), 0, None);
         for (number, line) in lines {
-            let wrong = |why: &str| Error::damaged(path, format!("line {}: {why}", number + 1));
+            let invalid =
+                |reason: &str| Error::damaged(path, format!("line {}: {reason}", number + 1));
             match line.split_once(' ') {
                 Some(("rotation", n)) => {
-                    rotation = n.parse().map_err(|_| wrong("not a number"))?;
+                    rotation = n.parse().map_err(|_| invalid("not a number"))?;
                 }
-                Some(("settled", agreement)) => settled = Some(agreement.to_owned()),
-                Some(("key", rest)) => keys.push(key(rest).map_err(|why| wrong(&why))?),
-                _ => return Err(wrong("written by a newer build, or not a keyring's")),
+                Some(("settled", migration_target)) => settled = Some(migration_target.to_owned()),
+                Some(("key", rest)) => keys.push(key(rest).map_err(|reason| invalid(&reason))?),
+                _ => return Err(invalid("written by a newer build, or not a keyring line")),
             }
         }
-        if keys.is_empty() || keys.len() > KEYS {
-            let reason = format!("{} keys, where 1 to {KEYS} are", keys.len());
+        if keys.is_empty() || keys.len() > MAX_KEYS {
+            let reason = format!("expected 1 to {MAX_KEYS} keys, found {}", keys.len());
             return Err(Error::damaged(path, reason));
         }
         Ok(Self {
@@ -126,15 +124,15 @@ impl Keyring {
     }
 }
 
-fn key(text: &str) -> Result<SealingKey, String> {
+fn key(text: &str) -> Result<DataKey, String> {
     let mut words = text.split(' ');
     let (id, secret, created) = (words.next(), words.next(), words.next());
     let (Some(id), Some(secret), Some(created), None) = (id, secret, created, words.next()) else {
-        return Err("not `key ID SECRET CREATED`".to_owned());
+        return Err("expected `key ID SECRET CREATED`".to_owned());
     };
     let secret = secret_from_hex(secret).ok_or("the secret is not 64 hex digits")?;
     let created = created.parse().map_err(|_| "CREATED is not a number")?;
-    let key = SealingKey::new(secret, created);
+    let key = DataKey::new(secret, created);
     if key.id.to_string() == id {
         Ok(key)
     } else {
@@ -147,22 +145,22 @@ mod tests {
     use super::*;
 
     fn sample() -> Keyring {
-        let mut ring = Keyring::new(SealingKey::new([1; 32], 5));
-        ring.rotate(SealingKey::new([2; 32], 6), 4);
+        let mut ring = Keyring::new(DataKey::new([1; 32], 5));
+        ring.rotate(DataKey::new([2; 32], 6), 4);
         ring
     }
 
     #[test]
-    fn a_keyring_reads_back_and_a_wrong_line_is_named() {
+    fn keyring_round_trips_and_errors_name_the_line() {
         let mut ring = sample();
         let path = Path::new("ring");
         assert_eq!(Keyring::decode(path, &ring.encode()).unwrap(), ring);
-        ring.settle(&Resources::default());
+        ring.finish_migration(&Resources::default());
         assert_eq!(ring.keys.len(), 1);
         let text = ring.encode();
         assert_eq!(Keyring::decode(path, &text).unwrap(), ring);
-        let id = ring.writer().id.to_string();
-        for (from, to, why) in [
+        let id = ring.current_key().id.to_string();
+        for (from, to, reason) in [
             ("kontiki-keyring 1", "kontiki-keyring 2", "first line"),
             ("rotation 4", "rotation x", "line 2: not a number"),
             ("settled", "sattled", "line 3: written by a newer build"),
@@ -172,22 +170,22 @@ mod tests {
                 &format!("line 4: the secret is not that of key {id}"),
             ),
             ("0202", "02zz", "64 hex digits"),
-            (" 6\n", " 6 7\n", "not `key ID"),
+            (" 6\n", " 6 7\n", "expected `key ID"),
         ] {
             let error = Keyring::decode(path, &text.replacen(from, to, 1));
             let error = error.unwrap_err().to_string();
-            assert!(error.contains(why), "{error}");
+            assert!(error.contains(reason), "{error}");
             assert!(!error.contains("0202"), "{error}");
         }
         assert!(Keyring::decode(path, TITLE).is_err(), "no keys");
     }
 
     #[test]
-    fn keys_of_others_are_added_once_and_within_the_limit() {
+    fn foreign_keys_are_deduplicated_and_limited() {
         let mut ring = sample();
         ring.add(sample().keys).unwrap();
         assert_eq!(ring.keys.len(), 2);
-        let many = (10..26).map(|n| SealingKey::new([n; 32], 0)).collect();
-        assert!(matches!(ring.add(many), Err(Refusal::TooManyKeys)));
+        let many = (10..26).map(|n| DataKey::new([n; 32], 0)).collect();
+        assert!(matches!(ring.add(many), Err(CryptoError::TooManyKeys)));
     }
 }

@@ -11,7 +11,6 @@ use openraft::{OptionalSend, OptionalSync};
 use tokio::sync::{Notify, watch};
 use tokio::task::coop::cooperative;
 
-/// The sending half.
 pub(crate) struct Sender<T> {
     value: watch::Sender<T>,
     /// Declared after `value`, so that receivers find the channel closed when this is dropped.
@@ -27,7 +26,6 @@ impl Drop for WakeOnDrop {
     }
 }
 
-/// The receiving half.
 pub(crate) struct Receiver<T> {
     value: watch::Receiver<T>,
     waiting: Arc<Notify>,
@@ -52,7 +50,7 @@ impl<T> Sender<T> {
         }
     }
 
-    /// A plain receiver of tokio, for other crates. Several of these are woken in random order.
+    /// A plain tokio receiver, for other crates. Several of these are woken in random order.
     pub(crate) fn subscribe_unordered(&self) -> watch::Receiver<T> {
         self.value.subscribe()
     }
@@ -141,7 +139,7 @@ impl<T> Clone for Receiver<T> {
     }
 }
 
-/// This channel as openraft's runtime names it.
+/// Plugs this channel into openraft's `AsyncRuntime`.
 pub(crate) struct OrderedWatch;
 
 impl Watch for OrderedWatch {

@@ -1,11 +1,10 @@
-//! Encryption at rest ("sealing"): objects of the configured resources are encrypted wherever they reach the disk. In memory
-//! they are plain.
+//! Encryption at rest: objects of the configured resources are encrypted wherever they reach the disk. In memory they are plain.
 //!
 //! Every replica has its own keys, and replicas exchange plain data over mutual TLS. So they need not agree on keys, and each
-//! rotates its keys on its own. Only files are sent encrypted (snapshots and archives), together with the keys that open them.
+//! rotates its keys on its own. Only files are sent encrypted (snapshots and archives), together with the keys that decrypt them.
 //!
-//! `cipher` encrypts single records, `keyring` manages the keys and their file, and `Sealer` knows which resources must be
-//! encrypted and whether the disk complies. `state/seal.rs` and `log/seal.rs` rewrite records that do not.
+//! `cipher` encrypts single records, `keyring` manages the keys and their file, and `Encryptor` knows which resources must be
+//! encrypted. After a change of the key or the resources, `state::reencrypt` and `log::reencrypt` *migrate* the stale records.
 
 mod cipher;
 mod keyring;
@@ -14,8 +13,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cipher::DataKey;
 pub use cipher::KeyId;
-use cipher::SealingKey;
 use keyring::Keyring;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
@@ -25,94 +24,94 @@ use parking_lot::RwLock;
 use crate::{Error, files};
 
 /// File name of the keyring in an archive, and by default in a replica's folder of keys.
+#[deprecated = "KEYRING=>KEYRING_FILE later 355980044"]
 pub const KEYRING: &str = "encryption.keys";
 /// Largest size of a keyring file.
 const KEYRING_BYTES: usize = 16 << 10;
 
 /// Configuration of encryption at rest.
 #[derive(Debug, Clone)]
+#[deprecated = "Sealing=>EncryptionConfig later 355980037"]
 pub struct Sealing {
-    /// The file of its keys; made when missing.
+    /// The path of the keyring. It is created if it is missing.
     pub keyring: PathBuf,
-    /// What is sealed.
+    /// The resources to encrypt.
     pub resources: Resources,
 }
 
 /// Encrypts and decrypts records. Cheap to clone. Its debug output contains no keys.
 #[derive(Clone)]
-pub struct Sealer(Arc<Inner>);
+pub struct Encryptor(Arc<Inner>);
 
 struct Inner {
     resources: Resources,
     /// The file of the keyring; empty if there is none.
     file: PathBuf,
-    /// Whether changes are written there.
-    writes: bool,
+    /// Whether changes are saved to `file`.
+    is_persistent: bool,
     ring: RwLock<Ring>,
 }
 
 struct Ring {
     keys: Keyring,
-    settled: bool,
-    /// Counts the events after which the disk may contain records that do not comply: key rotations and received snapshots.
+    is_migrated: bool,
+    /// Counts the events after which the disk may contain stale records: key rotations and received snapshots.
     epoch: u64,
     /// Number of snapshots that are being received. They need the keys that came with them.
-    arriving: usize,
+    n_incoming: usize,
 }
 
 /// A key of the keyring, without its secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyInfo {
-    /// Its name.
     pub id: KeyId,
-    /// When it was made, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
 }
 
 /// Why a record cannot be decrypted, or keys cannot be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum CryptoError {
     NoKey(KeyId),
     Damaged(KeyId),
     TooShort,
     TooManyKeys,
 }
 
-impl fmt::Debug for Sealer {
+impl fmt::Debug for Encryptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Sealer of {:?}", self.0.resources.to_string())
+        write!(f, "Encryptor for {:?}", self.0.resources.to_string())
     }
 }
 
-impl Sealer {
+impl Encryptor {
     /// Reads the keyring. If there is none, a new one is created in memory. Call `save` to write it, once it is clear that no
     /// data on disk needs the missing one.
-    pub fn open(sealing: &Sealing) -> Result<Self, Error> {
-        let path = &sealing.keyring;
+    pub fn open(config: &Sealing) -> Result<Self, Error> {
+        let path = &config.keyring;
         let keys = match files::read(path)? {
             Some(content) => {
                 let text = String::from_utf8(content)
-                    .map_err(|_| Error::damaged(path, "not a keyring's text"))?;
+                    .map_err(|_| Error::damaged(path, "not valid UTF-8"))?;
                 Keyring::decode(path, &text)?
             }
             None => Keyring::new(fresh_key()),
         };
-        Ok(Self::of(keys, path, true, sealing.resources.clone()))
+        Ok(Self::new(keys, path, true, config.resources.clone()))
     }
 
-    /// Seals nothing, opens nothing.
-    pub fn off() -> Self {
+    /// An instance that encrypts nothing.
+    pub fn disabled() -> Self {
         Self::in_memory(Resources::NONE)
     }
 
-    /// With a key that is never written anywhere.
+    /// Uses a new key that is never saved.
     pub(crate) fn in_memory(resources: Resources) -> Self {
         let keys = Keyring::new(fresh_key());
-        Self::of(keys, Path::new(""), false, resources)
+        Self::new(keys, Path::new(""), false, resources)
     }
 
     /// Uses the keys of an archive, and encrypts the given resources.
-    pub(crate) fn of_archive(
+    pub(crate) fn from_archive(
         archive: &Path,
         text: Option<&String>,
         resources: Resources,
@@ -121,20 +120,20 @@ impl Sealer {
             Some(text) => Keyring::decode(archive, text)?,
             None => Keyring::new(fresh_key()),
         };
-        Ok(Self::of(keys, archive, false, resources))
+        Ok(Self::new(keys, archive, false, resources))
     }
 
-    fn of(keys: Keyring, file: &Path, writes: bool, resources: Resources) -> Self {
-        let settled = keys.settled.as_ref() == Some(&keys.agreement(&resources));
+    fn new(keys: Keyring, file: &Path, is_persistent: bool, resources: Resources) -> Self {
+        let settled = keys.settled.as_ref() == Some(&keys.migration_target(&resources));
         Self(Arc::new(Inner {
             resources,
             file: file.to_owned(),
-            writes,
+            is_persistent,
             ring: RwLock::new(Ring {
                 keys,
-                settled,
+                is_migrated: settled,
                 epoch: 0,
-                arriving: 0,
+                n_incoming: 0,
             }),
         }))
     }
@@ -144,14 +143,15 @@ impl Sealer {
         self.store(&self.0.ring.read().keys)
     }
 
-    /// What is sealed.
+    /// The resources that are encrypted.
     pub fn resources(&self) -> &Resources {
         &self.0.resources
     }
 
     /// Whether all records on disk are encrypted as configured, with the current key.
+    #[deprecated = "is_settled=>is_migrated later 355980041"]
     pub fn is_settled(&self) -> bool {
-        self.0.ring.read().settled
+        self.0.ring.read().is_migrated
     }
 
     /// The number of the rotation that created the current key.
@@ -159,10 +159,10 @@ impl Sealer {
         self.0.ring.read().keys.rotation
     }
 
-    /// All keys, the one that seals first.
+    /// All keys, the current one first.
     pub fn keys(&self) -> Vec<KeyInfo> {
         let ring = self.0.ring.read();
-        let info = |key: &SealingKey| KeyInfo {
+        let info = |key: &DataKey| KeyInfo {
             id: key.id,
             created_unix_ms: key.created_unix_ms,
         };
@@ -176,7 +176,7 @@ impl Sealer {
         keys.encode()
     }
 
-    /// Seals with a new key from now on.
+    /// Encrypts with a new key from now on.
     pub fn rotate(&self, rotation: u64) -> Result<(), Error> {
         self.change(|ring| {
             ring.rotate(fresh_key(), rotation);
@@ -186,103 +186,109 @@ impl Sealer {
 
     /// Prepares for files of another replica by adding the keys that came with them. An empty keyring means that the files are
     /// not encrypted. While the returned guard exists, no key is deleted.
-    pub fn arriving(&self, keyring: &[u8]) -> Result<Arriving, Error> {
+    pub fn add_incoming_keys(&self, keyring: &[u8]) -> Result<IncomingKeysGuard, Error> {
         let from = Path::new("keys that came with a snapshot");
         if keyring.len() > KEYRING_BYTES {
             return Err(Error::damaged(from, "too long"));
         }
-        let text = std::str::from_utf8(keyring).map_err(|_| Error::damaged(from, "not a text"))?;
+        let text =
+            std::str::from_utf8(keyring).map_err(|_| Error::damaged(from, "not valid UTF-8"))?;
         let others = match text {
             "" => Vec::new(),
             text => Keyring::decode(from, text)?.keys,
         };
         self.change(|ring| ring.add(others))?;
-        self.0.ring.write().arriving += 1;
-        Ok(Arriving(self.clone()))
+        self.0.ring.write().n_incoming += 1;
+        Ok(IncomingKeysGuard(self.clone()))
     }
 
-    /// Changes whenever the disk may have got records that do not comply. Read this before checking the disk, and pass it to
-    /// `settle`.
+    /// Changes whenever the disk may have received stale records. Read it before a migration, and pass it to `finish_migration`.
     pub fn epoch(&self) -> u64 {
         self.0.ring.read().epoch
     }
 
     /// Deletes all keys but the current one, once no record needs them. Does nothing and returns false if `epoch` has changed
     /// since the disk was checked.
+    #[deprecated = "settle=>finish_migration later 355980040"]
     pub fn settle(&self, epoch: u64) -> Result<bool, Error> {
         let mut ring = self.0.ring.write();
-        if ring.epoch != epoch || ring.arriving > 0 {
+        if ring.epoch != epoch || ring.n_incoming > 0 {
             return Ok(false);
         }
         let mut keys = ring.keys.clone();
-        keys.settle(&self.0.resources);
+        keys.finish_migration(&self.0.resources);
         self.store(&keys)?;
-        (ring.keys, ring.settled) = (keys, true);
+        (ring.keys, ring.is_migrated) = (keys, true);
         Ok(true)
     }
 
-    /// Notes that there is a record that does not comply.
-    pub(crate) fn unsettle(&self) {
-        self.0.ring.write().settled = false;
+    /// Records that a stale record was found.
+    pub(crate) fn mark_stale(&self) {
+        self.0.ring.write().is_migrated = false;
     }
 
-    /// Encrypts a record and appends it to `out`. It can only be decrypted for the same `place`.
-    pub(crate) fn seal(&self, place: &[u8], plain: &[u8], out: &mut Vec<u8>) {
+    /// Encrypts a record and appends it to `out`. It can only be decrypted with the same associated data, `aad`.
+    pub(crate) fn encrypt(&self, aad: &[u8], plain: &[u8], out: &mut Vec<u8>) {
         let ring = self.0.ring.read();
-        ring.keys.writer().seal(&SystemRandom, place, plain, out);
+        ring.keys
+            .current_key()
+            .encrypt(&SystemRandom, aad, plain, out);
     }
 
-    /// Opens a sealed record of a place.
-    pub(crate) fn unseal(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Refusal> {
-        let id = KeyId::of_sealed(sealed).ok_or(Refusal::TooShort)?;
+    pub(crate) fn decrypt(&self, aad: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, CryptoError> {
+        let id = KeyId::from_ciphertext(encrypted).ok_or(CryptoError::TooShort)?;
         let ring = self.0.ring.read();
-        let key = ring.keys.find(id).ok_or(Refusal::NoKey(id))?;
-        key.open(place, sealed).ok_or(Refusal::Damaged(id))
+        let key = ring.keys.find(id).ok_or(CryptoError::NoKey(id))?;
+        key.decrypt(aad, encrypted).ok_or(CryptoError::Damaged(id))
     }
 
-    /// Whether a sealed record is of the key that seals now.
-    pub(crate) fn is_of_writer(&self, sealed: &[u8]) -> bool {
-        KeyId::of_sealed(sealed) == Some(self.0.ring.read().keys.writer().id)
+    /// Whether a record is encrypted with the current key.
+    pub(crate) fn uses_current_key(&self, encrypted: &[u8]) -> bool {
+        KeyId::from_ciphertext(encrypted) == Some(self.0.ring.read().keys.current_key().id)
     }
 
-    /// The error for a record that does not open.
-    pub(crate) fn refused(&self, refusal: Refusal, path: &Path, what: &str) -> Error {
-        match refusal {
-            Refusal::NoKey(key) => Error::KeyMissing {
+    /// Adds the context that an operator needs to a `CryptoError`.
+    pub(crate) fn to_error(&self, error: CryptoError, path: &Path, what: &str) -> Error {
+        match error {
+            CryptoError::NoKey(key) => Error::KeyMissing {
                 path: path.to_owned(),
                 what: what.to_owned(),
                 key,
                 keyring: self.0.file.clone(),
             },
-            Refusal::Damaged(key) => {
-                Error::damaged(path, format!("{what} does not open with its key {key}"))
-            }
-            Refusal::TooShort => Error::damaged(path, format!("{what} is too short")),
-            Refusal::TooManyKeys => {
-                Error::damaged(path, format!("more than {} keys in use", keyring::KEYS))
+            CryptoError::Damaged(key) => Error::damaged(
+                path,
+                format!("{what} cannot be decrypted with its key {key}"),
+            ),
+            CryptoError::TooShort => Error::damaged(path, format!("{what} is too short")),
+            CryptoError::TooManyKeys => {
+                Error::damaged(path, format!("more than {} keys in use", keyring::MAX_KEYS))
             }
         }
     }
 
     fn change(
         &self,
-        change: impl FnOnce(&mut Keyring) -> Result<(), Refusal>,
+        change: impl FnOnce(&mut Keyring) -> Result<(), CryptoError>,
     ) -> Result<(), Error> {
         let mut ring = self.0.ring.write();
         let mut keys = ring.keys.clone();
-        change(&mut keys).map_err(|refusal| self.refused(refusal, &self.0.file, "the keyring"))?;
+        change(&mut keys).map_err(|error| self.to_error(error, &self.0.file, "the keyring"))?;
         self.store(&keys)?;
-        (ring.keys, ring.settled) = (keys, false);
+        (ring.keys, ring.is_migrated) = (keys, false);
         ring.epoch += 1;
         Ok(())
     }
 
     fn store(&self, keys: &Keyring) -> Result<(), Error> {
-        if !self.0.writes {
+        if !self.0.is_persistent {
             return Ok(());
         }
         let (path, content) = (&self.0.file, keys.encode());
-        assert!(content.len() <= KEYRING_BYTES, "a keyring has few keys");
+        assert!(
+            content.len() <= KEYRING_BYTES,
+            "the keyring exceeds its size limit"
+        );
         if let Some(folder) = path.parent() {
             files::make_dir(folder)?;
         }
@@ -290,21 +296,21 @@ impl Sealer {
     }
 }
 
-/// Keeps keys that are needed to receive files.
+/// Prevents the deletion of keys while a snapshot that needs them is being received.
 #[must_use]
-pub struct Arriving(Sealer);
+pub struct IncomingKeysGuard(Encryptor);
 
-impl Drop for Arriving {
+impl Drop for IncomingKeysGuard {
     fn drop(&mut self) {
         let mut ring = self.0.0.ring.write();
-        ring.arriving -= 1;
-        // A check of the disk that ran meanwhile has not seen all of the new records.
+        ring.n_incoming -= 1;
+        // A migration that ran meanwhile has not seen all of the new records.
         ring.epoch += 1;
     }
 }
 
-fn fresh_key() -> SealingKey {
-    SealingKey::generate(&SystemRandom, &*SystemClock::shared())
+fn fresh_key() -> DataKey {
+    DataKey::generate(&SystemRandom, &*SystemClock::shared())
 }
 
 #[cfg(test)]

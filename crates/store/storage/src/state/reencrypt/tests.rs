@@ -1,5 +1,4 @@
-//! Records of sealed resources: not to be read on the disk, rewritten under new keys without another change, refused
-//! when their key is missing or a bit of them differs.
+//! Tests of the state's encryption: no plaintext on disk, re-encryption, missing keys and corrupt records.
 
 use std::path::Path;
 
@@ -8,35 +7,35 @@ use kontiki_state::{Command, Object, State};
 
 use super::*;
 use crate::state::tests::{apply, create, dir};
-use crate::{DataDir, Sealer, Sealing, SnapshotDir};
+use crate::{DataDir, Encryptor, Sealing, SnapshotDir};
 
-fn sealed(root: &Path, resources: Resources) -> DataDir {
+fn encrypted_dir(root: &Path, resources: Resources) -> DataDir {
     let keyring = root.join("keys").join("ring");
-    let sealer = Sealer::open(&Sealing { keyring, resources }).unwrap();
-    sealer.save().unwrap();
-    dir(&root.join("data")).sealed_by(sealer)
+    let encryptor = Encryptor::open(&Sealing { keyring, resources }).unwrap();
+    encryptor.save().unwrap();
+    dir(&root.join("data")).with_encryptor(encryptor)
 }
 
 fn configmaps() -> Resources {
     Resources::exactly(["configmaps"])
 }
 
-/// Whether bytes are in any file below a folder.
-fn holds(folder: &Path, bytes: &[u8]) -> bool {
+/// Whether any file below `folder` contains `bytes`.
+fn dir_contains(folder: &Path, bytes: &[u8]) -> bool {
     let entries = std::fs::read_dir(folder).unwrap();
     entries.map(|entry| entry.unwrap().path()).any(|path| {
         if path.is_dir() {
-            return holds(&path, bytes);
+            return dir_contains(&path, bytes);
         }
         let content = std::fs::read(path).unwrap();
         memchr::memmem::find(&content, bytes).is_some()
     })
 }
 
-fn reseal_all(store: &StateStore) {
-    let mut from = store.reseal(None).unwrap();
+fn reencrypt_all(store: &StateStore) {
+    let mut from = store.reencrypt(None).unwrap();
     while let Some(key) = from {
-        from = store.reseal(Some(&key)).unwrap();
+        from = store.reencrypt(Some(&key)).unwrap();
     }
 }
 
@@ -54,7 +53,7 @@ fn sorted(mut objects: Vec<Object>) -> Vec<Object> {
 }
 
 #[test]
-fn sealed_objects_are_not_to_be_read_and_follow_every_change_of_key_and_setting() {
+fn objects_are_migrated_after_every_change_of_key_or_resources() {
     let temp = tempfile::tempdir().unwrap();
     let mut state = State::new();
     {
@@ -62,65 +61,71 @@ fn sealed_objects_are_not_to_be_read_and_follow_every_change_of_key_and_setting(
         fill(&mut state, &store, 200);
         store.flush();
         assert!(
-            holds(temp.path(), b"\"metadata\":{}"),
-            "as older builds wrote it"
+            dir_contains(temp.path(), b"\"metadata\":{}"),
+            "expected plaintext without encryption"
         );
     }
-    let dir = sealed(temp.path(), configmaps());
-    let sealer = dir.sealer().clone();
+    let dir = encrypted_dir(temp.path(), configmaps());
+    let encryptor = dir.encryptor().clone();
     let store = StateStore::open(&dir).unwrap();
     let objects = sorted(store.objects().unwrap());
-    assert!(!sealer.is_settled());
+    assert!(!encryptor.is_settled());
     assert_eq!(store.tally().unwrap().plain, 200);
     fill(&mut state, &store, 10);
-    reseal_all(&store);
-    store.compact_sealed().unwrap();
+    reencrypt_all(&store);
+    store.compact_encrypted().unwrap();
     store.flush();
     assert!(
-        !holds(temp.path(), b"\"metadata\":{}"),
-        "nothing is left of it"
+        !dir_contains(temp.path(), b"\"metadata\":{}"),
+        "found plaintext on disk"
     );
-    let tally = store.tally().unwrap();
-    assert_eq!(tally.sealed, [(sealer.keys()[0].id, 210)].into());
-    assert!(sealer.settle(sealer.epoch()).unwrap());
+    let usage = store.tally().unwrap();
+    assert_eq!(usage.sealed, [(encryptor.keys()[0].id, 210)].into());
+    assert!(encryptor.settle(encryptor.epoch()).unwrap());
     assert_eq!(sorted(store.objects().unwrap())[..1], objects[..1]);
 
-    sealer.rotate(1).unwrap();
+    encryptor.rotate(1).unwrap();
     fill(&mut state, &store, 5);
-    reseal_all(&store);
+    reencrypt_all(&store);
     store.flush();
-    assert!(sealer.settle(sealer.epoch()).unwrap());
+    assert!(encryptor.settle(encryptor.epoch()).unwrap());
     assert_eq!(
         store.tally().unwrap().sealed,
-        [(sealer.keys()[0].id, 215)].into()
+        [(encryptor.keys()[0].id, 215)].into()
     );
     let meta = store.meta();
     store.close();
-    assert!(matches!(store.reseal(None), Err(Error::Closed(_))));
+    assert!(matches!(store.reencrypt(None), Err(Error::Closed(_))));
     drop(store);
 
-    let off = sealed(temp.path(), Resources::NONE);
+    let off = encrypted_dir(temp.path(), Resources::NONE);
     let store = StateStore::open(&off).unwrap();
     let loaded = State::load(meta.origin, store.objects().unwrap()).unwrap();
     assert_eq!(loaded.hash(), state.hash());
-    assert!(!off.sealer().is_settled());
-    reseal_all(&store);
+    assert!(!off.encryptor().is_settled());
+    reencrypt_all(&store);
     assert_eq!(store.tally().unwrap(), Tally::default());
-    assert_eq!(store.meta(), meta, "where the state stands is as before");
+    assert_eq!(
+        store.meta(),
+        meta,
+        "a migration must not change the metadata"
+    );
 }
 
 #[test]
-fn a_missing_key_and_a_damaged_record_are_refused() {
+fn missing_key_and_corrupt_record_are_rejected() {
     let temp = tempfile::tempdir().unwrap();
-    let dir = sealed(temp.path(), configmaps());
+    let dir = encrypted_dir(temp.path(), configmaps());
     let mut state = State::new();
     let store = StateStore::open(&dir).unwrap();
     fill(&mut state, &store, 1);
     store.close();
     drop(store);
-    let other = dir.clone().sealed_by(Sealer::in_memory(configmaps()));
+    let other = dir
+        .clone()
+        .with_encryptor(Encryptor::in_memory(configmaps()));
     let error = StateStore::open(&other).unwrap().objects().unwrap_err();
-    let key = dir.sealer().keys()[0].id.to_string();
+    let key = dir.encryptor().keys()[0].id.to_string();
     let error = error.to_string();
     assert!(
         error.contains(&key) && error.contains("configmaps/default/canary-1"),
@@ -138,14 +143,17 @@ fn a_missing_key_and_a_damaged_record_are_refused() {
         db.put(key, value).unwrap();
     }
     let error = store.objects().unwrap_err().to_string();
-    assert!(error.contains("does not open with its key"), "{error}");
+    assert!(
+        error.contains("cannot be decrypted with its key"),
+        "{error}"
+    );
 }
 
 #[test]
-fn a_snapshot_of_another_replica_is_read_with_its_keys_and_rewritten_with_ones_own() {
+fn received_snapshot_is_reencrypted_with_the_local_key() {
     let temp = tempfile::tempdir().unwrap();
-    let one = sealed(&temp.path().join("1"), configmaps());
-    let two = sealed(&temp.path().join("2"), configmaps());
+    let one = encrypted_dir(&temp.path().join("1"), configmaps());
+    let two = encrypted_dir(&temp.path().join("2"), configmaps());
     let mut state = State::new();
     let source = StateStore::open(&one).unwrap();
     fill(&mut state, &source, 3);
@@ -155,16 +163,18 @@ fn a_snapshot_of_another_replica_is_read_with_its_keys_and_rewritten_with_ones_o
         target.install(&snapshot),
         Err(Error::KeyMissing { .. })
     ));
-    let sealer = two.sealer();
-    let arriving = sealer.arriving(one.sealer().export().as_bytes()).unwrap();
+    let encryptor = two.encryptor();
+    let incoming = encryptor
+        .add_incoming_keys(one.encryptor().export().as_bytes())
+        .unwrap();
     target.install(&snapshot).unwrap();
-    drop(arriving);
-    reseal_all(&target);
+    drop(incoming);
+    reencrypt_all(&target);
     target.flush();
-    assert!(sealer.settle(sealer.epoch()).unwrap());
+    assert!(encryptor.settle(encryptor.epoch()).unwrap());
     assert_eq!(
         target.tally().unwrap().sealed,
-        [(sealer.keys()[0].id, 3)].into()
+        [(encryptor.keys()[0].id, 3)].into()
     );
     assert_eq!(target.objects().unwrap().len(), 3);
 }
