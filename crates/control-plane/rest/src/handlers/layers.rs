@@ -20,7 +20,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Uri};
 use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_apiserver::{Context, Impersonation, User};
-use kontiki_base::metrics::METRICS;
+use kontiki_base::metrics::{METRICS, observe_request};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::trace;
 
@@ -85,13 +85,18 @@ impl RequestLine {
 
 /// Runs a handler as part of the client's trace, and turns a panic into a 500. A panic that reached the connection's task would
 /// end the process (`kontiki_base::task`).
-async fn trace_and_recover(line: &RequestLine, answer: impl Future<Output = Response>) -> Response {
+async fn trace_and_recover(
+    line: &RequestLine,
+    response_future: impl Future<Output = Response>,
+) -> Response {
     let (method, path) = (&line.method, line.uri.path());
     let parent = line.parent.as_ref().and_then(|it| it.to_str().ok());
-    let about = || format!("{method} {path}");
-    let answer = AssertUnwindSafe(answer).catch_unwind();
-    let answered = trace::follow(parent, "request", about, answer).await;
-    answered.unwrap_or_else(|_| {
+    let description = || format!("{method} {path}");
+    let response_future =
+        response_future.inspect(|response| trace::record_status_code(response.status().as_u16()));
+    let response_future = AssertUnwindSafe(response_future).catch_unwind();
+    let outcome = trace::follow(parent, "request", description, response_future).await;
+    outcome.unwrap_or_else(|_| {
         tracing::error!(%method, path, "the handler panicked");
         respond::status(&Status::internal(
             "This request caused apiserver to panic. Look in the logs for details.",
@@ -111,6 +116,7 @@ async fn run_chain(
     mut parts: Parts,
     body: Body,
 ) -> Response {
+    let start = tokio::time::Instant::now();
     // Before authentication, because some routes need none.
     let parsed = ParsedRequest::new(&state.api.kinds(), &parts.method, &parts.uri);
     // Before flow control, so that unauthenticated requests cannot use up the seats of users.
@@ -123,13 +129,16 @@ async fn run_chain(
     };
     // Before any step that can reject an authenticated request, so that rejections are audited too.
     let trail = audit::begin(state, id, &parts, &parsed, &mut context);
-    let is_long_running = parsed.is_long_running;
+    let (verb, is_long_running) = (parsed.verb(&parts.method), parsed.is_long_running);
     // After the audit record has begun, because it contains both users.
     let response = match impersonate(state, &parts.headers, &mut context) {
         // After the user is known, because flow control depends on it.
         Ok(()) => with_flow_control(state, parsed, context, parts, body).await,
         Err(status) => respond::status(&status),
     };
+    if !is_long_running {
+        observe_request(verb, start.elapsed());
+    }
     audit::finish(trail, response, is_long_running)
 }
 
