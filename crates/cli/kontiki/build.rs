@@ -1,12 +1,12 @@
-//! Tells the binary which commit it is made of, for `/version` and `kontiki version`.
+//! Embeds the commit in the binary, for `/version` and `kontiki version`.
 //!
-//! Packs its relative relocations (DT_RELR): plain ones take 2.8 MB that the loader reads, and so keeps resident, in
-//! every process. Needs glibc 2.36 (Debian 12) and GNU ld 2.38: mold, which links everything else, leaves out the version that
-//! glibc asks of such a binary.
+//! Release builds also pack relative relocations (DT_RELR). Unpacked, they take 2.8 MB that the loader reads, and so keeps
+//! resident, in every process. Packing needs glibc 2.36 (Debian 12) and GNU ld 2.38: mold, which links everything else, omits
+//! the version dependency that glibc requires of such a binary.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
-    tell_commit();
+    embed_commit();
     let target = |what: &str| std::env::var(format!("CARGO_CFG_TARGET_{what}")).unwrap_or_default();
     let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
     if is_release && (target("OS"), target("ENV")) == ("linux".into(), "gnu".into()) {
@@ -15,8 +15,8 @@ fn main() {
     }
 }
 
-/// The commit, its date and whether anything was changed since; all empty outside of a repository.
-fn tell_commit() {
+/// Exports the commit, its date and whether the work tree is dirty. All are empty outside a repository.
+fn embed_commit() {
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
     if !log.is_empty() {
         println!("cargo:rerun-if-changed={log}");
@@ -49,11 +49,12 @@ fn tell_commit() {
 }
 
 fn git(arguments: &[&str]) -> String {
-    let output = std::process::Command::new("git")
+    std::process::Command::new("git")
         .args(arguments)
         .env("TZ", "UTC")
-        .output();
-    let output = output.ok().filter(|output| output.status.success());
-    let text = output.and_then(|output| String::from_utf8(output.stdout).ok());
-    text.unwrap_or_default().trim().to_owned()
+        .output()
+        .ok()
+        .filter(|output| output.status.success())
+        .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        .unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! The command line: one file for each command.
+//! The command line. Each command has its own file.
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -39,7 +39,7 @@ pub struct Cli {
 enum Command {
     /// Start a cluster on this machine
     Up(up::Args),
-    /// Stop the cluster of this machine
+    /// Stop the cluster on this machine
     Down(down::Args),
     /// Run one replica of the control plane
     Server(server::Args),
@@ -47,11 +47,13 @@ enum Command {
     Gateway(gateway::Args),
     /// Run one node
     Agent(agent::Args),
-    /// Explain why a pod or the pods of a workload do not run, or why they run where they do
+    /// Explain why a pod or a workload is not running, or why it was scheduled on its node
     Explain(explain::Args),
-    /// Show what applying files would change, and where new pods would run
+    /// Show what applying manifests would change, and where new pods would be scheduled
+    ///
+    /// Exits with 0 if nothing would change, with 1 if something would, and with 255 after an error.
     Plan(plan::Args),
-    /// Create or change the objects in files
+    /// Create or update the objects in manifests
     Apply(apply::Args),
     /// Show replicas, nodes and pods of a cluster
     Status(status::Args),
@@ -73,50 +75,50 @@ enum Command {
     Encryption(encryption::Args),
     /// Copy images to nodes without a registry
     Image(image::Args),
-    /// Show certificates, renew that of a kubeconfig, replace the cluster's certificate authorities
+    /// Show, renew and revoke certificates, and rotate the certificate authorities
     Certificates(certificates::Args),
     /// Collect status, metrics, logs and configs in one file, without secrets
     Debug(debug::Args),
-    /// Measure a cluster; works against any Kubernetes API server
+    /// Benchmark a cluster; works against any Kubernetes API server
     Bench(bench::Args),
-    /// Print what a shell needs to complete commands and flags
+    /// Print a shell completion script: `source <(kontiki completion bash)`
     Completion(completion::Args),
     /// Show the versions of this program and of the cluster
     Version(version::Args),
 }
 
 impl Cli {
-    /// Runs the chosen command to its end.
+    /// Runs the selected command to completion.
     pub fn run(self) -> Result<()> {
         match self.command {
-            Command::Up(args) => on_runtime(up::run(args)),
-            Command::Down(args) => on_runtime(down::run(args)),
-            Command::Server(args) => on_runtime(server::run(args)),
-            Command::Gateway(args) => on_runtime(gateway::run(args)),
-            Command::Agent(args) => on_runtime(agent::run(args)),
-            Command::Explain(args) => on_runtime(explain::run(args)),
-            Command::Plan(args) => on_runtime(plan::run(args)),
-            Command::Apply(args) => on_runtime(apply::run(args)),
-            Command::Status(args) => on_runtime(status::run(args)),
-            Command::History(args) => on_runtime(history::run(args)),
-            Command::Diff(args) => on_runtime(diff::run(args)),
-            Command::Undo(args) => on_runtime(undo::run(args)),
-            Command::Compose(args) => on_runtime(compose::run(args)),
-            Command::Member(args) => on_runtime(member::run(args)),
-            Command::Token(args) => on_runtime(token::run(args)),
-            Command::Snapshot(args) => on_runtime(snapshot::run(args)),
-            Command::Encryption(args) => on_runtime(encryption::run(args)),
-            Command::Image(args) => on_runtime(image::run(args)),
-            Command::Certificates(args) => on_runtime(certificates::run(args)),
-            Command::Debug(args) => on_runtime(debug::run(args)),
-            Command::Bench(args) => on_runtime(bench::run(args)),
+            Command::Up(args) => block_on(up::run(args)),
+            Command::Down(args) => block_on(down::run(args)),
+            Command::Server(args) => block_on(server::run(args)),
+            Command::Gateway(args) => block_on(gateway::run(args)),
+            Command::Agent(args) => block_on(agent::run(args)),
+            Command::Explain(args) => block_on(explain::run(args)),
+            Command::Plan(args) => block_on(plan::run(args)),
+            Command::Apply(args) => block_on(apply::run(args)),
+            Command::Status(args) => block_on(status::run(args)),
+            Command::History(args) => block_on(history::run(args)),
+            Command::Diff(args) => block_on(diff::run(args)),
+            Command::Undo(args) => block_on(undo::run(args)),
+            Command::Compose(args) => block_on(compose::run(args)),
+            Command::Member(args) => block_on(member::run(args)),
+            Command::Token(args) => block_on(token::run(args)),
+            Command::Snapshot(args) => block_on(snapshot::run(args)),
+            Command::Encryption(args) => block_on(encryption::run(args)),
+            Command::Image(args) => block_on(image::run(args)),
+            Command::Certificates(args) => block_on(certificates::run(args)),
+            Command::Debug(args) => block_on(debug::run(args)),
+            Command::Bench(args) => block_on(bench::run(args)),
             Command::Completion(args) => completion::run(&args),
-            Command::Version(args) => on_runtime(version::run(args)),
+            Command::Version(args) => block_on(version::run(args)),
         }
     }
 }
 
-fn on_runtime(work: impl Future<Output = Result<()>>) -> Result<()> {
+fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
     // One crypto provider for every TLS connection of the process.
     let _ = rustls::crypto::ring::default_provider().install_default();
     tokio::runtime::Builder::new_multi_thread()

@@ -4,21 +4,21 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 
-/// For RocksDB's C++ as well. A third of a write's time went into the system's allocator
-/// (`docs/decisions/2026-11-25-jemalloc.md`).
+/// Also serves RocksDB's C++ code. With the system allocator, allocation takes a third of a write's CPU time
+/// (`docs/design/dependencies.md`).
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// What a process ends with that SIGPIPE ends.
+/// The exit code that a shell reports for SIGPIPE.
 const BROKEN_PIPE: i32 = 141;
 
 fn main() -> ExitCode {
-    end_with_the_reader();
+    exit_on_broken_pipe();
     let cli = kontiki::commands::Cli::parse();
     match cli.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            kontiki::output::complain(&error);
+            kontiki_io::output::print_error(&error);
             ExitCode::FAILURE
         }
     }
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
 
 /// Exits quietly when the reader of the output closes it (`kontiki status | head -n 1`). SIGPIPE itself remains ignored,
 /// because it would also end a command whose connection breaks.
-fn end_with_the_reader() {
+fn exit_on_broken_pipe() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload_as_str().unwrap_or_default();

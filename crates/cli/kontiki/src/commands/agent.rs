@@ -13,131 +13,134 @@ use kontiki_agent::{
 };
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_config::AgentConfig;
+use kontiki_join::renewal;
+use kontiki_join::renewal::CertificateFiles;
+use kontiki_local::docker;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::docker::Docker;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
+use kontiki_server::process;
 use tokio::sync::watch;
 
-use crate::config::{self, AgentConfig};
-use crate::join;
-use crate::kubeconfig::Which;
-use crate::local::docker;
-use crate::renewal::{self, Kept};
-use crate::serving::{self, JoinArgs};
+use crate::daemon::{self, JoinArgs};
+use crate::preflight;
 
-/// Largest packet on pods' links.
+/// The MTU of pod interfaces.
 const MTU: u32 = 1500;
 /// The version that each node reports.
 const VERSION: &str = concat!("v", env!("CARGO_PKG_VERSION"));
 
-/// Run one node.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Config file; flags override what it says
+    /// Config file; flags override its settings
     #[arg(long)]
     config: Option<PathBuf>,
     /// Name of the node [default: the host name]
     #[arg(long)]
     node_name: Option<String>,
-    /// Where keys and pods' files are kept
+    /// Directory for keys and pod files
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// host:port of a replica; may be given several times, others are learned
+    /// host:port of a replica; repeatable. Other replicas are discovered
     #[arg(long = "server")]
     servers: Vec<String>,
-    /// Address of this node for other nodes [default: found out]
+    /// Address at which other nodes reach this one [default: detected]
     #[arg(long)]
     node_address: Option<Ipv4Addr>,
-    /// Label of the node; may be given several times
+    /// Node label; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
     #[command(flatten)]
     join: JoinArgs,
-    /// Docker Engine's socket
+    /// Socket of the Docker Engine
     #[arg(long)]
     docker_host: Option<String>,
     /// Run this many simulated nodes, named after --node-name and numbered, instead of a real one
     #[arg(long, value_name = "N")]
     hollow: Option<u32>,
-    /// Milliseconds that a simulated container takes to start or stop, on average; 0 to measure the control plane alone
+    /// Average milliseconds that a simulated container takes to start or stop; 0 measures the control plane alone
     /// [default: 125]
     #[arg(long, value_name = "MS")]
     hollow_start_ms: Option<u64>,
     /// Log filter
     #[arg(long)]
     log: Option<String>,
-    /// Remove this node's containers, links and rules instead of running it
+    /// Remove this node's containers, network interfaces and firewall rules instead of running it
     #[arg(long)]
     cleanup: bool,
-    /// With --cleanup: remove the helper image as well
+    /// With --cleanup: also remove the pause image
     #[arg(long, requires = "cleanup")]
     purge: bool,
     #[command(flatten, next_help_heading = "With --hollow, as an administrator")]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
 }
 
-/// Runs until SIGTERM; containers stay.
+/// Runs until SIGTERM. Containers keep running.
 pub async fn run(args: Args) -> Result<()> {
-    serving::begin()?;
+    daemon::init()?;
     let (cleanup, purge) = (args.cleanup, args.purge);
-    let which = args.which.clone();
+    let kubeconfig = args.kubeconfig.clone();
     let mut config = merge(args)?;
-    config::checks::agent(&config, cleanup).start("kontiki-agent")?;
+    preflight::agent(&config, cleanup).start("kontiki-agent")?;
     if config.hollow > 0 {
-        return hollow::run(&config, &which, stopping()?).await;
+        return hollow::run(&config, &kubeconfig, shutdown_flag()?).await;
     }
     if cleanup {
         check_root()?;
         // Existing pods may have been connected by CNI plugins, even if the agent no longer uses them for new ones.
         config.cni_config_dir.get_or_insert_default();
-        return clean(&node(&config)?, purge)
+        return clean_up(&node(&config)?, purge)
             .await
-            .context("this node cannot be cleaned up");
+            .context("failed to clean up this node");
     }
     let mut learned = Vec::new();
     if let Some(join) = config.join.clone() {
-        learned = join::node(&config, &join).await?;
+        learned = kontiki_join::node(&config, &join).await?;
         config.servers.push(join.endpoint);
     }
     let node = node(&config)?;
     node.replicas.learn(&learned);
     if node.replicas.candidates().is_empty() {
-        bail!("no replica is named; use --server HOST:PORT, or servers in the config");
+        bail!(
+            "no replica is configured; pass --server HOST:PORT, or set `servers` in the config file"
+        );
     }
     check_root()?;
     docker::check(&config.docker_host).await?;
-    let keep = renewal::keep_node(
+    let renewing = renewal::renew_node_certificate(
         config.data_dir.join("pki"),
         node.replicas.clone(),
         node.tls.clone(),
-        join::Rejoin::node(&config, node.replicas.clone()),
+        kontiki_join::Rejoin::node(&config, node.replicas.clone()),
     );
-    let keeping = spawn(TaskKind::Housekeeping, keep);
-    let ended = Agent::run(node, stopping()?).await;
-    keeping.abort();
-    ended.context("the agent ended")
+    let renewal_task = spawn(TaskKind::Housekeeping, renewing);
+    let result = Agent::run(node, shutdown_flag()?).await;
+    renewal_task.abort();
+    result.context("the agent failed")
 }
 
-/// True once SIGTERM or SIGINT came.
-fn stopping() -> Result<watch::Receiver<bool>> {
-    let (stop, stopping) = watch::channel(false);
-    let end = serving::told_to_end()?;
+/// A flag that becomes true on SIGTERM or SIGINT.
+fn shutdown_flag() -> Result<watch::Receiver<bool>> {
+    let (stop, shutdown_flag) = watch::channel(false);
+    let end = process::shutdown_signal()?;
     spawn(TaskKind::Housekeeping, async move {
         end.await;
         stop.send_replace(true);
     });
-    Ok(stopping)
+    Ok(shutdown_flag)
 }
 
-/// Without root a node would take pods and connect none.
+/// Without root, a node would accept pods and then fail to set up their network.
 pub fn check_root() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
-        bail!("the network of a node's pods needs root; run this as root");
+        bail!("a node needs root to set up pod networking; run this command as root");
     }
     Ok(())
 }
 
-async fn clean(node: &Node, purge: bool) -> Result<()> {
+async fn clean_up(node: &Node, purge: bool) -> Result<()> {
     Agent::cleanup(node).await?;
     if purge {
         for image in OLD_PAUSE_IMAGES.iter().chain([&PAUSE_IMAGE]) {
@@ -149,7 +152,7 @@ async fn clean(node: &Node, purge: bool) -> Result<()> {
 
 fn merge(args: Args) -> Result<AgentConfig> {
     let mut config: AgentConfig = match &args.config {
-        Some(path) => config::load(path)?,
+        Some(path) => kontiki_config::load(path)?,
         None => AgentConfig::default(),
     };
     macro_rules! set {
@@ -166,26 +169,26 @@ fn merge(args: Args) -> Result<AgentConfig> {
     config.node_address = args.node_address.or(config.node_address);
     config.join = args.join.config().or(config.join);
     if config.node_name.is_empty() {
-        config.node_name = config::host_name();
+        config.node_name = kontiki_config::host_name();
     }
     Ok(config)
 }
 
 fn node(config: &AgentConfig) -> Result<Node> {
-    let kept = Kept {
+    let cert_files = CertificateFiles {
         dir: config.data_dir.join("pki"),
         name: "node",
     };
-    let Some(trusted) = kept.load()? else {
+    let Some(credentials) = cert_files.load()? else {
         bail!(
             "this node has no certificate in {}; join with --join and --token-file (see `kontiki token create`)",
-            kept.dir.display()
+            cert_files.dir.display()
         );
     };
     Ok(Node {
         node_name: config.node_name.clone(),
-        replicas: serving::replica_picker(&config.servers, &config.data_dir),
-        tls: renewal::node_tls(trusted).into(),
+        replicas: process::replica_picker(&config.servers, &config.data_dir),
+        tls: renewal::node_tls(credentials).into(),
         runtime: Arc::new(Docker::new(&config.docker_host)),
         network: NetworkConfig::Linux {
             mtu: MTU,
@@ -224,17 +227,19 @@ fn plugins(config: &AgentConfig) -> Option<Cni> {
 fn reserved(amounts: &BTreeMap<String, String>) -> Result<Capacity> {
     let mut reserved = Capacity::default();
     for (name, text) in amounts {
-        let wrong = || format!("system-reserved: `{text}` is no amount of {name}");
+        let invalid = || format!("system-reserved: invalid quantity {text:?} for {name}");
         let bytes = || {
             memory_bytes(text)
                 .map_err(anyhow::Error::new)
-                .with_context(wrong)
+                .with_context(invalid)
         };
         match name.as_str() {
-            "cpu" => reserved.cpu_milli = u64::try_from(cpu_milli(text).with_context(wrong)?)?,
+            "cpu" => reserved.cpu_milli = u64::try_from(cpu_milli(text).with_context(invalid)?)?,
             "memory" => reserved.memory_bytes = u64::try_from(bytes()?)?,
             "ephemeral-storage" => reserved.ephemeral_storage_bytes = u64::try_from(bytes()?)?,
-            _ => bail!("system-reserved: {name} is none of cpu, memory, ephemeral-storage"),
+            _ => bail!(
+                "system-reserved: unknown resource {name:?}: expected cpu, memory or ephemeral-storage"
+            ),
         }
     }
     Ok(reserved)
@@ -243,27 +248,31 @@ fn reserved(amounts: &BTreeMap<String, String>) -> Result<Capacity> {
 fn thresholds(texts: &BTreeMap<String, String>) -> Result<Thresholds> {
     let mut thresholds = Thresholds::default();
     for (signal, text) in texts {
-        let wrong = || format!("eviction-hard: {signal} takes an amount or percent, not `{text}`");
+        let invalid = || {
+            format!("eviction-hard: invalid {signal} {text:?}: expected a quantity or a percentage")
+        };
         let part = match text.strip_suffix('%') {
             Some(percent) => {
-                let percent: u64 = percent.parse().with_context(wrong)?;
+                let percent: u64 = percent.parse().with_context(invalid)?;
                 if percent > 100 {
-                    bail!(wrong());
+                    bail!(invalid());
                 }
                 Part::Percent(percent)
             }
-            None => Part::Bytes(u64::try_from(memory_bytes(text).with_context(wrong)?)?),
+            None => Part::Bytes(u64::try_from(memory_bytes(text).with_context(invalid)?)?),
         };
         match signal.as_str() {
             "memory.available" => thresholds.memory = part,
             "nodefs.available" => thresholds.disk = part,
-            _ => bail!("eviction-hard: {signal} is neither memory.available nor nodefs.available"),
+            _ => bail!(
+                "eviction-hard: unknown signal {signal:?}: expected memory.available or nodefs.available"
+            ),
         }
     }
     Ok(thresholds)
 }
 
-/// None unless both ports are given.
+/// `None` unless both ports are set.
 fn ports(config: &AgentConfig) -> Option<IngressPorts> {
     let (http, https) = (config.ingress_http_port, config.ingress_https_port);
     (http != 0 && https != 0).then_some(IngressPorts { http, https })
@@ -273,7 +282,7 @@ fn labels(texts: &[String]) -> Result<BTreeMap<String, String>> {
     let label = |text: &String| {
         let (key, value) = text
             .split_once('=')
-            .with_context(|| format!("`{text}` is no label; write it as key=value"))?;
+            .with_context(|| format!("invalid label {text:?}: expected KEY=VALUE"))?;
         Ok((key.to_owned(), value.to_owned()))
     };
     texts.iter().map(label).collect()
@@ -289,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pods_do_not_get_is_said_as_kubelets_say_it() {
+    fn parses_reservations_and_thresholds_like_kubelet() {
         let found = reserved(&map(&[("cpu", "500m"), ("memory", "1Gi")])).unwrap();
         assert_eq!((found.cpu_milli, found.memory_bytes), (500, 1 << 30));
         assert!(reserved(&map(&[("pods", "1")])).is_err());
@@ -297,11 +306,11 @@ mod tests {
             ("memory.available", "200Mi"),
             ("nodefs.available", "10%"),
         ]));
-        let wanted = Thresholds {
+        let expected = Thresholds {
             memory: Part::Bytes(200 << 20),
             disk: Part::Percent(10),
         };
-        assert_eq!(found.unwrap(), wanted);
+        assert_eq!(found.unwrap(), expected);
         for (signal, text) in [
             ("memory.available", "x"),
             ("nodefs.available", "101%"),

@@ -1,51 +1,49 @@
-//! `kontiki bench`: runs measurements. Each one is a file in `bench/`.
+//! `kontiki bench`: runs a benchmark of the crate `kontiki-bench` and prints its report.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use futures::future::OptionFuture;
+use kontiki_bench::{
+    BENCHES, BenchParams, IN_PROCESS, InProcess, Processes, Report, named_process, syncs_per_s,
+};
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
+use kontiki_local::layout::Layout;
 use serde_json::json;
 
-use crate::bench::{
-    BENCHES, IN_PROCESS, InProcess, Load, Processes, Report, named_process, syncs_per_s,
-};
-use crate::https::Client;
-use crate::kubeconfig::Which;
-use crate::local::layout::Layout;
-use crate::output;
-
-/// Measure a cluster; works against any Kubernetes API server.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// What to measure
+    /// The benchmark to run
     #[arg(value_parser = clap::builder::PossibleValuesParser::new(names()))]
     name: String,
     #[command(flatten)]
-    which: Which,
-    /// Connections; watchers of watch [default: 64; watch: 5000; overload: 200; raft and pod-start: 1]
+    kubeconfig: KubeconfigArgs,
+    /// Concurrent connections; for watch, watchers [default: 64; watch: 5000; overload: 200; raft and pod-start: 1]
     #[arg(long)]
     connections: Option<usize>,
-    /// Operations in all; pods of list, memory and rollout; seconds of idle, heartbeat and overload; kills of failover; changes
-    /// of leadership of transfer
+    /// Total operations. For list, memory and rollout: pods. For idle, heartbeat and overload: seconds. For failover and
+    /// transfer: leader changes
     #[arg(long)]
     count: Option<usize>,
-    /// Operations a second, each sent at its moment and timed from it [default: as many as possible; transfer: 200; overload:
-    /// three times what the cluster takes; watch: 1000 events where each watcher sees its own, 200000 deliveries where it sees all]
+    /// Operations per second; latency counts from when each is due [default: unlimited; transfer: 200; overload: three times
+    /// the capacity; watch: 1000 events with field selectors, 200000 deliveries without]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Measure so many times, and show the median and the range of each figure
+    /// Run N times, and show the median and range of each result
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     repeat: u32,
-    /// Namespace to work in: made for it, and removed at the end
+    /// Namespace to use; it is created first and deleted afterwards
     #[arg(long, default_value = "kontiki-bench")]
     namespace: String,
-    /// A folder on the servers' disk, whose sync rate is printed beside the result [default: --data-dir, if given]
+    /// A directory on the servers' disk, whose sync rate is added to the report [default: --data-dir, if given]
     #[arg(long)]
     disk: Option<PathBuf>,
-    /// A cluster of `kontiki up` on this machine: its processes are accounted for too, and failover kills its leaders
+    /// Directory of a `kontiki up` cluster on this machine. Its processes are measured too, and failover kills its leaders
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// A process whose processor time and memory are measured too, such as a peer's server; may be given several times
+    /// Also measure the CPU time and memory of this process; repeatable
     #[arg(long = "pid", value_name = "NAME=PID", value_parser = named_process)]
     named: Vec<(String, i32)>,
     /// Print JSON
@@ -58,12 +56,11 @@ fn names() -> impl Iterator<Item = &'static str> {
     BENCHES.iter().map(|bench| bench.name).chain(in_process)
 }
 
-/// Runs one measurement and prints its figures.
 pub async fn run(args: Args) -> Result<()> {
     let as_json = args.json;
     let report = match IN_PROCESS.iter().find(|bench| bench.name == args.name) {
         Some(bench) => in_process(bench, &args)?,
-        None => of_cluster(args).await?,
+        None => against_cluster(args).await?,
     };
     if as_json {
         output::json(&report.to_json())
@@ -83,13 +80,17 @@ fn in_process(bench: &InProcess, args: &Args) -> Result<Report> {
     })
 }
 
-async fn of_cluster(args: Args) -> Result<Report> {
-    let bench = BENCHES.iter().find(|bench| bench.name == args.name);
-    let bench = bench.context("no such bench")?;
+async fn against_cluster(args: Args) -> Result<Report> {
+    let bench = BENCHES
+        .iter()
+        .find(|bench| bench.name == args.name)
+        .context("unknown benchmark")?;
     let local = args.data_dir.as_deref().map(Layout::new);
-    let which = args.which.or_local(args.data_dir.as_deref());
-    let load = Load {
-        client: Client::new(which.access()?)?,
+    let kubeconfig = args
+        .kubeconfig
+        .or_file(local.as_ref().map(Layout::kubeconfig));
+    let load = BenchParams {
+        client: Client::new(kubeconfig.load().await?)?,
         connections: args.connections.unwrap_or(bench.default_connections).max(1),
         count: args.count.unwrap_or(bench.default_count).max(1),
         rate: args.rate,
@@ -112,11 +113,11 @@ async fn of_cluster(args: Args) -> Result<Report> {
     for _ in 0..args.repeat {
         let syncs = OptionFuture::from(disk.as_deref().map(syncs_per_s));
         let syncs = syncs.await.transpose()?;
-        let mut figures = (bench.run)(&load).await?;
+        let mut results = (bench.run)(&load).await?;
         if let Some(syncs) = syncs {
-            figures = figures.with("disk", vec![("syncsPerSecond", syncs)]);
+            results = results.with("disk", vec![("syncsPerSecond", syncs)]);
         }
-        runs.push(figures);
+        runs.push(results);
     }
     Ok(Report {
         bench: bench.name,

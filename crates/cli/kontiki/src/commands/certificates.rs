@@ -1,7 +1,7 @@
 //! `kontiki certificates`: shows when certificates expire, revokes them, and rotates the cluster's authorities.
 //!
-//! A rotation is three steps (`server/authority/rotation.rs`), each taken once everybody follows the last. The first two are one
-//! command; the last locks out whatever was not renewed, so it is asked for by name.
+//! A rotation has three steps (`kontiki_pki::rotation`), each taken when all machines have adopted the previous one. `rotate`
+//! takes the first two. The third locks out every credential that was not renewed, so it needs `--retire`.
 
 mod revoke;
 
@@ -11,25 +11,25 @@ use anyhow::{Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
+use kontiki_client::api::ApiClient;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::{grpc, kubeconfig};
+use kontiki_io::output::Progress;
+use kontiki_io::{files, output};
+use kontiki_join::renewal;
+use kontiki_pki::{Pair, elliptic};
 use kontiki_proto::cluster::{
     GetCertificatesRequest, GetCertificatesResponse, RenewCertificateRequest,
     RotateAuthoritiesRequest,
 };
 use serde_json::json;
 
-use crate::kubeconfig::Which;
-use crate::output::Steps;
-use crate::pki::{Pair, elliptic};
-use crate::{client, files, https, kubeconfig, output, pki, renewal};
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between two looks at who follows.
-const POLL: Duration = Duration::from_millis(500);
-
-/// Show certificates, renew that of a kubeconfig, revoke certificates, replace the cluster's certificate authorities.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     #[command(subcommand)]
     action: Action,
 }
@@ -64,21 +64,20 @@ enum Action {
         /// kubeconfigs, no longer work, and all join tokens are deleted
         #[arg(long)]
         retire: bool,
-        /// Seconds to wait for all machines to follow a step; the rotation can be continued later
+        /// Seconds to wait for all machines to adopt each step; the rotation can be resumed later
         #[arg(long, default_value_t = 300)]
         wait: u64,
-        /// Do not wait for machines that are unreachable: they have to join again
+        /// Do not wait for unreachable machines; they will have to join again
         #[arg(long)]
         force: bool,
     },
 }
 
-/// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let which = &args.which;
+    let kubeconfig = &args.kubeconfig;
     match args.action {
         Action::Status { json: as_json } => {
-            let status = status(which).await?;
+            let status = status(kubeconfig).await?;
             if as_json {
                 output::json(&to_json(&status))
             } else {
@@ -86,45 +85,50 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
         Action::Renew => {
-            renew(which, KeyChange::IfPossible).await?;
-            let files = which.files();
-            let files: Vec<String> = files.iter().map(|it| it.display().to_string()).collect();
-            println!("{} is renewed", files.join(", "));
+            renew(kubeconfig, KeyChange::IfPossible).await?;
+            let files: Vec<String> = kubeconfig
+                .files()
+                .iter()
+                .map(|path| path.display().to_string())
+                .collect();
+            println!("Renewed {}", files.join(", "));
         }
-        Action::Revoke { holder, name } => revoke::revoke(which, holder, &name).await?,
-        Action::Revocations { json } => revoke::list(which, json).await?,
+        Action::Revoke { holder, name } => revoke::revoke(kubeconfig, holder, &name).await?,
+        Action::Revocations { json } => revoke::list(kubeconfig, json).await?,
         Action::Rotate {
             retire,
             wait,
             force,
         } => {
             let wait = Duration::from_secs(wait);
-            let last = status(which).await?.step;
+            let last = status(kubeconfig).await?.step;
             match (retire, last.as_str()) {
-                (true, "sign" | "retire") => step(which, "retire", &last, wait, force).await?,
+                (true, "sign" | "retire") => step(kubeconfig, "retire", &last, wait, force).await?,
                 (true, _) => {
-                    bail!("no rotation is ready for that; begin with `kontiki certificates rotate`")
+                    bail!(
+                        "there are no old keys to retire; run `kontiki certificates rotate` first"
+                    )
                 }
-                (false, "trust" | "sign") => step(which, "sign", &last, wait, force).await?,
+                (false, "trust" | "sign") => step(kubeconfig, "sign", &last, wait, force).await?,
                 (false, _) => {
-                    step(which, "trust", &last, wait, force).await?;
-                    step(which, "sign", "trust", wait, force).await?;
+                    step(kubeconfig, "trust", &last, wait, force).await?;
+                    step(kubeconfig, "sign", "trust", wait, force).await?;
                 }
             }
             if retire {
                 println!(
-                    "\nJoin tokens are deleted. Kubeconfigs that were renewed since the rotation began still work; if a \
+                    "\nAll join tokens were deleted. Kubeconfigs that were renewed since the rotation began still work; if a \
                      leaked one may be\namong them, run `kontiki certificates revoke user kubernetes-admin`."
                 );
                 return Ok(());
             }
             println!(
-                "\nRenew each other kubeconfig (`kontiki certificates renew`), and restart the pods that use the API.\n\
+                "\nRenew all other kubeconfigs (`kontiki certificates renew`), and restart the pods that use the API.\n\
                  Then stop trusting the old keys: `kontiki certificates rotate --retire`."
             );
-            if n_token_keys(which).await == Some(1) {
+            if n_token_keys(kubeconfig).await == Some(1) {
                 println!(
-                    "Warning: the key of ServiceAccount tokens stays, because a replica runs an earlier release. Rotate \
+                    "Warning: the ServiceAccount token key was not replaced, because a replica runs an older version. Rotate \
                      again after the upgrade."
                 );
             }
@@ -133,57 +137,63 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// The number of keys that verify ServiceAccount tokens; `None` if the server does not tell.
-async fn n_token_keys(which: &Which) -> Option<usize> {
-    let client = https::Client::new(which.serving_access().await.ok()?).ok()?;
+/// The number of keys that verify ServiceAccount tokens; `None` if the request fails.
+async fn n_token_keys(kubeconfig: &KubeconfigArgs) -> Option<usize> {
+    let client = ApiClient::new(&kubeconfig.load_with_failover().await.ok()?).ok()?;
     let jwks = client.get("/openid/v1/jwks").await.ok()?.json().ok()?;
     Some(jwks["keys"].as_array()?.len())
 }
 
-async fn status(which: &Which) -> Result<GetCertificatesResponse> {
-    let mut cluster = client::cluster(&which.serving_access().await?).await?;
-    let answer = cluster.get_certificates(GetCertificatesRequest {}).await;
-    Ok(answer.map_err(client::refused)?.into_inner())
+async fn status(kubeconfig: &KubeconfigArgs) -> Result<GetCertificatesResponse> {
+    let mut cluster = grpc::cluster(&kubeconfig.load_with_failover().await?).await?;
+    let response = cluster.get_certificates(GetCertificatesRequest {}).await;
+    Ok(response.map_err(grpc::status_error)?.into_inner())
 }
 
-/// Takes the step `name` when all follow the step `after`, and waits until all follow this one. If both are the same, an earlier
-/// command has taken the step and given up waiting.
-async fn step(which: &Which, name: &str, after: &str, wait: Duration, force: bool) -> Result<()> {
+/// Waits until all machines have adopted the step `after`, takes the step `name`, and waits until they have adopted that. If
+/// both are the same, an earlier command took the step and timed out.
+async fn step(
+    kubeconfig: &KubeconfigArgs,
+    name: &str,
+    after: &str,
+    wait: Duration,
+    force: bool,
+) -> Result<()> {
     let deadline = tokio::time::Instant::now() + wait;
-    let mut steps = Steps::default();
-    steps.begin(name);
+    let mut progress = Progress::default();
+    progress.begin(name);
     let mut taken = name == after;
     loop {
-        let mut left = match status(which).await {
+        let mut pending = match status(kubeconfig).await {
             Ok(status) if !taken && (status.behind.is_empty() || force) => {
-                let mut cluster = client::cluster(&which.serving_access().await?).await?;
+                let mut cluster = grpc::cluster(&kubeconfig.load_with_failover().await?).await?;
                 let after = after.to_owned();
                 let request = RotateAuthoritiesRequest { after, force };
                 cluster
                     .rotate_authorities(request)
                     .await
-                    .map_err(client::refused)?;
+                    .map_err(grpc::status_error)?;
                 taken = true;
-                vec!["everybody".to_owned()]
+                vec!["all machines".to_owned()]
             }
-            Ok(status) if taken && status.step != name => vec!["the replica that was asked".into()],
+            Ok(status) if taken && status.step != name => vec!["the connected replica".into()],
             Ok(status) => status.behind,
             Err(error) => vec![format!("{error:#}")],
         };
-        // Before the next connection: it may meet a certificate of the new authorities.
-        if taken && let Err(error) = renew(which, KeyChange::IfPossible).await {
-            left = vec![format!("this kubeconfig ({error:#})")];
-        } else if taken && (left.is_empty() || force) {
-            steps.end("all follow");
+        // Renew before reconnecting, because the server may already present a certificate of the new authority.
+        if taken && let Err(error) = renew(kubeconfig, KeyChange::IfPossible).await {
+            pending = vec![format!("this kubeconfig ({error:#})")];
+        } else if taken && (pending.is_empty() || force) {
+            progress.end("adopted by all machines");
             return Ok(());
         }
         if tokio::time::Instant::now() >= deadline {
             bail!(
                 "still waiting for {}; see `kontiki certificates status`, then continue with the same command",
-                left.join(", ")
+                pending.join(", ")
             );
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -194,40 +204,43 @@ enum KeyChange {
     Required,
 }
 
-/// Brings a kubeconfig in line with the authorities.
-async fn renew(which: &Which, key_change: KeyChange) -> Result<()> {
-    let access = which.serving_access().await?;
-    let Some(pair) = &access.identity else {
-        bail!("the kubeconfig holds no client certificate");
+/// Renews the kubeconfig's certificate and trusted authorities.
+async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()> {
+    let client_config = kubeconfig.load_with_failover().await?;
+    let Some(pair) = &client_config.identity else {
+        bail!("the kubeconfig has no client certificate");
     };
-    let old_key = embedded_key(which, pair)?;
+    let old_key = embedded_key(kubeconfig, pair)?;
     let key_pem = match (&old_key, key_change) {
-        (Some(_), _) => pki::generate_key()?,
+        (Some(_), _) => kontiki_pki::generate_key()?,
         (None, KeyChange::IfPossible) => pair.key_pem.clone(),
         (None, KeyChange::Required) => bail!(
             "the key is not in the kubeconfig itself (client-key-data), or is shared by several users"
         ),
     };
     let request = RenewCertificateRequest {
-        csr_pem: pki::request_for(&key_pem)?,
-        ca_digest: renewal::digest(&access.ca_pem),
+        csr_pem: kontiki_pki::request_for(&key_pem)?,
+        ca_digest: kontiki_pki::bundle_digest(&client_config.ca_pem),
     };
-    let answer = renewal::ask(client::channel(&access).await?, request).await?;
-    let (ca_pem, cert_pem) = (&answer.ca_pem, &answer.certificate_pem);
+    let response = renewal::request_renewal(grpc::channel(&client_config).await?, request).await?;
+    let (ca_pem, cert_pem) = (&response.ca_pem, &response.certificate_pem);
     let Some(old_key) = old_key else {
-        return kubeconfig::replace(&which.files(), &access, ca_pem, cert_pem);
+        return kubeconfig::replace(&kubeconfig.files(), &client_config, ca_pem, cert_pem);
     };
     let changes = [
-        (&*access.ca_pem, &**ca_pem),
+        (&*client_config.ca_pem, &**ca_pem),
         (&pair.cert_pem, cert_pem),
         (&old_key, &elliptic::for_kubeconfig(&key_pem)),
     ];
-    kubeconfig::replace_data(&which.files(), &changes)
+    kubeconfig::replace_data(&kubeconfig.files(), &changes)
 }
 
-/// The key as the kubeconfig's files contain it; `None` if they don't, or use it with another certificate too.
-fn embedded_key(which: &Which, pair: &Pair) -> Result<Option<String>> {
-    let texts = which.files().into_iter().map(|path| files::read(&path));
+/// The key as it is embedded in the kubeconfig; `None` if it is not embedded, or is shared with another certificate.
+fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &Pair) -> Result<Option<String>> {
+    let texts = kubeconfig
+        .files()
+        .into_iter()
+        .map(|path| files::read(&path));
     let text = texts.collect::<Result<String>>()?;
     let count = |pem: &str| text.matches(&STANDARD.encode(pem)).count();
     let forms = [
@@ -242,12 +255,12 @@ fn embedded_key(which: &Which, pair: &Pair) -> Result<Option<String>> {
 
 fn to_json(status: &GetCertificatesResponse) -> serde_json::Value {
     let replicas = status.replicas.iter().map(|replica| {
-        let ends = replica.certificates.iter();
+        let expiry = replica.certificates.iter();
         json!({
             "id": replica.replica_id,
             "error": replica.error,
             "caDigest": replica.ca_digest,
-            "expiresUnixS": ends.map(|it| (it.name.clone(), it.expires_unix_s.into()))
+            "expiresUnixS": expiry.map(|it| (it.name.clone(), it.expires_unix_s.into()))
                 .collect::<serde_json::Map<_, _>>(),
         })
     });
@@ -267,22 +280,22 @@ fn print(status: &GetCertificatesResponse) {
             continue;
         }
         for certificate in &replica.certificates {
-            let ends = chrono::DateTime::from_timestamp(certificate.expires_unix_s, 0);
-            let ends = ends.map(|it| it.format("%Y-%m-%d").to_string());
+            let expiry = chrono::DateTime::from_timestamp(certificate.expires_unix_s, 0);
+            let expiry = expiry.map(|it| it.format("%Y-%m-%d").to_string());
             rows.push(vec![
                 id.clone(),
                 certificate.name.clone(),
-                ends.unwrap_or_default(),
+                expiry.unwrap_or_default(),
             ]);
         }
     }
-    output::table(&["REPLICA", "CERTIFICATE", "ENDS"], &rows);
+    output::table(&["REPLICA", "CERTIFICATE", "EXPIRES"], &rows);
     match status.step.as_str() {
         "" => {}
         "retire" => println!("\nThe authorities were rotated."),
-        step => println!("\nThe authorities rotate; last step: {step}."),
+        step => println!("\nA rotation is in progress; last step: {step}."),
     }
     if !status.behind.is_empty() {
-        println!("Not following yet: {}", status.behind.join(", "));
+        println!("Not adopted yet by: {}", status.behind.join(", "));
     }
 }

@@ -1,18 +1,16 @@
-//! `kontiki completion SHELL`: to be sourced by a shell, as kubectl's.
+//! `kontiki completion SHELL`: prints a completion script, like `kubectl completion`.
 
 use anyhow::Result;
 use clap::CommandFactory as _;
 
 use super::Cli;
 
-/// Print what a shell needs to complete commands and flags: `source <(kontiki completion bash)`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Which shell
+    /// The shell to generate the script for
     shell: clap_complete::Shell,
 }
 
-/// Prints it.
 pub fn run(args: &Args) -> Result<()> {
     print!("{}", script(args.shell)?);
     Ok(())

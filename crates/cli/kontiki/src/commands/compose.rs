@@ -1,69 +1,47 @@
-//! `kontiki compose`: runs a Compose file as ordinary objects of the cluster, which can also be used with kubectl.
-//!
-//! ```text
-//! files ─▶ load (variables, merge, extends) ─▶ project (services, ports, mounts, ...) ─▶ objects ─▶ server-side apply
-//! ```
-//! What a cluster cannot do is named aloud, never dropped in silence.
-
-mod apply;
-mod build;
-mod container;
-mod interpolate;
-mod keys;
-mod load;
-mod mounts;
-mod names;
-mod ports;
-mod progress;
-mod project;
-mod service;
-mod units;
+//! `kontiki compose`: the command line of the crate `kontiki-compose`.
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use keys::Notes;
-use project::Project;
-use serde_json::Value;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::objects::ObjectClient;
+use kontiki_client::secrets;
+use kontiki_compose::{Project, Warnings, apply, build};
+use kontiki_io::output;
 
-use crate::kubeconfig::Which;
-use crate::objects::Objects;
-use crate::{output, secrets};
-
-/// Run a Compose file on the cluster.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A Compose file; if given several times, later files override earlier ones [default: compose.yaml]
+    /// Compose file; repeatable, with later files overriding earlier ones [default: compose.yaml]
     #[arg(short, long, global = true, value_name = "FILE")]
     file: Vec<PathBuf>,
-    /// Name of the project [default: the name in the file, or that of the folder]
+    /// Project name [default: the name in the file, or the directory's name]
     #[arg(short, long, global = true)]
     project_name: Option<String>,
     /// Include the services of this profile
     #[arg(long, global = true)]
     profile: Vec<String>,
-    /// Namespace of the objects [default: that of the kubeconfig]
+    /// Namespace of the objects [default: the context's]
     #[arg(short, long, global = true)]
     namespace: Option<String>,
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     #[command(subcommand)]
     action: Action,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Create or change the file's services, each after those that it depends on
+    /// Create or update the services, in dependency order
     Up {
         /// Wait until everything is ready
         #[arg(long)]
         wait: bool,
-        /// Build images again, not just those that are missing
+        /// Rebuild all images, not just the missing ones
         #[arg(long)]
         build: bool,
-        /// Seconds that a service may take
+        /// Seconds to wait for each service
         #[arg(long, default_value_t = 300)]
         timeout: u64,
     },
@@ -75,13 +53,12 @@ enum Action {
     },
     /// Print the objects without changing anything
     Convert {
-        /// Print the values of Secrets on a terminal too; a file or pipe always gets them
+        /// Print the values of Secrets on a terminal too; they are always written to a file or pipe
         #[arg(long)]
         show_secrets: bool,
     },
 }
 
-/// Runs the chosen action.
 pub async fn run(args: Args) -> Result<()> {
     let mut project = read(&args)?;
     let (wait, timeout, volumes) = match args.action {
@@ -90,7 +67,7 @@ pub async fn run(args: Args) -> Result<()> {
             if !show_secrets && std::io::stdout().is_terminal() {
                 project.shared = project.shared.iter().map(secrets::masked).collect();
             }
-            output::document(&manifest(&project)?);
+            output::document(&project.to_yaml()?);
             return Ok(());
         }
         Action::Up {
@@ -98,49 +75,42 @@ pub async fn run(args: Args) -> Result<()> {
             build,
             timeout,
         } => {
-            build::run(&mut project, build, &args.which).await?;
+            build::run(&mut project, build, &args.kubeconfig).await?;
             (wait, Some(Duration::from_secs(timeout)), false)
         }
         Action::Down { volumes } => (false, None, volumes),
     };
-    let mut objects = Objects::connect(&args.which).await?;
+    let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.unwrap_or_else(|| objects.namespace.clone());
     match timeout {
         Some(timeout) => {
-            apply::up(&mut objects, &project, &namespace, wait, timeout).await?;
+            apply::up(&objects, &project, &namespace, wait, timeout).await?;
             let name = &project.name;
             println!("\nkubectl get pods -n {namespace} -l app.kubernetes.io/part-of={name}");
         }
         None => {
-            let n_deleted = apply::down(&mut objects, &project.name, &namespace, volumes).await?;
-            println!("{n_deleted} objects of {} deleted", project.name);
+            let n_deleted = apply::down(&objects, &project.name, &namespace, volumes).await?;
+            println!("Deleted {n_deleted} objects of project {}", project.name);
         }
     }
     Ok(())
 }
 
-/// Reads and converts, and says what should be known.
+/// Loads and converts the project, and prints the conversion's notes.
 fn read(args: &Args) -> Result<Project> {
-    let notes = Notes::default();
-    let loaded = load::load(&args.file, &notes)?;
-    let project = project::convert(loaded, args.project_name.as_deref(), &args.profile, &notes)?;
+    let warnings = Warnings::default();
+    let loaded = kontiki_compose::load(&args.file, &warnings)?;
+    let project = kontiki_compose::convert(
+        loaded,
+        args.project_name.as_deref(),
+        &args.profile,
+        &warnings,
+    )?;
     if !matches!(args.action, Action::Down { .. }) {
-        notes
+        warnings
             .into_vec()
             .iter()
             .for_each(|note| eprintln!("note: {note}"));
     }
     Ok(project)
 }
-
-/// All objects as YAML documents.
-fn manifest(project: &Project) -> Result<String> {
-    let of_services = project.services.iter().flat_map(|service| &service.objects);
-    let documents = project.shared.iter().chain(of_services);
-    let documents = documents.map(|object: &Value| serde_saphyr::to_string(object));
-    let documents: Vec<String> = documents.collect::<Result<_, _>>()?;
-    Ok(documents.join("---\n"))
-}
-
-#[cfg(test)]
-mod tests;

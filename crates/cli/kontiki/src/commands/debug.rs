@@ -9,23 +9,23 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use kontiki_client::api::ApiClient;
+use kontiki_client::config::Access;
+use kontiki_client::grpc;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output::Progress;
+use kontiki_io::{files, output, redact};
+use kontiki_local::layout::Layout;
 use kontiki_proto::cluster::{GetEncryptionRequest, GetStatusRequest};
 use serde_json::{Map, Value, json};
 
-use crate::https::Client;
-use crate::kubeconfig::{Access, Which};
-use crate::local::layout::Layout;
-use crate::output::{self, Steps};
-use crate::{client, files, redact};
-
-/// Longest wait for one answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of each log. Only its end is included.
 const LOG_BYTES: u64 = 8 << 20;
 /// A file with more invalid characters than this is binary.
 const UNREADABLE_CHARS: usize = 4;
 /// The maximum number of objects of each kind.
-const OBJECTS: usize = 5000;
+const MAX_OBJECTS: usize = 5000;
 /// The kinds whose objects are included.
 const KINDS: [(&str, &str); 8] = [
     ("nodes", "/api/v1/nodes"),
@@ -57,15 +57,14 @@ const FIELDS: [&str; 16] = [
     "/involvedObject",
 ];
 
-/// Gather what helps to find a fault, without secrets, in one file.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
-    /// Include logs and configs of the `kontiki up` cluster in this folder
+    kubeconfig: KubeconfigArgs,
+    /// Include the logs and configs of the `kontiki up` cluster in this directory
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// A log or config file to include; may be given several times
+    /// A log or config file to include; repeatable
     #[arg(long = "file")]
     files: Vec<PathBuf>,
     /// File to write
@@ -75,38 +74,39 @@ pub struct Args {
 
 /// Collects the data. Errors are written to `problems.txt` and don't stop the command.
 pub async fn run(args: Args) -> Result<()> {
-    let mut steps = Steps::default();
+    let mut progress = Progress::default();
     let mut bundle = Bundle::default();
-    steps.begin("cluster");
-    let which = args.which.or_local(args.data_dir.as_deref());
-    match which.serving_access().await {
-        Ok(access) => bundle.cluster(&access).await,
+    progress.begin("cluster");
+    let local_cluster = args.data_dir.as_deref().map(Layout::new);
+    let kubeconfig = args
+        .kubeconfig
+        .or_file(local_cluster.as_ref().map(Layout::kubeconfig));
+    match kubeconfig.load_with_failover().await {
+        Ok(client_config) => bundle.cluster(&client_config).await,
         Err(error) => bundle.problem("cluster", &error),
     }
-    steps.end(&format!("{} files", bundle.files.len()));
-    steps.begin("logs, configs");
+    progress.end(&format!("{} files", bundle.files.len()));
+    progress.begin("logs, configs");
     let mut paths = args.files;
-    if let Some(dir) = &args.data_dir {
-        paths.extend(local(&Layout::new(dir)));
-    }
+    paths.extend(local_cluster.iter().flat_map(local_files));
     for path in &paths {
         match redacted(path) {
             Ok(text) => bundle.add(&name(path), &text),
             Err(error) => bundle.problem(&path.display().to_string(), &error),
         }
     }
-    steps.end(&format!("{} files", paths.len()));
+    progress.end(&format!("{} files", paths.len()));
     if bundle.files.is_empty() {
-        // The others say the same.
-        let why = bundle.problems.first().map_or("", String::as_str);
-        bail!("there is nothing to gather: {why}");
+        // Later problems have the same cause.
+        let reason = bundle.problems.first().map_or("", String::as_str);
+        bail!("nothing could be collected: {reason}");
     }
-    steps.begin("writing");
-    let is_whole = bundle.problems.is_empty();
+    progress.begin("writing");
+    let is_complete = bundle.problems.is_empty();
     files::write_private(&args.output, &bundle.pack()?)?;
-    steps.end(&args.output.display().to_string());
-    if !is_whole {
-        println!("\nNot everything could be had; problems.txt in it says what is missing.");
+    progress.end(&args.output.display().to_string());
+    if !is_complete {
+        println!("\nThe archive is incomplete; its problems.txt lists what is missing.");
     }
     Ok(())
 }
@@ -123,9 +123,9 @@ impl Bundle {
             .push((name.to_owned(), output::printable(content)));
     }
 
-    fn problem(&mut self, what: &str, error: &anyhow::Error) {
+    fn problem(&mut self, subject: &str, error: &anyhow::Error) {
         self.problems
-            .push(redact::text(&format!("{what}: {error:#}")));
+            .push(redact::text(&format!("{subject}: {error:#}")));
     }
 
     fn take(&mut self, name: &str, content: Result<String>) {
@@ -135,8 +135,8 @@ impl Bundle {
         }
     }
 
-    async fn cluster(&mut self, access: &Access) {
-        let members = match in_time(status(access)).await {
+    async fn cluster(&mut self, client_config: &Access) {
+        let members = match with_timeout(status(client_config)).await {
             Ok((members, text)) => {
                 self.add("cluster/status.txt", &text);
                 members
@@ -147,17 +147,14 @@ impl Bundle {
             }
         };
         for (id, endpoint) in members {
-            let access = Access {
-                server: format!("https://{endpoint}"),
-                ..access.clone()
-            };
+            let client_config = client_config.at(&endpoint);
             for (name, path) in [("health", "/readyz?verbose"), ("metrics", "/metrics")] {
-                let text = in_time(text(&access, path)).await;
+                let text = with_timeout(text(&client_config, path)).await;
                 self.take(&format!("replicas/{id}/{name}.txt"), text);
             }
         }
         for (name, path) in KINDS {
-            let objects = in_time(objects(access, path)).await;
+            let objects = with_timeout(objects(client_config, path)).await;
             self.take(&format!("objects/{name}.json"), objects);
         }
     }
@@ -179,14 +176,16 @@ impl Bundle {
     }
 }
 
-/// What the cluster says of itself; its members' ids and addresses.
-async fn status(access: &Access) -> Result<(Vec<(u64, String)>, String)> {
-    let mut cluster = client::cluster(access).await?;
+/// Returns the id and API endpoint of each member, and the cluster's status as text.
+async fn status(client_config: &Access) -> Result<(Vec<(u64, String)>, String)> {
+    let mut cluster = grpc::cluster(client_config).await?;
     let status = cluster.get_status(GetStatusRequest {}).await;
-    let status = status.map_err(client::refused)?.into_inner();
+    let status = status.map_err(grpc::status_error)?.into_inner();
     let encryption = cluster.get_encryption(GetEncryptionRequest {}).await;
-    let members = status.members.iter();
-    let members = members.map(|member| (member.id, member.api_endpoint.clone()));
+    let members = status
+        .members
+        .iter()
+        .map(|member| (member.id, member.api_endpoint.clone()));
     // Both messages hold ids, counts and addresses only.
     let text = match encryption {
         Ok(encryption) => format!("{status:#?}\n{:#?}\n", encryption.into_inner()),
@@ -195,37 +194,38 @@ async fn status(access: &Access) -> Result<(Vec<(u64, String)>, String)> {
     Ok((members.collect(), text))
 }
 
-async fn text(access: &Access, path: &str) -> Result<String> {
-    let answer = Client::new(access.clone())?.get(path).await?;
-    Ok(String::from_utf8_lossy(&answer.body).into_owned())
+async fn text(client_config: &Access, path: &str) -> Result<String> {
+    let response = ApiClient::new(client_config)?.get(path).await?;
+    Ok(String::from_utf8_lossy(&response.body).into_owned())
 }
 
-/// Gives up waiting for an answer after a while, because this command is meant for clusters with replicas that don't respond.
-async fn in_time<T>(answer: impl Future<Output = Result<T>>) -> Result<T> {
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, answer).await;
-    answer.context("no answer came in time")?
+/// This command is meant for clusters whose replicas may hang, so every request has a timeout.
+async fn with_timeout<T>(response: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(REQUEST_TIMEOUT, response)
+        .await
+        .context("the request timed out")?
 }
 
-async fn objects(access: &Access, path: &str) -> Result<String> {
-    let path = format!("{path}?limit={OBJECTS}");
-    let list = Client::new(access.clone())?.get(&path).await?.json()?;
+async fn objects(client_config: &Access, path: &str) -> Result<String> {
+    let path = format!("{path}?limit={MAX_OBJECTS}");
+    let list = ApiClient::new(client_config)?.get(&path).await?.json()?;
     let items = list["items"].as_array().map_or(&[][..], Vec::as_slice);
-    let slim: Vec<Value> = items.iter().map(slim).collect();
-    let left = list["metadata"]["remainingItemCount"].clone();
+    let selected: Vec<Value> = items.iter().map(select_fields).collect();
+    let remaining = list["metadata"]["remainingItemCount"].clone();
     Ok(redact::text(&format!(
         "{:#}",
-        json!({ "items": slim, "left": left })
+        json!({ "items": selected, "left": remaining })
     )))
 }
 
-/// An object's listed fields, by their paths.
-fn slim(object: &Value) -> Value {
+/// The `FIELDS` of an object, keyed by their paths.
+fn select_fields(object: &Value) -> Value {
     let field = |path: &&str| Some(((*path).to_owned(), object.pointer(path)?.clone()));
     Value::Object(FIELDS.iter().filter_map(field).collect::<Map<_, _>>())
 }
 
 /// Logs and configs of a local cluster.
-fn local(layout: &Layout) -> Vec<PathBuf> {
+fn local_files(layout: &Layout) -> Vec<PathBuf> {
     let folders = [layout.logs(), layout.configs()].into_iter();
     let entries = folders.filter_map(|dir| std::fs::read_dir(dir).ok());
     let mut paths: Vec<PathBuf> = entries
@@ -238,7 +238,7 @@ fn local(layout: &Layout) -> Vec<PathBuf> {
     paths
 }
 
-/// `FOLDER/FILE`: enough to tell files apart, without the way there.
+/// The name in the archive, `files/FOLDER/FILE`. It tells files apart without revealing their full paths.
 fn name(path: &Path) -> String {
     let folder = path.parent().and_then(Path::file_name);
     let parts = ["files".as_ref()]
@@ -255,14 +255,14 @@ fn redacted(path: &Path) -> Result<String> {
     // A crash may leave zeros in a log. Other binary data cannot be searched for credentials.
     let n_unreadable = text.matches(char::REPLACEMENT_CHARACTER).count();
     if n_unreadable > UNREADABLE_CHARS || text.matches('\0').count() > text.len() / 4 {
-        bail!("left out, because it is not UTF-8 text");
+        bail!("omitted, because it is not UTF-8 text");
     }
     let text = text.replace('\0', "").replace("\r\n", "\n");
-    redact::file(&text).context("left out, because it holds a Secret")
+    redact::file(&text).context("omitted, because it contains a Secret")
 }
 
 fn tail(path: &Path) -> Result<String> {
-    let mut file = std::fs::File::open(path).with_context(|| "cannot be read")?;
+    let mut file = std::fs::File::open(path).context("failed to open the file")?;
     let size = file.metadata()?.len();
     file.seek(SeekFrom::Start(size.saturating_sub(LOG_BYTES)))?;
     let mut bytes = Vec::new();
@@ -280,17 +280,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_an_object_only_listed_fields_are_taken() {
+    fn only_listed_fields_are_included() {
         let pod = json!({
             "metadata": { "name": "p", "annotations": { "note": "canary" } },
             "spec": { "nodeName": "n1", "containers": [{ "env": [{ "value": "canary" }] }] },
             "data": { "password": "canary" },
             "status": { "phase": "Running" },
         });
-        let slim = slim(&pod);
-        assert_eq!(slim["/metadata/name"], "p");
-        assert_eq!(slim["/status"]["phase"], "Running");
-        assert!(!slim.to_string().contains("canary"), "{slim}");
+        let selected = select_fields(&pod);
+        assert_eq!(selected["/metadata/name"], "p");
+        assert_eq!(selected["/status"]["phase"], "Running");
+        assert!(!selected.to_string().contains("canary"), "{selected}");
     }
 
     #[test]
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_named_by_its_folder_and_itself() {
+    fn archive_name_has_folder_and_file_name() {
         assert_eq!(
             name(Path::new("/a/logs/server-1.log")),
             "files/logs/server-1.log"

@@ -1,40 +1,42 @@
 //! `kontiki diff KIND/NAME --revision N`: compares an object with an earlier version of it.
 
 use anyhow::{Result, bail};
+use kontiki_client::history::ChangeType;
 
-use super::history::Of;
-use crate::versions::Change;
+use super::history::ObjectArgs;
 
-/// Show what has changed in an object since a revision.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    of: Of,
-    /// The revision to compare with, from `kontiki history` [default: the version before this one]
+    target: ObjectArgs,
+    /// The revision to compare with, from `kontiki history` [default: the previous version]
     #[arg(long, short)]
     revision: Option<u64>,
 }
 
-/// Reads and prints one line a field.
+/// Prints one line per changed field.
 pub async fn run(args: Args) -> Result<()> {
-    let (_, subject, history) = args.of.read().await?;
-    let (now, older) = history.versions.split_last().expect("there is a version");
-    let then = match (args.revision, older.last()) {
+    let (_, object_ref, history) = args.target.read().await?;
+    let (current, older) = history
+        .versions
+        .split_last()
+        .expect("an empty history is an error");
+    let earlier = match (args.revision, older.last()) {
         (Some(revision), _) => history.at(revision)?,
         (None, Some(before)) => before,
-        (None, None) => bail!("there is one version only"),
+        (None, None) => bail!("the object has no earlier version"),
     };
-    let name = &subject.name;
+    let name = &object_ref.name;
     println!(
         "{}/{name}: revision {} → {}",
-        subject.resource.plural, then.revision, now.revision
+        object_ref.resource.plural, earlier.revision, current.revision
     );
-    match (then.change, now.change) {
-        (Change::Deleted, Change::Deleted) => {}
-        (_, Change::Deleted) => println!("- deleted"),
-        (Change::Deleted, _) => println!("+ created"),
-        _ => now
-            .differences(then)
+    match (earlier.change, current.change) {
+        (ChangeType::Deleted, ChangeType::Deleted) => {}
+        (_, ChangeType::Deleted) => println!("- deleted"),
+        (ChangeType::Deleted, _) => println!("+ created"),
+        _ => current
+            .differences(earlier)
             .iter()
             .for_each(|line| println!("{line}")),
     }

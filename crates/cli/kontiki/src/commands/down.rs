@@ -1,51 +1,48 @@
-//! `kontiki down`: stops the cluster of this machine, and deletes it with `--purge`.
+//! `kontiki down`: stops the local cluster, and deletes it with `--purge`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use kontiki_client::kubeconfig::shared;
+use kontiki_io::files;
+use kontiki_io::output::Progress;
+use kontiki_local::layout::Layout;
+use kontiki_local::process::Process;
 
-use crate::files;
-use crate::kubeconfig::shared;
-use crate::local::layout::Layout;
-use crate::local::process::Process;
-use crate::output::Steps;
-
-/// Stop the cluster of this machine.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Where the cluster is kept [default: ~/.kontiki]
+    /// Directory of the cluster [default: ~/.kontiki]
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Remove all data and keys as well, and the helper image of its nodes
+    /// Also delete all data and keys, and the nodes' pause image
     #[arg(long)]
     purge: bool,
 }
 
-/// Ends agents, then their containers and networks, then servers.
 pub async fn run(args: Args) -> Result<()> {
     let layout = Layout::new(&args.data_dir.unwrap_or_else(files::default_data_dir));
     let has_cluster = layout.has_cluster()?;
-    // A start or a purge that was cut off may have left keys and more, but no settings.
-    let is_begun = has_cluster || layout.is_begun();
-    if has_cluster || (is_begun && layout.run().exists()) {
+    // An interrupted start or purge may have left keys and other files, but no settings.
+    let has_cluster_files = has_cluster || layout.has_cluster_files();
+    if has_cluster || (has_cluster_files && layout.run().exists()) {
         stop(&layout, args.purge).await?;
-    } else if !(is_begun && args.purge) {
+    } else if !(has_cluster_files && args.purge) {
         println!("no cluster in {}", layout.dir().display());
         return Ok(());
     }
     if args.purge {
-        if let Some(file) = shared::file_of(&layout) {
+        if let Some(file) = layout.shared_kubeconfig() {
             let removed = shared::remove(&file, &layout.kubeconfig());
             removed.unwrap_or_else(|error| {
-                eprintln!("note: kubectl still knows the cluster: {error:#}")
+                eprintln!("note: failed to remove the cluster from ~/.kube/config: {error:#}")
             });
         }
         remove(&layout)?;
-        println!("Nothing of the cluster is left.");
+        println!("The cluster was deleted.");
     } else {
         println!(
-            "Data is kept in {}; `kontiki up` brings it back.",
+            "The data is kept in {}. Run `kontiki up` to start the cluster again.",
             layout.dir().display()
         );
     }
@@ -69,38 +66,38 @@ fn remove(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Ends all processes of a local cluster and what its nodes run.
+/// Stops the agents, removes their containers and networks, and then stops the replicas.
 pub async fn stop(layout: &Layout, purge: bool) -> Result<()> {
-    Process::find_unnoted(layout)?;
-    let mut steps = Steps::default();
+    Process::adopt_orphans(layout)?;
+    let mut progress = Progress::default();
     let processes = Process::all(layout);
     let (agents, servers): (Vec<_>, Vec<_>) = processes
         .iter()
         .partition(|process| process.name.starts_with("node-"));
-    steps.begin("agents");
+    progress.begin("agents");
     for agent in &agents {
         agent.stop().await?;
     }
-    steps.end(&format!("{} ended", agents.len()));
-    steps.begin("containers");
+    progress.end(&format!("{} stopped", agents.len()));
+    progress.begin("containers");
     // Without a container engine, containers remain, but the control plane is stopped anyway.
     let cleaned = clean_nodes(layout, purge);
-    steps.end(if cleaned.is_ok() {
+    progress.end(if cleaned.is_ok() {
         "removed"
     } else {
-        "some are left"
+        "some remain"
     });
-    steps.begin("control plane");
+    progress.begin("control plane");
     for server in &servers {
         server.stop().await?;
     }
-    steps.end(&format!("{} replicas ended", servers.len()));
+    progress.end(&format!("{} replicas stopped", servers.len()));
     cleaned.context(
-        "containers or networks are left: mend what follows, then run `kontiki down` again",
+        "some containers or networks remain; fix the following and run `kontiki down` again",
     )
 }
 
-/// Runs each node's own cleanup: its containers, links and rules. One that fails keeps no other from it.
+/// Runs `agent --cleanup` for every node, even if it fails for some.
 fn clean_nodes(layout: &Layout, purge: bool) -> Result<()> {
     let mut configs: Vec<PathBuf> = std::fs::read_dir(layout.configs())
         .into_iter()
@@ -132,14 +129,10 @@ fn clean_node(config: &Path, purge: bool) -> Result<()> {
     let output = command.output()?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr);
-        // What it logged stands before it.
-        let why = text
-            .trim_end()
-            .lines()
-            .last()
-            .unwrap_or("it does not say why");
-        let why = why.trim_start_matches("kontiki: ");
-        bail!("{}: {why}", config.display());
+        // The error is the last line, after the log.
+        let reason = text.trim_end().lines().last().unwrap_or("no error message");
+        let reason = reason.trim_start_matches("kontiki: ");
+        bail!("{}: {reason}", config.display());
     }
     Ok(())
 }
@@ -149,7 +142,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_directory_that_is_no_clusters_is_left_alone() {
+    async fn purge_leaves_a_foreign_directory_alone() {
         let dir = tempfile::tempdir().unwrap();
         let other = dir.path().join("run/other.pid");
         std::fs::create_dir(dir.path().join("run")).unwrap();

@@ -4,24 +4,22 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Subcommand;
+use kontiki_client::grpc;
+use kontiki_client::grpc::Cluster;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
+use kontiki_io::output::Progress;
 use kontiki_proto::cluster::{
     GetEncryptionRequest, GetEncryptionResponse, ReplicaEncryption, RotateEncryptionKeysRequest,
 };
 use serde_json::{Value, json};
 
-use crate::client::Cluster;
-use crate::kubeconfig::Which;
-use crate::output::Steps;
-use crate::{client, output};
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between two looks at how far a rotation is.
-const POLL: Duration = Duration::from_millis(500);
-
-/// Show and rotate the keys of encryption at rest
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     #[command(subcommand)]
     action: Action,
 }
@@ -42,10 +40,9 @@ enum Action {
     },
 }
 
-/// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let access = args.which.serving_access().await?;
-    let mut cluster = client::cluster(&access).await?;
+    let client_config = args.kubeconfig.load_with_failover().await?;
+    let mut cluster = grpc::cluster(&client_config).await?;
     match args.action {
         Action::Status { json: as_json } => {
             let status = status(&mut cluster).await?;
@@ -61,49 +58,49 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn status(cluster: &mut Cluster) -> Result<GetEncryptionResponse> {
-    let answer = cluster.get_encryption(GetEncryptionRequest {}).await;
-    Ok(answer.map_err(client::refused)?.into_inner())
+    let response = cluster.get_encryption(GetEncryptionRequest {}).await;
+    Ok(response.map_err(grpc::status_error)?.into_inner())
 }
 
 async fn rotate(cluster: &mut Cluster, wait: Duration) -> Result<()> {
-    let mut steps = Steps::default();
-    steps.begin("rotating");
-    let answer = cluster
+    let mut progress = Progress::default();
+    progress.begin("rotating");
+    let response = cluster
         .rotate_encryption_keys(RotateEncryptionKeysRequest {})
         .await;
-    let rotation = answer.map_err(client::refused)?.into_inner().rotation;
+    let rotation = response.map_err(grpc::status_error)?.into_inner().rotation;
     let deadline = tokio::time::Instant::now() + wait;
     loop {
-        // The replica that is asked may be the next to end; another one answers then.
-        let left: Vec<String> = match status(cluster).await {
+        // Errors are retried, because the replica may be restarting.
+        let pending: Vec<String> = match status(cluster).await {
             Ok(status) => status
                 .replicas
                 .iter()
-                .filter_map(|replica| what_is_left(replica, rotation))
+                .filter_map(|replica| pending_reason(replica, rotation))
                 .collect(),
             Err(error) => vec![error.to_string()],
         };
-        if left.is_empty() {
-            steps.end(&format!("rotation {rotation} is done on all replicas"));
+        if pending.is_empty() {
+            progress.end(&format!("rotation {rotation} is done on all replicas"));
             return Ok(());
         }
         if tokio::time::Instant::now() >= deadline {
             bail!(
-                "rotation {rotation} goes on: {}; look again with `kontiki encryption status`",
-                left.join(", ")
+                "rotation {rotation} is still in progress: {}; check it with `kontiki encryption status`",
+                pending.join(", ")
             );
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Why a replica is not done with a rotation.
-fn what_is_left(replica: &ReplicaEncryption, rotation: u64) -> Option<String> {
+/// Why a replica has not finished a rotation; `None` if it has.
+fn pending_reason(replica: &ReplicaEncryption, rotation: u64) -> Option<String> {
     let id = replica.replica_id;
     match (replica.error.as_str(), replica.rotation >= rotation) {
         ("", true) if replica.settled => None,
-        ("", _) => Some(format!("replica {id} still rewrites")),
-        (error, _) => Some(format!("replica {id} does not answer ({error})")),
+        ("", _) => Some(format!("replica {id} is still re-encrypting")),
+        (error, _) => Some(format!("replica {id} does not respond ({error})")),
     }
 }
 
@@ -151,11 +148,11 @@ fn print(status: &GetEncryptionResponse) {
     if let Some(last) = status.replicas.iter().map(|r| r.rotation).min()
         && last < status.rotation
     {
-        println!("rotation {} was asked for and goes on", status.rotation);
+        println!("rotation {} is in progress", status.rotation);
     }
 }
 
-/// A line for each key, and one for what is plain though it should not be.
+/// One row per key, and one for objects that should be encrypted but are not yet.
 fn rows(replica: &ReplicaEncryption) -> Vec<Vec<String>> {
     let state = match (replica.error.as_str(), replica.settled) {
         ("", true) => "settled".to_owned(),
@@ -186,7 +183,7 @@ fn rows(replica: &ReplicaEncryption) -> Vec<Vec<String>> {
         .map(|key| {
             let created = chrono::DateTime::from_timestamp_millis(key.created_unix_ms)
                 .map(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true));
-            let used = if key.seals { "seals" } else { "opens" };
+            let used = if key.seals { "encrypt" } else { "decrypt" };
             row(
                 &key.id,
                 used,
@@ -211,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_is_done_once_it_settled_on_the_rotation() {
+    fn replica_is_done_when_settled_at_the_rotation() {
         let replica = |error: &str, rotation, settled| ReplicaEncryption {
             replica_id: 2,
             error: error.into(),
@@ -219,14 +216,14 @@ mod tests {
             settled,
             ..ReplicaEncryption::default()
         };
-        assert_eq!(what_is_left(&replica("", 3, true), 3), None);
-        assert_eq!(what_is_left(&replica("", 4, true), 3), None);
-        for (replica, why) in [
-            (replica("", 3, false), "still rewrites"),
-            (replica("", 2, true), "still rewrites"),
-            (replica("gone", 3, true), "does not answer (gone)"),
+        assert_eq!(pending_reason(&replica("", 3, true), 3), None);
+        assert_eq!(pending_reason(&replica("", 4, true), 3), None);
+        for (replica, reason) in [
+            (replica("", 3, false), "still re-encrypting"),
+            (replica("", 2, true), "still re-encrypting"),
+            (replica("gone", 3, true), "does not respond (gone)"),
         ] {
-            assert!(what_is_left(&replica, 3).unwrap().contains(why));
+            assert!(pending_reason(&replica, 3).unwrap().contains(reason));
         }
     }
 }

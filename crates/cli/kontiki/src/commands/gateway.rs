@@ -4,30 +4,30 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::Result;
+use kontiki_config::GatewayConfig;
+use kontiki_server::gateway;
 
-use crate::config::{self, GatewayConfig};
-use crate::gateway;
-use crate::serving::{self, JoinArgs};
+use crate::daemon::{self, JoinArgs};
+use crate::preflight;
 
-/// Run a stateless REST gateway in front of the replicas.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Config file; flags override what it says
+    /// Config file; flags override its settings
     #[arg(long)]
     config: Option<PathBuf>,
     /// Name of the gateway [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// host:port of a replica; may be given several times
+    /// host:port of a replica; repeatable
     #[arg(long = "server")]
     servers: Vec<String>,
-    /// Where its keys are kept
+    /// Directory for the gateway's keys
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Address for clients
+    /// Address to serve clients on
     #[arg(long)]
     listen: Option<SocketAddr>,
-    /// A further name or address of it, for its certificate; may be given several times
+    /// Additional host name or address for the gateway's certificate; repeatable
     #[arg(long = "host")]
     hosts: Vec<String>,
     #[command(flatten)]
@@ -39,15 +39,15 @@ pub struct Args {
 
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
-    serving::begin()?;
+    daemon::init()?;
     let config = merge(args)?;
-    config::checks::gateway(&config).start("kontiki-gateway")?;
+    preflight::gateway(&config).start("kontiki-gateway")?;
     gateway::run(config.complete()?).await
 }
 
 fn merge(args: Args) -> Result<GatewayConfig> {
     let mut config = match &args.config {
-        Some(path) => config::load(path)?,
+        Some(path) => kontiki_config::load(path)?,
         None => GatewayConfig::default(),
     };
     macro_rules! set {

@@ -1,21 +1,20 @@
 //! `kontiki history KIND/NAME`: lists the versions of an object, who wrote them, and what changed.
 
 use anyhow::Result;
+use kontiki_client::history::{ChangeType, History, ObjectRef};
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::objects::ObjectClient;
+use kontiki_client::secrets;
+use kontiki_io::output;
 use serde_json::json;
 
-use crate::kubeconfig::Which;
-use crate::objects::Objects;
-use crate::versions::{Change, History, Subject};
-use crate::{output, secrets};
+/// Maximum number of changed fields that a row lists.
+const MAX_LISTED_FIELDS: usize = 3;
 
-/// Changed fields that a line names.
-const NAMED: usize = 3;
-
-/// Show the recent versions of an object.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    pub(super) of: Of,
+    pub(super) target: ObjectArgs,
     /// Print JSON, with the objects
     #[arg(long)]
     json: bool,
@@ -24,55 +23,54 @@ pub struct Args {
     show_secrets: bool,
 }
 
-/// Selects an object
+/// The arguments that select an object.
 #[derive(Debug, clap::Args)]
-pub(super) struct Of {
-    /// The object, such as deployment/web or, as kubectl takes it too, deployment web
+pub(super) struct ObjectArgs {
+    /// The object, as deployment/web or deployment web
     #[arg(value_name = "KIND/NAME", required = true, num_args = 1..=2)]
     object: Vec<String>,
-    /// Its namespace [default: that of the kubeconfig]
+    /// Its namespace [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
 }
 
-impl Of {
+impl ObjectArgs {
     /// Connects to the cluster, and resolves the object's kind.
-    pub(super) async fn find(&self) -> Result<(Objects, Subject)> {
-        let objects = Objects::connect(&self.which).await?;
+    pub(super) async fn find(&self) -> Result<(ObjectClient, ObjectRef)> {
+        let objects = ObjectClient::connect(&self.kubeconfig).await?;
         let object = self.object.join("/");
-        let subject = Subject::parse(&objects, &object, self.namespace.as_deref())?;
-        Ok((objects, subject))
+        let object_ref = ObjectRef::parse(&objects, &object, self.namespace.as_deref())?;
+        Ok((objects, object_ref))
     }
 
     /// Also reads the object's history.
-    pub(super) async fn read(&self) -> Result<(Objects, Subject, History)> {
-        let (mut objects, subject) = self.find().await?;
-        let history = subject.history(&mut objects).await?;
+    pub(super) async fn read(&self) -> Result<(ObjectClient, ObjectRef, History)> {
+        let (objects, object_ref) = self.find().await?;
+        let history = object_ref.history(&objects).await?;
         if history.versions.is_empty() {
             let since = history.since;
             anyhow::bail!(
-                "there is no {} and has been none since revision {since}",
+                "{} does not exist, and has not existed since revision {since}",
                 self.object.join("/")
             );
         }
-        Ok((objects, subject, history))
+        Ok((objects, object_ref, history))
     }
 }
 
-/// Reads and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let (_, _, history) = args.of.read().await?;
+    let (_, _, history) = args.target.read().await?;
     if args.json {
         let versions = history.versions.iter().map(|version| {
-            let (by, at) = version.author();
+            let (author, time) = version.author();
             let object = if args.show_secrets {
                 version.object.clone()
             } else {
                 secrets::masked(&version.object)
             };
-            json!({"revision": version.revision, "change": word(version.change), "by": by, "time": at,
+            json!({"revision": version.revision, "change": describe(version.change), "by": author, "time": time,
                 "object": object})
         });
         output::json(&json!({"since": history.since, "versions": versions.collect::<Vec<_>>()}));
@@ -83,27 +81,27 @@ pub async fn run(args: Args) -> Result<()> {
         let before = idx.checked_sub(1).map(|before| &history.versions[before]);
         let changes = before.map_or_else(Vec::new, |before| version.differences(before));
         let mut fields: Vec<&str> = changes.iter().map(|it| it.path.as_str()).collect();
-        let more = fields.len().saturating_sub(NAMED);
-        fields.truncate(NAMED);
-        let mut what = match version.change {
-            Change::Changed => fields.join(", "),
-            other => word(other).to_owned(),
+        let more = fields.len().saturating_sub(MAX_LISTED_FIELDS);
+        fields.truncate(MAX_LISTED_FIELDS);
+        let mut summary = match version.change {
+            ChangeType::Changed => fields.join(", "),
+            other => describe(other).to_owned(),
         };
         if more > 0 {
-            what += &format!(" and {more} more");
+            summary += &format!(" and {more} more");
         }
-        let (by, at) = version.author();
-        rows.push(vec![version.revision.to_string(), at, by, what]);
+        let (author, time) = version.author();
+        rows.push(vec![version.revision.to_string(), time, author, summary]);
     }
     output::table(&["REVISION", "TIME", "BY", "CHANGE"], &rows);
     Ok(())
 }
 
-fn word(change: Change) -> &'static str {
+fn describe(change: ChangeType) -> &'static str {
     match change {
-        Change::Kept => "(as it was when history begins)",
-        Change::Created => "created",
-        Change::Changed => "changed",
-        Change::Deleted => "deleted",
+        ChangeType::Initial => "(as it was when history begins)",
+        ChangeType::Created => "created",
+        ChangeType::Changed => "changed",
+        ChangeType::Deleted => "deleted",
     }
 }

@@ -4,21 +4,20 @@ mod recover;
 
 use anyhow::Result;
 use clap::Subcommand;
+use kontiki_client::grpc;
+use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_grpc::free_space::{self, FreeBytes};
+use kontiki_io::output;
 use kontiki_proto::cluster::{
     AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest, RemoveMemberRequest,
     TransferLeadershipRequest,
 };
 use serde_json::{Value, json};
 
-use crate::kubeconfig::Which;
-use crate::{client, output};
-
-/// List, add, promote and remove replicas.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     #[command(subcommand)]
     action: Action,
 }
@@ -31,11 +30,11 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Add a running replica as learner, bring it up to date and make it a voter
+    /// Add a running replica as a learner, wait until it has caught up, and promote it to a voter
     Add {
         /// Raft id of the new replica
         id: u64,
-        /// Name
+        /// Name of the new replica
         #[arg(long)]
         name: String,
         /// host:port of its peer port
@@ -44,7 +43,7 @@ enum Action {
         /// host:port of its API
         #[arg(long)]
         api_endpoint: String,
-        /// Leave it a learner
+        /// Do not promote it to a voter
         #[arg(long)]
         learner: bool,
     },
@@ -53,7 +52,7 @@ enum Action {
         /// Raft id
         id: u64,
     },
-    /// Remove a replica, unless that would cost the quorum
+    /// Remove a replica, unless the cluster would lose its quorum
     Remove {
         /// Raft id
         id: u64,
@@ -64,23 +63,22 @@ enum Action {
         #[arg(default_value_t = 0)]
         id: u64,
     },
-    /// After losing a quorum or damage to the only log, make a new cluster from one of the remaining replicas, which must be stopped
+    /// After a lost quorum or a damaged log, create a new cluster from a surviving replica, which must be stopped
     Recover(recover::Args),
 }
 
-/// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
     if let Action::Recover(args) = args.action {
         return recover::run(args).await;
     }
-    let access = args.which.serving_access().await?;
-    let mut cluster = client::cluster(&access).await?;
+    let client_config = args.kubeconfig.load_with_failover().await?;
+    let mut cluster = grpc::cluster(&client_config).await?;
     match args.action {
         Action::List { json } => {
             let status = cluster
                 .get_status(GetStatusRequest {})
                 .await
-                .map_err(client::refused)?;
+                .map_err(grpc::status_error)?;
             let free = free_space::read(status.metadata());
             let members = status.into_inner().members;
             if json {
@@ -103,8 +101,11 @@ pub async fn run(args: Args) -> Result<()> {
                 api_endpoint,
                 learner_only: learner,
             };
-            println!("bringing replica {id} up to date ...");
-            cluster.add_member(request).await.map_err(client::refused)?;
+            println!("waiting for replica {id} to catch up ...");
+            cluster
+                .add_member(request)
+                .await
+                .map_err(grpc::status_error)?;
             println!(
                 "replica {id} is a {}",
                 if learner { "learner" } else { "voter" }
@@ -114,30 +115,29 @@ pub async fn run(args: Args) -> Result<()> {
             cluster
                 .promote_member(PromoteMemberRequest { id })
                 .await
-                .map_err(client::refused)?;
+                .map_err(grpc::status_error)?;
             println!("replica {id} is a voter");
         }
         Action::Remove { id } => {
             cluster
                 .remove_member(RemoveMemberRequest { id })
                 .await
-                .map_err(client::refused)?;
-            println!("replica {id} is removed; its process can be ended");
+                .map_err(grpc::status_error)?;
+            println!("replica {id} was removed; its process can be stopped");
         }
         Action::Transfer { id } => {
             let request = TransferLeadershipRequest { id };
-            let answer = cluster
+            let response = cluster
                 .transfer_leadership(request)
                 .await
-                .map_err(client::refused)?;
-            println!("replica {} leads", answer.into_inner().leader_id);
+                .map_err(grpc::status_error)?;
+            println!("replica {} is the leader", response.into_inner().leader_id);
         }
         Action::Recover(_) => {}
     }
     Ok(())
 }
 
-/// Members as JSON.
 pub fn members_json(members: &[Member], free: &FreeBytes) -> Value {
     let member = |member: &Member| {
         json!({
@@ -155,7 +155,6 @@ pub fn members_json(members: &[Member], free: &FreeBytes) -> Value {
     members.iter().map(member).collect()
 }
 
-/// Members as a table.
 pub fn print_members(members: &[Member], free: &FreeBytes) {
     let row = |member: &Member| {
         let role = match (member.leader, member.voter) {
@@ -200,7 +199,7 @@ pub fn quorum(members: &[Member]) -> String {
     );
     let quorum = n_voters / 2 + 1;
     let margin = match n_up.checked_sub(quorum) {
-        None => format!("no quorum: nothing can be written before {quorum} are"),
+        None => format!("no quorum: writes need {quorum} voters"),
         Some(0) => "none may fail".to_owned(),
         Some(spare) => format!("{spare} may fail"),
     };
@@ -222,17 +221,13 @@ mod tests {
             });
             voters.chain([learner]).collect::<Vec<_>>()
         };
-        for (up, away, wanted) in [
+        for (up, away, expected) in [
             (3, 0, "3 of 3 up, 1 may fail"),
             (2, 1, "2 of 3 up, none may fail"),
             (1, 0, "1 of 1 up, none may fail"),
-            (
-                2,
-                3,
-                "2 of 5 up, no quorum: nothing can be written before 3 are",
-            ),
+            (2, 3, "2 of 5 up, no quorum: writes need 3 voters"),
         ] {
-            assert_eq!(quorum(&members(up, away)), format!("replicas {wanted}"));
+            assert_eq!(quorum(&members(up, away)), format!("replicas {expected}"));
         }
     }
 }

@@ -2,12 +2,11 @@
 //! preempt, and what a quota would refuse. It changes nothing.
 //!
 //! ```text
-//! manifests ─▶ server-side dry run ─▶ differences ─▶ pods to come ─▶ quotas ─▶ scheduler
+//! manifests ─▶ server-side dry run ─▶ differences ─▶ new pods ─▶ quotas ─▶ scheduler
 //! ```
 
 mod changes;
 mod forecast;
-pub mod manifests;
 pub mod placement;
 mod pods;
 
@@ -16,66 +15,61 @@ use std::path::PathBuf;
 use std::process::exit;
 
 use anyhow::Result;
-use changes::{Change, What};
+use changes::{Action, Change};
 use forecast::Forecast;
-use manifests::Index;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::manifests::{self, Index};
+use kontiki_client::objects::ObjectClient;
+use kontiki_io::output;
 use serde_json::{Value, json};
 
-use crate::kubeconfig::Which;
-use crate::objects::Objects;
-use crate::output;
+/// The exit code if something would change, as with Nomad's `job plan`.
+const EXIT_CHANGES: i32 = 1;
+const EXIT_ERROR: i32 = 255;
 
-/// Exit code when something would change, as of Nomad's `job plan`.
-const CHANGES: i32 = 1;
-/// The exit code after an error.
-const UNKNOWN: i32 = 255;
-
-/// Show what applying files would change, and where new pods would run.
-///
-/// Exits with 0 if nothing would change, with 1 if something would, and with 255 after an error.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Files, folders, or - for standard input
+    /// Manifest files, directories, or - for standard input
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     filename: Vec<PathBuf>,
-    /// Namespace of objects that do not specify one [default: that of the kubeconfig]
+    /// Namespace for objects that do not specify one [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Plans, prints, and ends the process with the code that tells the outcome.
+/// Prints the plan, and exits with the code for its outcome.
 pub async fn run(args: Args) -> Result<()> {
     let code = match plan(&args).await {
         Ok(false) => return Ok(()),
-        Ok(true) => CHANGES,
+        Ok(true) => EXIT_CHANGES,
         Err(error) => {
-            output::complain(&error);
-            UNKNOWN
+            output::print_error(&error);
+            EXIT_ERROR
         }
     };
     std::io::stdout().flush()?;
     exit(code)
 }
 
-/// Whether anything would change.
+/// Returns whether anything would change.
 async fn plan(args: &Args) -> Result<bool> {
     let manifests = manifests::read(&args.filename)?;
-    let mut objects = Objects::connect(&args.which).await?;
+    let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.clone();
     let namespace = namespace.unwrap_or_else(|| objects.namespace.clone());
-    let (index, current) = Index::of(&mut objects, &manifests, &namespace).await?;
+    let (index, current) = Index::compute(&objects, &manifests, &namespace).await?;
     let mut changes = Vec::new();
     for (manifest, current) in manifests.iter().zip(current) {
-        changes.push(Change::plan(&mut objects, manifest, current, &namespace).await?);
+        changes.push(Change::plan(&objects, manifest, current, &namespace).await?);
     }
-    let changed = changes.iter().any(Change::is_one);
+    let changed = changes.iter().any(Change::is_change);
     let forecast = if changed {
-        Forecast::make(&mut objects, &changes).await?
+        Forecast::predict(&objects, &changes).await?
     } else {
         Forecast::default()
     };
@@ -85,20 +79,23 @@ async fn plan(args: &Args) -> Result<bool> {
             "changes": changes.iter().map(Change::to_json).collect::<Vec<_>>(),
             "pods": forecast.placements.iter().map(forecast::Placement::to_json).collect::<Vec<Value>>(),
             "preempted": forecast.preempted,
-            "quota": forecast.refused,
+            "quota": forecast.rejected,
         }));
         return Ok(changed);
     }
     print(&changes, &forecast);
     println!("\nIndex {index}");
     if changed {
-        println!("To apply just this: {}", to_apply(args, &index)?);
+        println!(
+            "To apply exactly this plan: {}",
+            apply_command(args, &index)?
+        );
     }
     Ok(changed)
 }
 
-/// The command that applies what was planned, to the same place.
-fn to_apply(args: &Args, index: &str) -> Result<String> {
+/// The command line that applies the plan to the same cluster and namespace.
+fn apply_command(args: &Args, index: &str) -> Result<String> {
     let mut words = vec!["kontiki".to_owned(), "apply".to_owned()];
     for file in &args.filename {
         words.extend(["-f".to_owned(), file.display().to_string()]);
@@ -106,29 +103,29 @@ fn to_apply(args: &Args, index: &str) -> Result<String> {
     if let Some(namespace) = &args.namespace {
         words.extend(["-n".to_owned(), namespace.clone()]);
     }
-    words.extend(args.which.words());
+    words.extend(args.kubeconfig.to_args());
     words.extend(["--check".to_owned(), index.to_owned()]);
     Ok(shlex::try_join(words.iter().map(String::as_str))?)
 }
 
 fn print(changes: &[Change], forecast: &Forecast) {
     for change in changes {
-        let (mark, note) = match &change.what {
-            What::Create => ("+", ""),
-            What::Update => ("~", ""),
-            What::Nothing => ("=", "  unchanged"),
-            What::Refused(_) => ("!", "  refused"),
+        let (mark, note) = match &change.action {
+            Action::Create => ("+", ""),
+            Action::Update => ("~", ""),
+            Action::Unchanged => ("=", "  unchanged"),
+            Action::Rejected(_) => ("!", "  rejected"),
         };
         println!("{mark} {}{note}", output::single_line(&change.title));
-        if let What::Refused(why) = &change.what {
-            println!("    {}", output::single_line(why));
+        if let Action::Rejected(reason) = &change.action {
+            println!("    {}", output::single_line(reason));
         }
         for difference in &change.differences {
             println!("    {difference}");
         }
         if !change.is_checked {
             println!(
-                "    not checked by the server, which does not know its namespace or kind yet"
+                "    not validated by the server, because its namespace or kind does not exist yet"
             );
         }
     }
@@ -139,15 +136,15 @@ fn print(changes: &[Change], forecast: &Forecast) {
         println!("  {placement}");
     }
     if !forecast.preempted.is_empty() {
-        println!("\nPods that would have to go");
+        println!("\nPods that would be preempted");
     }
     for victim in &forecast.preempted {
         println!("  {victim}");
     }
-    if !forecast.refused.is_empty() {
-        println!("\nRefused by quota");
+    if !forecast.rejected.is_empty() {
+        println!("\nRejected by quota");
     }
-    for refused in &forecast.refused {
-        println!("  {refused}");
+    for rejected in &forecast.rejected {
+        println!("  {rejected}");
     }
 }

@@ -4,54 +4,53 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow};
+use kontiki_config::ServerConfig;
 use kontiki_consensus::StartError;
 
-use crate::config::{self, ServerConfig, checks};
-use crate::server;
-use crate::serving::{self, JoinArgs};
+use crate::daemon::{self, JoinArgs};
+use crate::preflight;
 
-/// Run one replica of the control plane.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Config file; flags override what it says
+    /// Config file; flags override its settings
     #[arg(long)]
     config: Option<PathBuf>,
     /// Name of the replica [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Where log, state and keys are kept
+    /// Directory for the Raft log, the state and the keys
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Address of the API
+    /// Address to serve the API on
     #[arg(long)]
     listen: Option<SocketAddr>,
-    /// Address for peers
+    /// Address to serve other replicas on
     #[arg(long)]
     peer_listen: Option<SocketAddr>,
-    /// host:port under which clients reach this replica
+    /// host:port at which clients reach this replica
     #[arg(long)]
     advertise: Option<String>,
-    /// host:port under which peers reach this replica
+    /// host:port at which other replicas reach this one
     #[arg(long)]
     advertise_peer: Option<String>,
-    /// An unused address on the replicas' link, which one serving replica holds for all
+    /// An unused address in the replicas' subnet, which is always held by one serving replica
     #[arg(long, value_name = "IP")]
     virtual_ip: Option<Ipv4Addr>,
-    /// A name that leads to all replicas, for kubeconfigs and certificates
+    /// A DNS name or load balancer in front of all replicas, for kubeconfigs and certificates
     #[arg(long, value_name = "HOST[:PORT]")]
     control_plane_endpoint: Option<String>,
-    /// Network of pods, the same on all replicas
+    /// Pod network; must be the same on all replicas
     #[arg(long)]
     cluster_cidr: Option<String>,
-    /// Network of Services, the same on all replicas
+    /// Service network; must be the same on all replicas
     #[arg(long)]
     service_cidr: Option<String>,
     #[command(flatten)]
     join: JoinArgs,
-    /// What the audit log records: an audit.k8s.io/v1 Policy
+    /// Audit policy (audit.k8s.io/v1)
     #[arg(long, requires = "audit_log_file")]
     audit_policy_file: Option<PathBuf>,
-    /// Where the audit log is written
+    /// File to write the audit log to
     #[arg(long)]
     audit_log_file: Option<PathBuf>,
     /// Log filter
@@ -61,36 +60,36 @@ pub struct Args {
 
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
-    serving::begin()?;
+    daemon::init()?;
     let config_file = args.config.clone();
     let config = merge(args)?;
-    checks::server(&config).start("kontiki-server")?;
+    preflight::server(&config).start("kontiki-server")?;
     let config = config.complete()?;
     let data_dir = config.data_dir.clone();
-    server::run(config)
+    kontiki_server::run(config, super::version::BUILD)
         .await
         .map_err(|error| with_salvage_advice(error, &data_dir, config_file.as_deref()))
 }
 
-/// Storage advises to replace a replica whose log is damaged. A cluster's only replica would lose everything that way.
+/// The storage error recommends replacing a replica with a damaged log. For a cluster's only replica, that would lose all data.
 fn with_salvage_advice(
     error: anyhow::Error,
     data_dir: &Path,
     config_file: Option<&Path>,
 ) -> anyhow::Error {
-    let Some(StartError::Storage(why)) = error.downcast_ref() else {
+    let Some(StartError::Storage(reason)) = error.downcast_ref() else {
         return error;
     };
-    // Errors of storage begin with the path that they are about.
-    let is_about = |name| {
-        let path = data_dir.join(server::STORE).join(name);
-        why.starts_with(&*path.to_string_lossy())
+    // Storage errors start with the affected path.
+    let is_in = |name| {
+        let path = data_dir.join(kontiki_config::STORE).join(name);
+        reason.starts_with(&*path.to_string_lossy())
     };
-    if !is_about("log") && !is_about("watermark") {
+    if !is_in("log") && !is_in("watermark") {
         return error;
     }
     let has_data_dir = |file: &&Path| {
-        config::load::<ServerConfig>(file).is_ok_and(|config| config.data_dir == data_dir)
+        kontiki_config::load::<ServerConfig>(file).is_ok_and(|config| config.data_dir == data_dir)
     };
     let flag = match config_file.filter(has_data_dir) {
         Some(file) => format!("--config {}", file.display()),
@@ -104,7 +103,7 @@ fn with_salvage_advice(
 
 fn merge(args: Args) -> Result<ServerConfig> {
     let mut config = match &args.config {
-        Some(path) => config::load(path)?,
+        Some(path) => kontiki_config::load(path)?,
         None => ServerConfig::default(),
     };
     macro_rules! set {

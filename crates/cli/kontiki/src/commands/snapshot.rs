@@ -1,7 +1,7 @@
 //! `kontiki snapshot`: saves the state of a running cluster together with the keys of its authorities, shows what a snapshot
 //! contains, and creates a new cluster from one.
 
-mod kept;
+mod retention;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,25 +9,24 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use kontiki_base::clock::SystemClock;
+use kontiki_client::grpc;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_config::{PKI, S3Config, STORE, ServerConfig};
 use kontiki_consensus::KEYRING;
 use kontiki_consensus::offline::{self, Keys};
+use kontiki_io::output::Progress;
+use kontiki_io::{files, output};
 use kontiki_proto::cluster::SaveSnapshotRequest;
 use kontiki_replication::Member;
+use kontiki_server::backup::{LocalSnapshot, Source};
+use kontiki_server::{IDENTITY, Identity, backup, next_cluster_id};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use crate::backup::{self, LocalSnapshot, S3Config, Source};
-use crate::config::ServerConfig;
-use crate::kubeconfig::Which;
-use crate::output::Steps;
-use crate::server::{IDENTITY, Identity, PKI, STORE, next_cluster_id};
-use crate::{client, files, join, output};
-
-/// Save, restore and inspect snapshots.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     #[command(subcommand)]
     action: Action,
 }
@@ -36,7 +35,7 @@ pub struct Args {
 enum Action {
     /// Save the state and the keys of a running cluster to a file, which gives full access to the cluster
     Save {
-        /// File to write, or a directory, in which it is named by the time
+        /// File to write, or a directory in which to create a timestamped file
         file: PathBuf,
         /// Keep only this cluster's newest N snapshots in the directory
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
@@ -61,22 +60,21 @@ enum Action {
     Restore {
         #[command(flatten)]
         source: Source,
-        /// Data directory to make; must not exist or be empty
+        /// Data directory to create; must be empty if it exists
         #[arg(long)]
         to: PathBuf,
-        /// host:port under which peers will reach the replica [default: as `kontiki server`]
+        /// host:port at which other replicas will reach this one [default: as for `kontiki server`]
         #[arg(long)]
         advertise_peer: Option<String>,
-        /// host:port under which clients will reach the replica [default: as `kontiki server`]
+        /// host:port at which clients will reach this replica [default: as for `kontiki server`]
         #[arg(long)]
         advertise: Option<String>,
     },
 }
 
-/// Runs the chosen action.
 pub async fn run(args: Args) -> Result<()> {
     match args.action {
-        Action::Save { file, keep } => save(&args.which, &file, keep).await,
+        Action::Save { file, keep } => save(&args.kubeconfig, &file, keep).await,
         Action::List { location, s3 } => {
             for backup in backup::list(&location, &s3).await? {
                 println!("{}", output::single_line(&backup));
@@ -95,20 +93,23 @@ pub async fn run(args: Args) -> Result<()> {
     }
 }
 
-async fn save(which: &Which, target: &Path, keep: Option<u16>) -> Result<()> {
+async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> Result<()> {
     let is_dir = target.is_dir();
     if target.starts_with("s3://") {
         bail!("this command saves to a file; for S3, add a [backup] table to the replicas' config");
     }
     if keep.is_some() && !is_dir {
-        bail!("--keep needs a directory, and {} is none", target.display());
+        bail!(
+            "--keep needs a directory, but {} is not one",
+            target.display()
+        );
     }
-    let access = which.serving_access().await?;
-    let mut steps = Steps::default();
-    steps.begin("saving");
-    let cluster = client::cluster(&access).await?;
+    let client_config = kubeconfig.load_with_failover().await?;
+    let mut progress = Progress::default();
+    progress.begin("saving");
+    let cluster = grpc::cluster(&client_config).await?;
     let unwritable = || format!("cannot write {}", target.display());
-    // The file gets its name only when it is whole and synced, so a failed save leaves nothing that looks good, and no keys.
+    // The file is renamed only when it is complete and synced, so a failed save leaves neither a bad snapshot nor keys behind.
     let dir = if is_dir {
         Some(target)
     } else {
@@ -121,27 +122,29 @@ async fn save(which: &Which, target: &Path, keep: Option<u16>) -> Result<()> {
         .with_context(unwritable)?;
     let size_bytes = receive(cluster, &mut partial).await?;
     let file = if is_dir {
-        kept::persist(partial, target, SystemClock::shared().unix_ms())?
+        retention::persist(partial, target, SystemClock::shared().unix_ms())?
     } else {
         let persisted = partial.persist(target).map_err(|failed| failed.error);
         persisted.with_context(unwritable)?;
         target.to_owned()
     };
-    steps.end(&format!("{size_bytes} bytes in {}", file.display()));
-    keep.map_or(Ok(()), |n_kept| kept::keep(target, &file, n_kept.into()))
+    progress.end(&format!("{size_bytes} bytes in {}", file.display()));
+    keep.map_or(Ok(()), |n_kept| {
+        retention::keep(target, &file, n_kept.into())
+    })
 }
 
 /// Downloads a snapshot into a file, and verifies it.
-async fn receive(mut cluster: client::Cluster, file: &mut NamedTempFile) -> Result<usize> {
+async fn receive(mut cluster: grpc::Cluster, file: &mut NamedTempFile) -> Result<usize> {
     let response = cluster.save_snapshot(SaveSnapshotRequest {}).await;
-    let mut stream = response.map_err(client::refused)?.into_inner();
+    let mut stream = response.map_err(grpc::status_error)?.into_inner();
     let mut size_bytes = 0;
-    while let Some(piece) = stream.message().await.map_err(client::refused)? {
-        size_bytes += piece.data.len();
-        file.write_all(&piece.data)?;
+    while let Some(chunk) = stream.message().await.map_err(grpc::status_error)? {
+        size_bytes += chunk.data.len();
+        file.write_all(&chunk.data)?;
     }
     file.as_file().sync_all()?;
-    offline::status(file.path()).context("the snapshot arrived damaged; save it again")?;
+    offline::status(file.path()).context("the downloaded snapshot is damaged; try again")?;
     Ok(size_bytes)
 }
 
@@ -149,7 +152,7 @@ fn status(snapshot: &LocalSnapshot, as_json: bool) -> Result<()> {
     let location = &snapshot.location;
     let summary = snapshot
         .read(|file| Ok(offline::status(file)?))
-        .with_context(|| format!("{location} is not usable"))?;
+        .with_context(|| format!("{location} is not a valid snapshot"))?;
     if as_json {
         output::json(&json!({
             "location": location,
@@ -164,15 +167,17 @@ fn status(snapshot: &LocalSnapshot, as_json: bool) -> Result<()> {
     let created = chrono::DateTime::from_timestamp_millis(summary.created_unix_ms as i64)
         .map(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
         .unwrap_or_default();
-    println!("{location} is whole");
+    println!("{location} is intact");
     println!(
         "cluster {}, revision {}, saved {created}",
         summary.cluster_id, summary.revision
     );
     if summary.keys.is_empty() {
-        println!("it holds no keys: nodes and users of a cluster made of it start anew")
+        println!(
+            "it contains no keys: a restored cluster needs new credentials for all nodes and users"
+        )
     } else {
-        println!("it holds the cluster's keys: keep it as secret as them")
+        println!("it contains the cluster's private keys: keep it secret")
     }
     Ok(())
 }
@@ -183,17 +188,17 @@ async fn restore(
     advertise_peer: Option<String>,
     advertise: Option<String>,
 ) -> Result<()> {
-    let mut steps = Steps::default();
-    steps.begin("restoring");
+    let mut progress = Progress::default();
+    progress.begin("restoring");
     let is_new = check_empty(to)?;
     // A download goes to the file system that must have room for the data anyway.
     let scratch_dir = to.ancestors().find(|dir| dir.is_dir());
     let snapshot = source.fetch(scratch_dir.unwrap_or(Path::new("."))).await?;
-    let unusable = || format!("{} cannot be restored", snapshot.location);
-    // All of it, before anything is made.
+    let failed = || format!("failed to restore {}", snapshot.location);
+    // Verify the whole snapshot before creating anything.
     let saved = snapshot
         .read(|file| Ok(offline::status(file)?))
-        .with_context(unusable)?;
+        .with_context(failed)?;
     let cluster_id = next_cluster_id(&saved.cluster_id);
     let flags = [
         ("advertise", &advertise),
@@ -208,7 +213,7 @@ async fn restore(
         advertise_peer: advertise_peer.clone().unwrap_or_default(),
         ..ServerConfig::default()
     };
-    crate::config::checks::server(&config).refuse()?;
+    crate::preflight::server(&config).ensure_valid()?;
     let config = config.complete()?;
     let member = Member {
         id: 1,
@@ -220,9 +225,9 @@ async fn restore(
         matched_index: None,
     };
     files::create_private_dir(to)?;
-    let restored = snapshot.read(|file| make(file, to, &cluster_id, &member));
-    let (summary, has_keys) = restored.with_context(unusable).inspect_err(|_| {
-        // Half a replica would only be in the way of the next attempt.
+    let restored = snapshot.read(|file| create_data_dir(file, to, &cluster_id, &member));
+    let (summary, has_keys) = restored.with_context(failed).inspect_err(|_| {
+        // A partial restore would block the next attempt.
         for part in [STORE, PKI] {
             let _ = std::fs::remove_dir_all(to.join(part));
         }
@@ -230,8 +235,8 @@ async fn restore(
             let _ = std::fs::remove_dir(to);
         }
     })?;
-    steps.end(&format!(
-        "revision {}, goes on at {}",
+    progress.end(&format!(
+        "revision {}, continuing at {}",
         summary.revision,
         summary.revision + offline::REVISION_STEP
     ));
@@ -239,26 +244,26 @@ async fn restore(
         println!("  from            {}", snapshot.location);
     }
     println!(
-        "\nStart it with `kontiki server --data-dir {}{}`; further replicas join it.\n\
-         With the old replica's --config, if it had one: without replica-id, cluster-id and initial-members.",
+        "\nStart it with `kontiki server --data-dir {}{}`, then join further replicas.\n\
+         If you reuse the old replica's --config, remove replica-id, cluster-id and initial-members from it.",
         to.display(),
         flags.concat()
     );
     if !has_keys {
         println!(
-            "The snapshot holds no keys: copy the old replica's pki folder there to keep them."
+            "The snapshot contains no keys. To keep the old ones, copy the old replica's pki directory there."
         );
     }
     Ok(())
 }
 
-/// Refuses a directory that holds anything; whether it is still to be made.
+/// Fails unless the directory is empty or missing. Returns whether it is missing.
 fn check_empty(dir: &Path) -> Result<bool> {
     match std::fs::read_dir(dir) {
         Ok(mut entries) => match entries.next() {
             None => Ok(false),
             Some(_) => bail!(
-                "{} is not empty; a restore needs a directory of its own, name another one",
+                "{} is not empty; choose an empty or new directory",
                 dir.display()
             ),
         },
@@ -267,8 +272,8 @@ fn check_empty(dir: &Path) -> Result<bool> {
     }
 }
 
-/// State, then keys, then identity: a directory without identity is no replica's.
-fn make(
+/// Writes the state, the keys, and last the identity, without which the directory does not count as a replica's.
+fn create_data_dir(
     file: &Path,
     to: &Path,
     cluster_id: &str,
@@ -276,7 +281,7 @@ fn make(
 ) -> Result<(offline::Summary, bool)> {
     let (summary, keys) = offline::restore(file, &to.join(STORE), cluster_id, member)?;
     save_keys(&to.join(PKI), &keys)?;
-    crate::config::save(
+    kontiki_config::save(
         &to.join(IDENTITY),
         &Identity {
             cluster_id: cluster_id.to_owned(),
@@ -293,9 +298,9 @@ fn save_keys(dir: &Path, keys: &Keys) -> Result<()> {
     }
     files::create_private_dir(dir)?;
     for (name, content) in keys {
-        // A name is a path: a forged snapshot writes nowhere else.
-        if name != KEYRING && !join::SERVER_FILES.contains(&name.as_str()) {
-            bail!("it holds a key {name:?} that no replica has");
+        // Names are used as paths, so a forged snapshot could otherwise write anywhere.
+        if name != KEYRING && !kontiki_pki::SERVER_FILES.contains(&name.as_str()) {
+            bail!("the snapshot contains an unknown key file {name:?}");
         }
         files::write_private(&dir.join(name), content.as_bytes())?;
     }
@@ -307,15 +312,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_restore_needs_an_empty_directory_and_leaves_nothing_when_it_fails() {
+    async fn restore_needs_an_empty_directory_and_cleans_up_on_failure() {
         let temp = tempfile::tempdir().unwrap();
         let file = temp.path().join("file.snapshot");
         std::fs::write(&file, "no snapshot").unwrap();
         let to = temp.path().join("to");
-        let source = Source::file(&file);
+        let source = Source::from_file(&file);
         let attempt = || restore(&source, &to, None, Some("127.0.0.1:2".into()));
         let error = format!("{:#}", attempt().await.unwrap_err());
-        assert!(error.contains("cannot be restored"), "{error}");
+        assert!(error.contains("failed to restore"), "{error}");
         assert!(!to.exists());
         std::fs::create_dir(&to).unwrap();
         std::fs::write(to.join("anything"), "").unwrap();
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_go_to_their_folder_and_nowhere_else() {
+    fn unknown_key_names_are_rejected() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join(PKI);
         let keys = |name: &str| Keys::from([(name.to_owned(), "key".to_owned())]);

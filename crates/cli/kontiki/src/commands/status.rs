@@ -1,35 +1,36 @@
 //! `kontiki status`: an overview of replicas, nodes and pods.
 
+mod backup;
+
 use anyhow::Result;
+use kontiki_client::grpc;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
 use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
 use serde_json::json;
 
-use crate::backup::BackupStatus;
-use crate::kubeconfig::Which;
-use crate::{client, output};
+use self::backup::BackupStatus;
 
-/// Show replicas, nodes and pods of a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let (access, replicas) = args.which.serving_replica().await?;
+    let (client_config, replicas) = args.kubeconfig.find_replica().await?;
     let virtual_ip = replicas.as_ref().and_then(virtual_ip);
-    let mut cluster = client::cluster(&access).await?;
+    let mut cluster = grpc::cluster(&client_config).await?;
     let status = cluster
         .get_status(GetStatusRequest {})
         .await
-        .map_err(client::refused)?;
+        .map_err(grpc::status_error)?;
     let free = kontiki_grpc::free_space::read(status.metadata());
     let status = status.into_inner();
-    let backup = BackupStatus::get(&access).await?;
+    let backup = BackupStatus::get(&client_config).await?;
     if args.json {
         output::json(&json!({
             "clusterId": status.cluster_id,
@@ -55,7 +56,7 @@ pub async fn run(args: Args) -> Result<()> {
     match virtual_ip {
         Some((address, Some(holder))) => println!("virtual IP {address} is held by {holder}"),
         Some((address, None)) => {
-            println!("virtual IP {address} is held by no replica; their logs say why");
+            println!("virtual IP {address} is not held by any replica; check their logs");
         }
         None => {}
     }

@@ -1,18 +1,17 @@
 //! `kontiki token`: manages the tokens with which nodes, replicas and gateways join.
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::Subcommand;
+use kontiki_client::grpc;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
 use kontiki_proto::cluster::{CreateTokenRequest, DeleteTokenRequest, ListTokensRequest};
 use serde_json::json;
 
-use crate::kubeconfig::Which;
-use crate::{client, output};
-
-/// Create, list and delete join tokens.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     #[command(subcommand)]
     action: Action,
 }
@@ -21,7 +20,7 @@ pub struct Args {
 enum Action {
     /// Create a token and print it once, with the command that uses it
     Create {
-        /// What can join with it
+        /// The kind of machine that can join with it
         #[arg(long, default_value = "node", value_parser = ["node", "server", "gateway"])]
         role: String,
         /// How long it is valid, such as 90s, 30m, 24h or 7d; 0 for no limit
@@ -44,10 +43,9 @@ enum Action {
     },
 }
 
-/// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let access = args.which.serving_access().await?;
-    let mut cluster = client::cluster(&access).await?;
+    let client_config = args.kubeconfig.load_with_failover().await?;
+    let mut cluster = grpc::cluster(&client_config).await?;
     match args.action {
         Action::Create { role, ttl, json } => {
             let ttl_s = parse_ttl_s(&ttl)?;
@@ -58,7 +56,7 @@ pub async fn run(args: Args) -> Result<()> {
             let token = cluster
                 .create_token(request)
                 .await
-                .map_err(client::refused)?;
+                .map_err(grpc::status_error)?;
             let token = token.into_inner().token;
             if json {
                 output::json(&json!({ "token": token, "role": role }));
@@ -68,14 +66,14 @@ pub async fn run(args: Args) -> Result<()> {
                 "node" => "agent",
                 other => other,
             };
-            let endpoint = access.endpoint();
+            let endpoint = client_config.endpoint();
             println!("{token}\n\nOn the machine that joins:");
-            // In a file: the arguments of a process are everybody's to read.
+            // The token goes into a file, because any user can read the arguments of a process.
             println!("  (umask 077; echo {token} > join-token)");
             println!("  kontiki {command} --join {endpoint} --token-file join-token");
             if endpoint.starts_with("127.") {
                 println!(
-                    "\n{endpoint} means this machine only: a cluster of `kontiki up` takes in no other."
+                    "\n{endpoint} is a loopback address: other machines cannot join a `kontiki up` cluster."
                 );
             }
         }
@@ -83,7 +81,7 @@ pub async fn run(args: Args) -> Result<()> {
             let tokens = cluster
                 .list_tokens(ListTokensRequest {})
                 .await
-                .map_err(client::refused)?;
+                .map_err(grpc::status_error)?;
             let tokens = tokens.into_inner().tokens;
             if json {
                 let row = |token: &kontiki_proto::cluster::Token| json!({ "id": token.id, "role": token.role, "expires": token.expires_unix_s });
@@ -101,8 +99,8 @@ pub async fn run(args: Args) -> Result<()> {
             cluster
                 .delete_token(request)
                 .await
-                .map_err(client::refused)?;
-            println!("token {id} is deleted");
+                .map_err(grpc::status_error)?;
+            println!("token {id} was deleted");
         }
     }
     Ok(())
@@ -116,6 +114,8 @@ fn expiry(unix_s: i64) -> String {
 }
 
 fn parse_ttl_s(text: &str) -> Result<u32> {
+    let invalid =
+        || format!("invalid --ttl {text:?}: expected a duration such as 90s, 30m, 24h or 7d");
     let (digits, unit) = text.split_at(text.trim_end_matches(['s', 'm', 'h', 'd']).len());
     let factor = match unit {
         "" if digits == "0" => 0,
@@ -123,16 +123,13 @@ fn parse_ttl_s(text: &str) -> Result<u32> {
         "m" => 60,
         "h" => 3600,
         "d" => 86400,
-        _ => bail!("--ttl {text} is no duration; write it as 90s, 30m, 24h or 7d"),
+        _ => bail!(invalid()),
     };
-    match digits
+    digits
         .parse::<u32>()
         .ok()
         .and_then(|number| number.checked_mul(factor))
-    {
-        Some(seconds) => Ok(seconds),
-        None => bail!("--ttl {text} is no duration; write it as 90s, 30m, 24h or 7d"),
-    }
+        .with_context(invalid)
 }
 
 #[cfg(test)]
@@ -140,7 +137,7 @@ mod tests {
     use super::parse_ttl_s;
 
     #[test]
-    fn durations() {
+    fn ttl_needs_a_unit_and_must_not_overflow() {
         assert_eq!(parse_ttl_s("0").unwrap(), 0);
         assert_eq!(parse_ttl_s("90s").unwrap(), 90);
         assert_eq!(parse_ttl_s("7d").unwrap(), 604_800);

@@ -3,98 +3,104 @@
 //! itself be undone.
 
 use anyhow::{Context, Result, bail};
+use kontiki_client::history::{ChangeType, Version};
+use kontiki_client::objects::MANAGER;
+use kontiki_client::secrets;
 use serde_json::Value;
 
-use super::history::Of;
-use crate::objects::MANAGER;
-use crate::secrets;
-use crate::versions::{Change, Version};
+use super::history::ObjectArgs;
 
-/// Make an object what it was before its last change, or at a revision.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    of: Of,
-    /// The revision to restore, from `kontiki history` [default: the version before this one]
+    target: ObjectArgs,
+    /// The revision to restore, from `kontiki history` [default: the previous version]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
-    /// Let the server check the change without making it
+    /// Validate the change on the server without persisting it
     #[arg(long)]
     dry_run: bool,
 }
 
-/// Writes the older version.
 pub async fn run(args: Args) -> Result<()> {
-    let (mut objects, subject, history) = args.of.read().await?;
-    let (now, older) = history.versions.split_last().expect("there is a version");
-    let wanted = match args.to {
+    let (objects, object_ref, history) = args.target.read().await?;
+    let (current, older) = history
+        .versions
+        .split_last()
+        .expect("an empty history is an error");
+    let restored = match args.to {
         Some(revision) => history.at(revision)?,
-        // Of what is gone, the tombstone holds what it was.
-        None if now.change == Change::Deleted => now,
-        None => older
-            .last()
-            .context("history knows no version before this one")?,
+        // The deletion event carries the object's last state.
+        None if current.change == ChangeType::Deleted => current,
+        None => older.last().context("the object has no earlier version")?,
     };
     let query = if args.dry_run { "&dryRun=All" } else { "" };
     let query = format!("?fieldManager={MANAGER}{query}");
-    let was = wanted.revision;
-    let (answer, done) = match (now.change, wanted.change) {
-        (Change::Deleted, _) => {
-            let path = subject.resource.path(&subject.namespace, "");
-            let object = again(wanted);
+    let source_revision = restored.revision;
+    let (response, outcome) = match (current.change, restored.change) {
+        (ChangeType::Deleted, _) => {
+            let path = object_ref.resource.path(&object_ref.namespace, "");
+            let object = recreated(restored);
             (
                 objects
                     .send("POST", &(path + &query), Some(&object))
                     .await?,
-                "back",
+                "recreated",
             )
         }
-        (_, Change::Deleted) => {
-            bail!("it was deleted at revision {was}: `kubectl delete` does that")
+        (_, ChangeType::Deleted) => {
+            bail!(
+                "the object was deleted at revision {source_revision}; to delete it again, use `kubectl delete`"
+            )
         }
         _ => {
-            let path = subject.path();
-            let object = changed_back(now, wanted);
+            let path = object_ref.path();
+            let object = reverted(current, restored);
             (
                 objects.send("PUT", &(path + &query), Some(&object)).await?,
-                "as it was",
+                "restored",
             )
         }
     };
-    let written = secrets::mask_error(answer.json(), &wanted.object)?;
-    let (kind, name) = (&subject.resource.plural, &subject.name);
+    let written = secrets::mask_error(response.json(), &restored.object)?;
+    let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
     match written["metadata"]["resourceVersion"].as_str() {
         Some(revision) if !args.dry_run => {
-            println!("{kind}/{name} is {done} at revision {was}, now revision {revision}");
+            println!(
+                "{kind}/{name} was {outcome} from revision {source_revision}, and is now at revision {revision}"
+            );
         }
-        _ => println!("{kind}/{name} would be {done} at revision {was}; nothing is changed"),
+        _ => println!("{kind}/{name} would be {outcome} from revision {source_revision} (dry run)"),
     }
     Ok(())
 }
 
-/// The present object with the content of an older one.
-fn changed_back(now: &Version, wanted: &Version) -> Value {
-    let mut object = wanted.content();
-    if !now.object["status"].is_null() {
-        object["status"] = now.object["status"].clone();
+/// The current object with the content of an older version.
+fn reverted(current: &Version, restored: &Version) -> Value {
+    let mut object = restored.content();
+    if !current.object["status"].is_null() {
+        object["status"] = current.object["status"].clone();
     }
-    for kept in ["uid", "resourceVersion", "creationTimestamp", "generation"] {
-        object["metadata"][kept] = now.object["metadata"][kept].clone();
+    for field in ["uid", "resourceVersion", "creationTimestamp", "generation"] {
+        object["metadata"][field] = current.object["metadata"][field].clone();
     }
-    // What controllers noted meanwhile is true of the present.
-    let (all, own) = (&now.object["metadata"]["annotations"], now.content());
+    // Annotations that controllers own keep their current values.
+    let (all, content) = (
+        &current.object["metadata"]["annotations"],
+        current.content(),
+    );
     for (name, value) in all.as_object().into_iter().flatten() {
-        if own["metadata"]["annotations"][name].is_null() {
+        if content["metadata"]["annotations"][name].is_null() {
             object["metadata"]["annotations"][name] = value.clone();
         }
     }
     object
 }
 
-/// A new object with the content of one that is gone.
-fn again(wanted: &Version) -> Value {
-    let mut object = wanted.content();
-    // Finalizers and owners belonged to the life that is over.
+/// A new object with the content of a deleted one.
+fn recreated(restored: &Version) -> Value {
+    let mut object = restored.content();
+    // Finalizers and owners belonged to the deleted object.
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("finalizers");
         metadata.remove("ownerReferences");
@@ -116,28 +122,28 @@ mod tests {
     fn version(revision: u64, object: Value) -> Version {
         Version {
             revision,
-            change: Change::Changed,
+            change: ChangeType::Changed,
             object,
         }
     }
 
     #[test]
-    fn an_older_content_keeps_identity_status_and_notes_of_the_present() {
-        let theirs = json!([{"manager": "kube-controller-manager",
+    fn revert_keeps_current_identity_status_and_controller_annotations() {
+        let managed_fields = json!([{"manager": "kube-controller-manager",
             "fieldsV1": {"f:metadata": {"f:annotations": {"f:revision": {}}}}}]);
         let old = version(
             3,
             json!({"kind": "Deployment", "spec": {"replicas": 1}, "status": {"replicas": 1},
-            "metadata": {"name": "web", "uid": "u", "resourceVersion": "3", "managedFields": theirs,
+            "metadata": {"name": "web", "uid": "u", "resourceVersion": "3", "managedFields": managed_fields,
                 "annotations": {"revision": "1", "note": "old"}}}),
         );
-        let now = version(
+        let current = version(
             9,
             json!({"kind": "Deployment", "spec": {"replicas": 5}, "status": {"replicas": 4},
-            "metadata": {"name": "web", "uid": "u", "resourceVersion": "9", "managedFields": theirs,
+            "metadata": {"name": "web", "uid": "u", "resourceVersion": "9", "managedFields": managed_fields,
                 "annotations": {"revision": "2", "note": "new"}}}),
         );
-        let object = changed_back(&now, &old);
+        let object = reverted(&current, &old);
         assert_eq!(object["spec"]["replicas"], 1);
         assert_eq!(object["status"]["replicas"], 4);
         assert_eq!(object["metadata"]["resourceVersion"], "9");
@@ -146,10 +152,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_comes_back_without_its_former_life() {
+    fn recreated_object_has_no_uid_finalizers_or_node() {
         let pod = json!({"kind": "Pod", "spec": {"nodeName": "n1", "containers": []},
             "metadata": {"name": "p", "uid": "u", "finalizers": ["x"], "labels": {"a": "b"}}});
-        let object = again(&version(1, pod));
+        let object = recreated(&version(1, pod));
         let fresh = json!({"kind": "Pod", "spec": {"containers": []},
             "metadata": {"name": "p", "labels": {"a": "b"}}});
         assert_eq!(object, fresh);

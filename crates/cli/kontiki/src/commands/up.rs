@@ -8,34 +8,33 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
+use kontiki_client::api::ApiClient;
+use kontiki_client::kubeconfig;
+use kontiki_io::files;
+use kontiki_io::output::Progress;
+use kontiki_local::layout::Layout;
+use kontiki_local::process::Process;
+use kontiki_local::settings::{Settings, check_free, loopback};
+use kontiki_local::{configs, docker, process};
+use kontiki_server::process::shutdown_signal;
 use serde_json::Value;
 
-use crate::https::Client;
-use crate::local::layout::Layout;
-use crate::local::process::{self, Process};
-use crate::local::settings::{Settings, check_free, loopback};
-use crate::local::{configs, docker};
-use crate::output::Steps;
-use crate::serving::told_to_end;
-use crate::{config, files, kubeconfig};
-
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(25);
-/// Longest look: a replica that waits for others takes connections and says nothing.
-const LOOK: Duration = Duration::from_secs(5);
-/// The last that controllers make in a new cluster: its kind has to be defined first.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Timeout of one readiness check. A replica that waits for its peers accepts connections but does not respond.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The last object that controllers create in a new cluster, because its CRD has to be established first.
 const GATEWAY_CLASS: &str = "/apis/gateway.networking.k8s.io/v1/gatewayclasses/kontiki";
 
-/// Start a cluster on this machine.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Replicas of the control plane: 1, 3, 5 or 7 [default: 3, or as before]
+    /// Number of control plane replicas: 1, 3, 5 or 7 [default: 3, or as before]
     #[arg(long)]
     servers: Option<u32>,
-    /// Nodes [default: 1, or as before]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(..=NODES))]
+    /// Number of nodes [default: 1, or as before]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(..=MAX_NODES))]
     nodes: Option<u32>,
-    /// Where to keep the cluster [default: ~/.kontiki]
+    /// Directory of the cluster [default: ~/.kontiki]
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Return once the cluster is ready and leave it running
@@ -44,17 +43,16 @@ pub struct Args {
     /// Give pods and Services IPv6 addresses too; cannot be changed later
     #[arg(long)]
     ipv6: bool,
-    /// Port of the API; the ports of further replicas follow in steps of ten; 0 chooses free ports [default: 6443, or as before]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(..=LAST_PORT))]
+    /// API port; each replica's own ports follow in steps of ten. 0 chooses free ports [default: 6443, or as before]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(..=MAX_PORT))]
     port: Option<u16>,
 }
 
 /// The number of /24 networks in the cluster's /16.
-const NODES: i64 = 256;
-/// Port of the API unless one is named.
-const PORT: u16 = 6443;
-/// The highest that leaves room for the ports of seven replicas.
-const LAST_PORT: i64 = 65_400;
+const MAX_NODES: i64 = 256;
+const DEFAULT_PORT: u16 = 6443;
+/// The highest port that leaves room for the ports of seven replicas.
+const MAX_PORT: i64 = 65_400;
 
 /// Creates the files, starts the processes, waits until the cluster is ready, and prints what to do next.
 pub async fn run(args: Args) -> Result<()> {
@@ -65,16 +63,17 @@ pub async fn run(args: Args) -> Result<()> {
     let layout = Layout::new(&data_dir);
     // Checked before anything is created, so that nothing is left behind if nodes are not possible.
     if will_have_nodes(&args, &layout)? {
-        super::agent::check_root().context("--nodes 0 starts a control plane alone")?;
+        super::agent::check_root()
+            .context("cannot start nodes (--nodes 0 starts only the control plane)")?;
         docker::check(&docker::host()).await?;
     }
-    let starting = layout.lock()?;
-    let mut steps = Steps::default();
+    let lock = layout.lock()?;
+    let mut progress = Progress::default();
     let is_new = !layout.has_cluster()?;
     let settings = if is_new {
         new_settings(&args, &layout)?
     } else {
-        settings_of_before(&args, &layout)?
+        existing_settings(&args, &layout)?
     };
     let mut pod_listen = None;
     if settings.nodes > 0 {
@@ -87,17 +86,17 @@ pub async fn run(args: Args) -> Result<()> {
     {
         check_free(address)?;
     }
-    steps.begin("certificates");
+    progress.begin("certificates");
     let authorities = configs::write(&layout, &settings, pod_listen)?;
-    steps.end(&format!("authority {}", &authorities.digest()?[..12]));
+    progress.end(&format!("authority {}", &authorities.digest()?[..12]));
     let mut started = Vec::new();
-    let mut end = pin!(told_to_end()?);
-    let begun = tokio::select! {
-        begun = start(&layout, &settings, is_new, &mut steps, &mut started) => begun,
-        () = &mut end => Err(anyhow!("interrupted; what was started is ended again")),
+    let mut end = pin!(shutdown_signal()?);
+    let result = tokio::select! {
+        result = start(&layout, &settings, is_new, &mut progress, &mut started) => result,
+        () = &mut end => Err(anyhow!("interrupted; the processes that were started have been stopped")),
     };
-    if let Err(error) = begun {
-        steps.give_up();
+    if let Err(error) = result {
+        progress.fail();
         println!("  logs: {}", layout.logs().display());
         // Logs and data are kept for troubleshooting, but the processes that this command has started are stopped.
         for process in started {
@@ -105,21 +104,21 @@ pub async fn run(args: Args) -> Result<()> {
         }
         return Err(error);
     }
-    // The next may bring more nodes while this one stays.
-    drop(starting);
-    println!("\nKontiki is up after {}.", steps.total());
-    if Process::all(&layout)
-        .iter()
-        .any(Process::is_of_another_build)
-    {
-        println!("Some of it runs another build; `kontiki down` and `kontiki up` bring this one.");
+    // Release the lock, so that another `up` can add nodes while this one stays in the foreground.
+    drop(lock);
+    println!("\nKontiki is up after {}.", progress.total());
+    if Process::all(&layout).iter().any(Process::runs_other_binary) {
+        println!(
+            "Some processes run a different build. Run `kontiki down`, then `kontiki up`, to restart them."
+        );
     }
-    print_next(&layout);
+    print_next_steps(&layout);
     if !args.detach {
-        println!("\nCtrl-C ends it (start with --detach to leave it running).");
+        println!(
+            "\nPress Ctrl-C to stop the cluster (or start it with --detach to leave it running)."
+        );
         end.await;
         println!();
-        // Its data stays.
         super::down::stop(&layout, false).await?;
     }
     Ok(())
@@ -133,15 +132,20 @@ fn will_have_nodes(args: &Args, layout: &Layout) -> Result<bool> {
     if !layout.has_cluster()? {
         return Ok(true);
     }
-    Ok(config::load::<Settings>(&layout.settings())?.nodes > 0)
+    Ok(kontiki_config::load::<Settings>(&layout.settings())?.nodes > 0)
 }
 
 fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
-    refuse_other_files(layout)?;
-    configs::forget_unfinished(layout)?;
-    let cluster_id = crate::join::random_hex(8);
+    ensure_no_other_files(layout)?;
+    configs::remove_unfinished(layout)?;
+    let cluster_id = kontiki_pki::random_hex(8);
     let (servers, nodes) = (args.servers.unwrap_or(3), args.nodes.unwrap_or(1));
-    let settings = Settings::choose(cluster_id, servers, nodes, args.port.unwrap_or(PORT))?;
+    let settings = Settings::choose(
+        cluster_id,
+        servers,
+        nodes,
+        args.port.unwrap_or(DEFAULT_PORT),
+    )?;
     Ok(if args.ipv6 {
         settings.with_ipv6()
     } else {
@@ -149,22 +153,23 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     })
 }
 
-/// A cluster that is there gets more nodes, and stays as it is otherwise.
-fn settings_of_before(args: &Args, layout: &Layout) -> Result<Settings> {
-    Process::find_unnoted(layout)?;
-    let mut settings: Settings = config::load(&layout.settings())?;
+/// The settings of an existing cluster. Only the number of nodes can be increased.
+fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
+    Process::adopt_orphans(layout)?;
+    let mut settings: Settings = kontiki_config::load(&layout.settings())?;
     let (servers, nodes, port) = (settings.servers, settings.nodes, settings.port);
     let differences = [
         (
-            args.servers.is_some_and(|wanted| wanted != servers),
+            args.servers.is_some_and(|requested| requested != servers),
             format!("{servers} replicas"),
         ),
         (
-            args.nodes.is_some_and(|wanted| wanted < nodes),
-            format!("{nodes} nodes, and may get more but not fewer"),
+            args.nodes.is_some_and(|requested| requested < nodes),
+            format!("{nodes} nodes, which cannot be reduced"),
         ),
         (
-            args.port.is_some_and(|wanted| ![0, port].contains(&wanted)),
+            args.port
+                .is_some_and(|requested| ![0, port].contains(&requested)),
             format!("port {port}"),
         ),
         (
@@ -174,7 +179,7 @@ fn settings_of_before(args: &Args, layout: &Layout) -> Result<Settings> {
     ];
     if let Some((_, has)) = differences.iter().find(|(differs, _)| *differs) {
         bail!(
-            "the cluster in {} has {has}; end it with `kontiki down --purge` first, or name another --data-dir",
+            "the cluster in {} has {has}; delete it with `kontiki down --purge` first, or choose another --data-dir",
             layout.dir().display()
         );
     }
@@ -185,12 +190,12 @@ fn settings_of_before(args: &Args, layout: &Layout) -> Result<Settings> {
     Ok(settings)
 }
 
-/// `down --purge` removes the whole directory, so it has to be the cluster's alone.
-fn refuse_other_files(layout: &Layout) -> Result<()> {
+/// `down --purge` deletes the whole directory, so it must not contain anything else.
+fn ensure_no_other_files(layout: &Layout) -> Result<()> {
     let has_files = std::fs::read_dir(layout.dir()).is_ok_and(|mut files| files.next().is_some());
-    if has_files && !layout.is_begun() {
+    if has_files && !layout.has_cluster_files() {
         bail!(
-            "{} holds other files, which `kontiki down --purge` would remove; name an empty directory",
+            "{} contains other files, which `kontiki down --purge` would delete; choose an empty directory",
             layout.dir().display()
         );
     }
@@ -208,10 +213,10 @@ async fn start(
     layout: &Layout,
     settings: &Settings,
     is_new: bool,
-    steps: &mut Steps,
+    progress: &mut Progress,
     started: &mut Vec<Process>,
 ) -> Result<()> {
-    steps.begin("control plane");
+    progress.begin("control plane");
     let now = time::rfc3339(SystemClock::shared().unix_ms());
     let mut processes = Vec::new();
     for idx in 1..=settings.servers {
@@ -221,61 +226,54 @@ async fn start(
         }
         processes.push(server);
     }
-    // Agents may start now: they try until a replica takes them.
+    // Agents can start right away, because they retry until a replica accepts them.
     let mut nodes = Vec::new();
     for idx in 1..=settings.nodes {
         let agent = Process::new(layout, &Settings::node_name(idx));
-        let mut heard_since = String::new();
+        let mut heartbeat_since = String::new();
         if agent.ensure("agent")? {
             started.push(agent.clone());
-            // What is stored of the node may be from before.
-            heard_since.clone_from(&now);
+            // The stored Node may still be Ready from the previous run, so wait for a new heartbeat.
+            heartbeat_since.clone_from(&now);
         }
-        nodes.push((agent.name.clone(), heard_since));
+        nodes.push((agent.name.clone(), heartbeat_since));
         processes.push(agent);
     }
-    let client = Client::new(kubeconfig::read(&layout.kubeconfig())?)?;
+    let client_config = kubeconfig::read(&layout.kubeconfig())?;
+    let client = ApiClient::new(&client_config)?;
     wait_until(&processes, "the control plane", || async {
         for (api, _) in &settings.server_ports {
-            if !replica_ready(layout, *api).await {
+            let replica = ApiClient::new(&client_config.at(&loopback(*api).to_string())).ok()?;
+            if !is_found(&replica, "/readyz").await {
                 return None;
             }
         }
-        // Later its users decide whether there is such a class.
+        // Users of an existing cluster may have deleted the GatewayClass.
         let has_class = !is_new || is_found(&client, GATEWAY_CLASS).await;
         (has_class && is_found(&client, "/readyz").await).then_some(())
     })
     .await?;
-    steps.end(&format!("{} replicas agree", settings.servers));
+    progress.end(&format!("{} replicas ready", settings.servers));
     if settings.nodes > 0 {
-        steps.begin("nodes");
+        progress.begin("nodes");
         wait_until(&processes, "the nodes", || async {
             are_ready(&client, &nodes).await.ok()?.then_some(())
         })
         .await?;
-        steps.end(&format!("{} ready", settings.nodes));
+        progress.end(&format!("{} ready", settings.nodes));
     }
     Ok(())
 }
 
-async fn is_found(client: &Client, path: &str) -> bool {
-    let answer = client.get(path).await;
-    answer.is_ok_and(|answer| answer.code == 200)
-}
-
-async fn replica_ready(layout: &Layout, port: u16) -> bool {
-    let ready = async {
-        let mut access = kubeconfig::read(&layout.kubeconfig())?;
-        access.server = format!("https://{}", loopback(port));
-        anyhow::Ok(Client::new(access)?.get("/readyz").await?.code == 200)
-    };
-    ready.await.unwrap_or(false)
+async fn is_found(client: &ApiClient, path: &str) -> bool {
+    let response = client.get(path).await;
+    response.is_ok_and(|response| response.code == 200)
 }
 
 /// Whether all these nodes are ready, with a heartbeat after the time next to their name.
-async fn are_ready(client: &Client, nodes: &[(String, String)]) -> Result<bool> {
+async fn are_ready(client: &ApiClient, nodes: &[(String, String)]) -> Result<bool> {
     for (name, since) in nodes {
-        // One by one: lists tell no heartbeats.
+        // Nodes are read one by one, because lists do not include heartbeats.
         let node = client.get(&format!("/api/v1/nodes/{name}")).await?;
         if !is_ready(&node.json()?, since) {
             return Ok(false);
@@ -284,7 +282,7 @@ async fn are_ready(client: &Client, nodes: &[(String, String)]) -> Result<bool> 
     Ok(true)
 }
 
-fn is_ready(node: &Value, heard_since: &str) -> bool {
+fn is_ready(node: &Value, heartbeat_since: &str) -> bool {
     let conditions = node["status"]["conditions"].as_array();
     let ready = conditions
         .into_iter()
@@ -292,18 +290,21 @@ fn is_ready(node: &Value, heard_since: &str) -> bool {
         .find(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     // Times in the same format can be compared as strings.
     ready.is_some_and(|ready| {
-        let heard = ready["lastHeartbeatTime"].as_str();
-        heard.unwrap_or_default() >= heard_since
+        let heartbeat = ready["lastHeartbeatTime"].as_str();
+        heartbeat.unwrap_or_default() >= heartbeat_since
     })
 }
 
-/// Polls until `check` succeeds; fails when a process ends or time runs out.
+/// Polls until `check` succeeds. Fails if a process exits or the timeout expires.
 async fn wait_until<F>(processes: &[Process], what: &str, check: impl Fn() -> F) -> Result<()>
 where
     F: Future<Output = Option<()>>,
 {
     let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
-    while !matches!(tokio::time::timeout(LOOK, check()).await, Ok(Some(()))) {
+    while !matches!(
+        tokio::time::timeout(CHECK_TIMEOUT, check()).await,
+        Ok(Some(()))
+    ) {
         process::reap();
         for process in processes {
             process.check_running()?;
@@ -314,22 +315,19 @@ where
                 READY_TIMEOUT.as_secs()
             );
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-fn print_next(layout: &Layout) {
-    // If the user has set `KUBECONFIG`, he uses other files, so the shared one is not changed.
-    let is_told = std::env::var_os("KUBECONFIG").is_some_and(|it| !it.is_empty());
-    let shared = kubeconfig::shared::file_of(layout).filter(|_| !is_told);
-    let added =
-        shared.filter(|it| kubeconfig::shared::add(it, &layout.kubeconfig()).unwrap_or(false));
+fn print_next_steps(layout: &Layout) {
+    // A user who has set `KUBECONFIG` does not use `~/.kube/config`, so it is left unchanged.
+    let has_own_config = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
+    let added = layout.shared_kubeconfig().filter(|file| {
+        !has_own_config && kubeconfig::shared::add(file, &layout.kubeconfig()).unwrap_or(false)
+    });
     if let Some(file) = added {
-        println!(
-            "kubectl finds it as the context kontiki of {}.",
-            file.display()
-        );
+        println!("Added the context kontiki to {}.", file.display());
     }
     println!("\n  export KUBECONFIG={}", layout.kubeconfig().display());
     println!("  kubectl get nodes");
@@ -346,21 +344,21 @@ mod tests {
     fn a_directory_with_other_files_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
-        refuse_other_files(&layout).unwrap();
+        ensure_no_other_files(&layout).unwrap();
         std::fs::write(dir.path().join("main.rs"), "").unwrap();
-        let error = refuse_other_files(&layout).unwrap_err().to_string();
+        let error = ensure_no_other_files(&layout).unwrap_err().to_string();
         assert!(error.contains("other files"), "{error}");
         files::create_private_dir(&layout.pki()).unwrap();
-        assert!(refuse_other_files(&layout).is_err());
+        assert!(ensure_no_other_files(&layout).is_err());
         std::fs::remove_file(dir.path().join("main.rs")).unwrap();
-        refuse_other_files(&layout).unwrap();
+        ensure_no_other_files(&layout).unwrap();
     }
 
     #[test]
-    fn whether_there_will_be_nodes_is_known_before_anything_is_made() {
+    fn node_check_creates_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(&dir.path().join("new"));
-        let asked = |nodes| {
+        let has_nodes = |nodes| {
             let args = Args {
                 servers: None,
                 nodes,
@@ -371,17 +369,17 @@ mod tests {
             };
             will_have_nodes(&args, &layout).unwrap()
         };
-        assert_eq!([None, Some(0), Some(2)].map(asked), [true, false, true]);
+        assert_eq!([None, Some(0), Some(2)].map(has_nodes), [true, false, true]);
         assert!(!layout.dir().exists());
-        // As before, where there is a cluster.
+        // An existing cluster keeps its number of nodes.
         files::create_private_dir(layout.dir()).unwrap();
         let settings = Settings::choose("c".to_owned(), 1, 0, 0).unwrap();
-        config::save(&layout.settings(), &settings).unwrap();
-        assert_eq!([None, Some(1)].map(asked), [false, true]);
+        kontiki_config::save(&layout.settings(), &settings).unwrap();
+        assert_eq!([None, Some(1)].map(has_nodes), [false, true]);
     }
 
     #[test]
-    fn what_is_stored_of_a_node_from_before_does_not_count() {
+    fn ready_condition_from_previous_run_does_not_count() {
         let node = json!({"status": {"conditions": [
             {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-12-22T12:00:00Z"}]}});
         for (since, is_enough) in [

@@ -1,49 +1,53 @@
-//! `kontiki version`: the version of this program and, if a cluster answers, that of the cluster, as `kubectl version` shows
-//! them. Without a cluster it succeeds too, because scripts ask it whether Kontiki is installed.
+//! `kontiki version`: prints the client and server versions, like `kubectl version`. It succeeds without a cluster too, because
+//! scripts use it to check whether Kontiki is installed.
 
 use anyhow::Result;
+use kontiki_client::api::ApiClient;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
+use kontiki_rest::Build;
 use serde_json::{Value, json};
 
-use crate::https::Client;
-use crate::kubeconfig::Which;
-use crate::output;
-use crate::server::BUILD;
+/// The commit that `build.rs` embeds. Replicas serve it at `/version`.
+pub const BUILD: Build = Build {
+    commit: env!("KONTIKI_COMMIT"),
+    tree_state: env!("KONTIKI_TREE_STATE"),
+    date: env!("KONTIKI_DATE"),
+};
 
 /// The version of this program with its commit, as `kontiki --version` prints it.
 pub const CLIENT: &str = env!("KONTIKI_VERSION");
 
-/// Show the versions of this program and of the cluster.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    kubeconfig: KubeconfigArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Asks and prints.
 pub async fn run(args: Args) -> Result<()> {
-    let server = ask(&args.which).await;
+    let server = server_version(&args.kubeconfig).await;
     if args.json {
         output::json(&to_json(server.ok()));
         return Ok(());
     }
     println!("Client Version: v{CLIENT}");
     match server {
-        Ok(server) => println!("Server Version: {}", shown(&server)),
+        Ok(server) => println!("Server Version: {}", format_version(&server)),
         Err(error) => println!("Server Version: unknown, {error:#}"),
     }
     Ok(())
 }
 
-async fn ask(which: &Which) -> Result<Value> {
-    let client = Client::new(which.serving_access().await?)?;
+async fn server_version(kubeconfig: &KubeconfigArgs) -> Result<Value> {
+    let client = ApiClient::new(&kubeconfig.load_with_failover().await?)?;
     client.get("/version").await?.json()
 }
 
-/// The version that a server names, with the start of its commit as in `CLIENT`.
-fn shown(server: &Value) -> String {
+/// The server's version with its abbreviated commit, formatted like `CLIENT`.
+fn format_version(server: &Value) -> String {
     let text = |field: &str| server[field].as_str().unwrap_or_default();
     let version = text("gitVersion");
     match text("gitCommit").get(..12) {
@@ -71,13 +75,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_shown_like_the_client_and_left_out_where_none_answers() {
+    fn server_version_is_formatted_like_the_clients_or_omitted() {
         let commit = "0123456789abcdef0123456789abcdef01234567";
         let mut server = json!({"gitVersion": "v1.35.0+kontiki.0.1.0", "gitCommit": commit});
-        assert_eq!(shown(&server), "v1.35.0+kontiki.0.1.0 (0123456789ab)");
+        assert_eq!(
+            format_version(&server),
+            "v1.35.0+kontiki.0.1.0 (0123456789ab)"
+        );
         assert_eq!(to_json(Some(server.clone()))["serverVersion"], server);
         server["gitCommit"] = "".into();
-        assert_eq!(shown(&server), "v1.35.0+kontiki.0.1.0");
+        assert_eq!(format_version(&server), "v1.35.0+kontiki.0.1.0");
 
         let alone = to_json(None);
         assert!(alone.get("serverVersion").is_none());

@@ -9,44 +9,46 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use kontiki_agent::hollow::{Host, config as node};
 use kontiki_agent::{Agent, TlsConfig};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::grpc;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_config::AgentConfig;
 use kontiki_failover::ReplicaPicker;
 use kontiki_proto::cluster::GetStatusRequest;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::VERSION;
-use crate::client;
-use crate::config::AgentConfig;
-use crate::kubeconfig::Which;
 
 /// The number of nodes that start at the same time, before a pause. Each node's first session causes a write.
-const BEGIN_TOGETHER: u32 = 100;
+const START_BATCH: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What a container takes to start or stop, on average. A pod of one container and its sandbox thus starts within 100 to 400 ms.
+/// Average time for a container to start or stop. A pod with one container and its sandbox then starts in 100 to 400 ms.
 const START_MS: u64 = 125;
 
 /// Runs until the process is asked to stop.
 pub async fn run(
     config: &AgentConfig,
-    which: &Which,
+    kubeconfig: &KubeconfigArgs,
     stopping: watch::Receiver<bool>,
 ) -> Result<()> {
-    let access = which.serving_access().await?;
-    let mut cluster = client::cluster(&access).await?;
+    let client_config = kubeconfig.load_with_failover().await?;
+    let mut cluster = grpc::cluster(&client_config).await?;
     let status = cluster.get_status(GetStatusRequest {}).await;
-    let status = status.map_err(client::refused)?.into_inner();
-    let identity = access.identity.as_ref();
+    let status = status.map_err(grpc::status_error)?.into_inner();
+    let identity = client_config.identity.as_ref();
     let identity = identity.context("hollow nodes need an administrator's client certificate")?;
     let tls = TlsConfig {
-        ca_pem: access.ca_pem.clone().into(),
+        ca_pem: client_config.ca_pem.clone().into(),
         cert_pem: identity.cert_pem.clone().into(),
         key_pem: identity.key_pem.clone().into(),
         server_name: "kubernetes".into(),
     };
     let step = Duration::from_millis(config.hollow_start_ms.unwrap_or(START_MS));
     let host = Host::new(status.cluster_id, config.node_name.clone(), step);
-    let replicas = Arc::new(ReplicaPicker::new(vec![access.endpoint().to_owned()]));
+    let replicas = Arc::new(ReplicaPicker::new(vec![
+        client_config.endpoint().to_owned(),
+    ]));
     let mut nodes = FuturesUnordered::new();
     for idx in 0..config.hollow {
         if *stopping.borrow() {
@@ -60,13 +62,13 @@ pub async fn run(
             host.clone(),
         );
         nodes.push(spawn(TaskKind::Agent, Agent::run(node, stopping.clone())));
-        if (idx + 1).is_multiple_of(BEGIN_TOGETHER) {
+        if (idx + 1).is_multiple_of(START_BATCH) {
             sleep(PAUSE).await;
         }
     }
     tracing::info!(nodes = config.hollow, "all hollow nodes have started");
-    while let Some(ended) = nodes.next().await {
-        ended?.context("a hollow node ended")?;
+    while let Some(result) = nodes.next().await {
+        result?.context("a hollow node failed")?;
     }
     Ok(())
 }

@@ -4,17 +4,15 @@ use anyhow::{Context as _, Result, bail};
 use kontiki_apimachinery::meta::names;
 use kontiki_apiserver::relay::GATEWAY_PREFIX;
 use kontiki_apiserver::revocation::NODE_PREFIX;
+use kontiki_client::grpc;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
+use kontiki_pki::Subject;
 use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
 use kontiki_proto::cluster::{ListRevocationsRequest, RevokeRequest};
 use serde_json::json;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
 
 use super::KeyChange;
-use crate::client::{self, Bearer};
-use crate::kubeconfig::Which;
-use crate::output;
-use crate::pki::{self, Subject};
 
 /// The kinds of holders of client certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -23,7 +21,7 @@ pub enum Holder {
     Node,
     /// A gateway, by its --name
     Gateway,
-    /// A user, by the common name of the certificate; that of administrators' kubeconfigs is kubernetes-admin
+    /// A user, by the certificate's common name; administrator kubeconfigs use kubernetes-admin
     User,
 }
 
@@ -53,22 +51,26 @@ impl Holder {
     }
 }
 
-/// Revokes the certificates of a holder, and says what remains to be done.
-pub async fn revoke(which: &Which, holder: Holder, name: &str) -> Result<()> {
+/// Revokes the certificates of a holder, and prints the remaining manual steps.
+pub async fn revoke(kubeconfig: &KubeconfigArgs, holder: Holder, name: &str) -> Result<()> {
     let kind = holder.as_str();
     if holder != Holder::User
-        && let Some(why) = names::dns1123_subdomain(name).into_iter().next()
+        && let Some(reason) = names::dns1123_subdomain(name).into_iter().next()
     {
-        bail!("invalid {kind} name {name:?}: {why}");
+        bail!("invalid {kind} name {name:?}: {reason}");
     }
     if name.starts_with("system:serviceaccount:") {
-        bail!("ServiceAccounts have tokens, not certificates; delete the account to end them");
+        bail!(
+            "ServiceAccounts have tokens, not certificates; delete the account to invalidate them"
+        );
     }
     let common_name = format!("{}{name}", holder.prefix());
-    let keep_own_key = own_name(which)?.is_some_and(|own| own == common_name);
+    let keep_own_key = own_name(kubeconfig)
+        .await?
+        .is_some_and(|own| own == common_name);
     if keep_own_key {
         // Copies of this kubeconfig have the same key.
-        super::renew(which, KeyChange::Required)
+        super::renew(kubeconfig, KeyChange::Required)
             .await
             .context("failed to give this kubeconfig a new key; nothing was revoked")?;
     }
@@ -76,8 +78,8 @@ pub async fn revoke(which: &Which, holder: Holder, name: &str) -> Result<()> {
         name: common_name,
         keep_own_key,
     };
-    let response = service(which).await?.revoke(request).await;
-    let response = response.map_err(refused)?.into_inner();
+    let response = service(kubeconfig).await?.revoke(request).await;
+    let response = response.map_err(status_error)?.into_inner();
 
     println!("Revoked all certificates of {kind} {name:?} that were issued until now.");
     for replica in &response.unconfirmed_replicas {
@@ -87,7 +89,7 @@ pub async fn revoke(which: &Which, holder: Holder, name: &str) -> Result<()> {
         println!("This kubeconfig has a new key and keeps working.");
     }
     if holder == Holder::Node {
-        println!("To end the tokens of its pods too, run `kubectl delete node {name}`.");
+        println!("To invalidate the tokens of its pods too, run `kubectl delete node {name}`.");
     }
     match (holder, response.join_token_id.as_str()) {
         (Holder::User, _) => {}
@@ -102,10 +104,10 @@ pub async fn revoke(which: &Which, holder: Holder, name: &str) -> Result<()> {
 }
 
 /// Prints the latest revocation of each name.
-pub async fn list(which: &Which, as_json: bool) -> Result<()> {
-    let mut service = service(which).await?;
+pub async fn list(kubeconfig: &KubeconfigArgs, as_json: bool) -> Result<()> {
+    let mut service = service(kubeconfig).await?;
     let response = service.list_revocations(ListRevocationsRequest {}).await;
-    let revocations = response.map_err(refused)?.into_inner().revocations;
+    let revocations = response.map_err(status_error)?.into_inner().revocations;
     let rows = revocations.iter().map(|it| (Holder::split(&it.name), it));
     if as_json {
         let objects = rows.map(|((holder, name), it)| {
@@ -124,7 +126,7 @@ pub async fn list(which: &Which, as_json: bool) -> Result<()> {
             vec![
                 holder.as_str().to_owned(),
                 name.to_owned(),
-                pki::date(it.revoked_unix_s),
+                kontiki_pki::date(it.revoked_unix_s),
                 it.revoked_by.clone(),
             ]
         })
@@ -134,29 +136,30 @@ pub async fn list(which: &Which, as_json: bool) -> Result<()> {
 }
 
 /// The common name in the kubeconfig's own certificate.
-fn own_name(which: &Which) -> Result<Option<String>> {
-    let Some(pair) = which.access()?.identity else {
+async fn own_name(kubeconfig: &KubeconfigArgs) -> Result<Option<String>> {
+    let Some(pair) = kubeconfig.load().await?.identity else {
         return Ok(None);
     };
     Ok(Some(
-        Subject::of_client(&pki::first_der(&pair.cert_pem)?)?.name,
+        Subject::of_client(&kontiki_pki::first_der(&pair.cert_pem)?)?.name,
     ))
 }
 
 async fn service(
-    which: &Which,
-) -> Result<RevocationServiceClient<InterceptedService<Channel, Bearer>>> {
-    let access = which.serving_access().await?;
-    Ok(RevocationServiceClient::new(
-        client::authorized(&access).await?,
-    ))
+    kubeconfig: &KubeconfigArgs,
+) -> Result<RevocationServiceClient<grpc::AuthorizedChannel>> {
+    grpc::connect(
+        &kubeconfig.load_with_failover().await?,
+        RevocationServiceClient::with_origin,
+    )
+    .await
 }
 
-fn refused(status: tonic::Status) -> anyhow::Error {
+fn status_error(status: tonic::Status) -> anyhow::Error {
     if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
         return anyhow::anyhow!(
             "this replica cannot revoke certificates; upgrade the cluster first"
         );
     }
-    client::refused(status)
+    grpc::status_error(status)
 }

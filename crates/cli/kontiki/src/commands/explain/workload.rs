@@ -3,55 +3,60 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_client::history::ObjectRef;
+use kontiki_client::objects::ObjectClient;
+use kontiki_client::pod_problems::is_ready;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::troubles::is_ready;
-use crate::objects::Objects;
-use crate::versions::Subject;
-
 /// Conditions that indicate a problem, by type and status.
-const BAD: [(&str, &str); 3] = [
+const FAILURE_CONDITIONS: [(&str, &str); 3] = [
     ("ReplicaFailure", "True"),
     ("Progressing", "False"),
     ("Failed", "True"),
 ];
 
 /// The problems of a workload, and its first pod that is not ready.
-pub async fn of(objects: &mut Objects, subject: &Subject) -> Result<(Vec<String>, Option<Value>)> {
-    let (kind, name) = (&subject.resource.plural, &subject.name);
-    let found = objects.get(&subject.path()).await?;
+pub async fn describe(
+    objects: &ObjectClient,
+    object_ref: &ObjectRef,
+) -> Result<(Vec<String>, Option<Value>)> {
+    let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
+    let found = objects.get(&object_ref.path()).await?;
     let found = found.with_context(|| format!("there is no {kind}/{name}"))?;
     let selector = selector(&found["spec"]["selector"]);
     let selector = selector.with_context(|| {
-        format!("{kind} have no pods: name a pod, or what selects pods, such as a deployment")
+        format!("{kind} have no pods; specify a pod, or an object that selects pods, such as a deployment")
     })?;
     let selector = selector.to_string();
     let query: String = url::form_urlencoded::byte_serialize(selector.as_bytes()).collect();
-    let namespace = &subject.namespace;
+    let namespace = &object_ref.namespace;
     let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={query}");
     let list = objects.get(&path).await?.unwrap_or_default();
     let mut pods = list["items"].as_array().cloned().unwrap_or_default();
-    // Those that end no longer count.
+    // Completed and terminating pods do not count.
     pods.retain(|pod| {
-        pod["status"]["phase"] != "Succeeded" && pod["metadata"]["deletionTimestamp"].is_null()
+        pod.phase() != PodPhase::Succeeded && pod["metadata"]["deletionTimestamp"].is_null()
     });
     let n_ready = pods.iter().filter(|pod| is_ready(pod)).count();
-    let n_wanted = found["spec"]["replicas"].as_u64();
-    let n_wanted = n_wanted.unwrap_or(pods.len() as u64);
-    let mut lines = vec![format!("{kind}/{name}: {n_ready} of {n_wanted} pods ready")];
-    lines.extend(bad_conditions(&found).map(|line| format!("  {line}")));
+    let n_desired = found["spec"]["replicas"].as_u64();
+    let n_desired = n_desired.unwrap_or(pods.len() as u64);
+    let mut lines = vec![format!(
+        "{kind}/{name}: {n_ready} of {n_desired} pods ready"
+    )];
+    lines.extend(failure_conditions(&found).map(|line| format!("  {line}")));
     Ok((lines, pods.into_iter().find(|pod| !is_ready(pod))))
 }
 
-fn bad_conditions(object: &Value) -> impl Iterator<Item = String> {
+fn failure_conditions(object: &Value) -> impl Iterator<Item = String> {
     let conditions = object["status"]["conditions"].as_array();
     let bad = conditions.into_iter().flatten().filter(|condition| {
         let is = |(kind, status): &(&str, &str)| {
             condition["type"] == *kind && condition["status"] == *status
         };
-        BAD.iter().any(is)
+        FAILURE_CONDITIONS.iter().any(is)
     });
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     bad.map(move |it| format!("{}: {}", text(&it["reason"]), text(&it["message"])))
@@ -75,29 +80,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_of_both_forms_select() {
+    fn parses_plain_and_set_based_selectors() {
         let whole = json!({"matchLabels": {"app": "web"}, "matchExpressions": [
             {"key": "tier", "operator": "In", "values": ["a", "b"]},
             {"key": "old", "operator": "DoesNotExist"},
         ]});
-        for (given, wanted) in [
+        for (given, expected) in [
             (json!({"app": "web"}), Some("app=web")),
             (whole, Some("app=web,tier in (a,b),!old")),
             (json!({}), None),
             (json!(null), None),
         ] {
-            let wanted = wanted.map(|text| LabelSelector::parse(text).unwrap());
-            assert_eq!(selector(&given), wanted);
+            let expected = expected.map(|text| LabelSelector::parse(text).unwrap());
+            assert_eq!(selector(&given), expected);
         }
     }
 
     #[test]
-    fn conditions_tell_why_there_are_no_pods() {
+    fn failure_conditions_are_reported() {
         let object = json!({"status": {"conditions": [
             {"type": "Available", "status": "False", "reason": "Few", "message": "m"},
             {"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "exceeded quota"},
         ]}});
-        let lines: Vec<String> = bad_conditions(&object).collect();
+        let lines: Vec<String> = failure_conditions(&object).collect();
         assert_eq!(lines, ["FailedCreate: exceeded quota"]);
     }
 }

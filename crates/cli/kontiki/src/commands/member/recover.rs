@@ -1,55 +1,54 @@
 //! `kontiki member recover`: creates a new cluster with one voter from a remaining replica after the quorum was lost, or from
 //! a cluster's only replica after its log was damaged.
 //!
-//! Reads the replica's directory, creates a new store beside the old one, and replaces that in one step. The old one is kept
-//! until somebody deletes it. There is no cluster that could be asked, so the command first reports everything that is known
-//! about data that only the lost replicas may have had.
+//! It builds a new store next to the old one and swaps them atomically. The old store is kept until the operator deletes it.
+//! Since no cluster can be queried, the command first reports what is known about writes that only the lost replicas may have
+//! had.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_client::api::ApiClient;
+use kontiki_client::kubeconfig;
+use kontiki_config::{STORE, ServerConfig};
 use kontiki_consensus::Sealing;
 use kontiki_consensus::offline::{self, Account, OnDamage};
+use kontiki_io::output;
 use kontiki_replication::Member;
+use kontiki_server::{IDENTITY, Identity, encryption_config, next_cluster_id};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::config::{self, ServerConfig};
-use crate::https::Client;
-use crate::server::{IDENTITY, Identity, STORE, next_cluster_id, sealing};
-use crate::{kubeconfig, output};
-
-/// Where the new store is made. Only unfinished ones ever lie here, so that the next attempt may remove what it finds.
-const NEW: &str = "store.recovered";
+/// The new store while it is being built. It never holds a finished one, so the next attempt may delete it.
+const NEW_STORE: &str = "store.recovered";
 /// Where the old store is kept.
-const OLD: &str = "store.before-recovery";
+const OLD_STORE: &str = "store.before-recovery";
 
-/// Puts the finished new store in the place of the old one. The command may be killed after each step: the old store always
-/// has its first name or its last one, which no later attempt removes. And there always is a store, because a replica that
-/// starts without one would be an empty cluster.
+/// The steps that swap in the finished store. The command may be killed after any of them: the old store is always at `STORE`
+/// or `OLD_STORE`, which no later attempt deletes. And `STORE` always exists, because a replica that starts without a store would
+/// found an empty cluster.
 const EXCHANGE: [fn(&Path) -> std::io::Result<()>; 2] = [
-    |dir| std::fs::rename(dir.join(NEW), dir.join(OLD)),
+    |dir| std::fs::rename(dir.join(NEW_STORE), dir.join(OLD_STORE)),
     |dir| {
-        let (new, store) = (dir.join(OLD), dir.join(STORE));
+        let (new, store) = (dir.join(OLD_STORE), dir.join(STORE));
         let both = RenameFlags::RENAME_EXCHANGE;
         Ok(renameat2(AT_FDCWD, &new, AT_FDCWD, &store, both)?)
     },
 ];
-/// How long a replica that lives may take to accept a connection, and to answer on it.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a live replica may take to accept a connection, and to respond on it.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Make a new cluster of a replica that is left of a lost quorum.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Config file of the replica, which must not run
+    /// Config file of the replica, which must be stopped
     #[arg(long, conflicts_with = "data_dir")]
     config: Option<PathBuf>,
     /// Its data directory, if it has no config file
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Only tell what the replica has; compare survivors by it, and recover the one that has most
+    /// Only report the replica's state; compare the survivors, and recover the most recent one
     #[arg(long)]
     dry_run: bool,
     /// With --dry-run: print JSON
@@ -60,43 +59,42 @@ pub struct Args {
     salvage: bool,
 }
 
-/// Tells, checks, recovers.
 pub async fn run(args: Args) -> Result<()> {
     let mut config: ServerConfig = match &args.config {
-        Some(path) => config::load(path)?,
+        Some(path) => kontiki_config::load(path)?,
         None => ServerConfig::default(),
     };
     config.data_dir = args.data_dir.unwrap_or(config.data_dir);
     let dir = &config.data_dir;
-    let sealing = sealing(&config)?;
-    // Before it is opened, which touches files.
+    let encryption = encryption_config(&config)?;
+    // Read before the store is opened, which changes modification times.
     let last_write = last_write(&dir.join(STORE));
     let on_damage = if args.salvage {
         OnDamage::Salvage
     } else {
         OnDamage::Fail
     };
-    let account = offline::account_with(&dir.join(STORE), &sealing, on_damage)
+    let summary = offline::account_with(&dir.join(STORE), &encryption, on_damage)
         .map_err(|error| unreadable(dir, error, on_damage))?;
     if args.json {
-        output::json(&to_json(&account));
+        output::json(&to_json(&summary));
     } else {
-        print(&account, last_write);
+        print(&summary, last_write);
     }
     if args.dry_run {
         return Ok(());
     }
-    refuse_while_others_answer(dir, &account).await?;
-    let cluster_id = replace(dir, &sealing, &account, on_damage)?;
+    ensure_others_are_down(dir, &summary).await?;
+    let cluster_id = replace(dir, &encryption, &summary, on_damage)?;
     println!(
-        "\nreplica {} is cluster {cluster_id} now.",
-        account.replica_id
+        "\nreplica {} is now the only member of cluster {cluster_id}.",
+        summary.replica_id
     );
     println!(
-        "  Start it as before. Then, for each lost replica: an empty data directory, `initial-members` and\n  \
-         `cluster-id` removed from its config, and a join (`kontiki token create --role server`).\n  \
-         The old store is kept in {}; remove it once you miss nothing.",
-        dir.join(OLD).display()
+        "  Start it as before. For each lost replica, empty its data directory, remove `initial-members` and\n  \
+         `cluster-id` from its config, and join it again (`kontiki token create --role server`).\n  \
+         The old store is kept in {}; delete it when you are sure that no data is missing.",
+        dir.join(OLD_STORE).display()
     );
     Ok(())
 }
@@ -110,7 +108,7 @@ fn unreadable(dir: &Path, error: offline::Error, on_damage: OnDamage) -> anyhow:
         }
         OnDamage::Salvage if is_damaged => format!("{dir} cannot be salvaged; restore a snapshot"),
         _ => format!(
-            "{dir} cannot be read; is it a replica's data directory, and has its process ended?"
+            "failed to read {dir}; is it a replica's data directory, and has its process ended?"
         ),
     };
     anyhow::Error::new(error).context(advice)
@@ -118,49 +116,45 @@ fn unreadable(dir: &Path, error: offline::Error, on_damage: OnDamage) -> anyhow:
 
 fn replace(
     dir: &Path,
-    sealing: &Sealing,
-    account: &Account,
+    encryption: &Sealing,
+    summary: &Account,
     on_damage: OnDamage,
 ) -> Result<String> {
-    if is_replaced(dir, &account.cluster_id)? {
-        // All but the identity was done before.
-        return claim(dir, &account.cluster_id, account.replica_id);
+    if is_replaced(dir, &summary.cluster_id)? {
+        // An interrupted attempt has done everything but write the identity.
+        return write_identity(dir, &summary.cluster_id, summary.replica_id);
     }
-    let old = dir.join(OLD);
+    let old = dir.join(OLD_STORE);
     if old.exists() {
         bail!(
-            "{} is left of an earlier recovery; remove it or put it elsewhere first",
+            "{} is left over from an earlier recovery; delete or move it first",
             old.display()
         );
     }
     remove_unfinished(dir)?;
-    let cluster_id = next_cluster_id(&account.cluster_id);
-    let (store, new) = (dir.join(STORE), dir.join(NEW));
-    offline::recover_with(&store, sealing, &new, &cluster_id, on_damage)
-        .context("the new store cannot be made")?;
+    let cluster_id = next_cluster_id(&summary.cluster_id);
+    let (store, new) = (dir.join(STORE), dir.join(NEW_STORE));
+    offline::recover_with(&store, encryption, &new, &cluster_id, on_damage)
+        .context("failed to create the new store")?;
     for step in EXCHANGE {
-        step(dir).with_context(|| {
-            format!(
-                "cannot put the new store in the place of {}",
-                store.display()
-            )
-        })?;
+        step(dir)
+            .with_context(|| format!("failed to replace {} with the new store", store.display()))?;
     }
-    claim(dir, &cluster_id, account.replica_id)
+    write_identity(dir, &cluster_id, summary.replica_id)
 }
 
-/// Whether an attempt was cut off after the exchange: the store is of another cluster than the identity beside it.
+/// Whether an attempt was interrupted after the swap, so that the store and the identity file have different cluster ids.
 fn is_replaced(dir: &Path, cluster_id: &str) -> Result<bool> {
-    if !dir.join(OLD).exists() {
+    if !dir.join(OLD_STORE).exists() {
         return Ok(false);
     }
-    let identity: Identity = config::load(&dir.join(IDENTITY))?;
+    let identity: Identity = kontiki_config::load(&dir.join(IDENTITY))?;
     Ok(identity.cluster_id != cluster_id)
 }
 
-/// Removes the new store of an attempt that was cut off.
+/// Deletes the new store of an interrupted attempt.
 fn remove_unfinished(dir: &Path) -> Result<()> {
-    let new = dir.join(NEW);
+    let new = dir.join(NEW_STORE);
     if new.exists() {
         std::fs::remove_dir_all(&new)
             .with_context(|| format!("cannot remove {}", new.display()))?;
@@ -168,25 +162,25 @@ fn remove_unfinished(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes the replica one of the new cluster.
-fn claim(dir: &Path, cluster_id: &str, replica_id: u64) -> Result<String> {
+/// Writes the replica's identity in the new cluster.
+fn write_identity(dir: &Path, cluster_id: &str, replica_id: u64) -> Result<String> {
     let identity = Identity {
         cluster_id: cluster_id.to_owned(),
         replica_id,
         joined: false,
     };
-    config::save(&dir.join(IDENTITY), &identity)?;
+    kontiki_config::save(&dir.join(IDENTITY), &identity)?;
     Ok(identity.cluster_id)
 }
 
-/// Two clusters that believe to be one would both run everything.
-async fn refuse_while_others_answer(dir: &Path, account: &Account) -> Result<()> {
-    let others = account.members.iter();
-    let others = others.filter(|member| member.id != account.replica_id);
+/// Prevents a split brain, in which two clusters run the same workloads.
+async fn ensure_others_are_down(dir: &Path, summary: &Account) -> Result<()> {
+    let others = summary.members.iter();
+    let others = others.filter(|member| member.id != summary.replica_id);
     for other in others {
-        if answers(dir, other).await? {
+        if is_alive(dir, other).await? {
             bail!(
-                "replica {} answers at {}: end it for good first, or recover that one (compare with --dry-run)",
+                "replica {} answers at {}; stop it permanently first, or recover that one instead (compare them with --dry-run)",
                 other.id,
                 other.api_endpoint
             );
@@ -195,23 +189,22 @@ async fn refuse_while_others_answer(dir: &Path, account: &Account) -> Result<()>
     Ok(())
 }
 
-/// Whether a replica of this cluster is there, or something that takes connections and says nothing, as a paused one does.
-async fn answers(dir: &Path, member: &Member) -> Result<bool> {
-    let connected = timeout(PATIENCE, TcpStream::connect(&member.api_endpoint)).await;
+/// Whether a replica of this cluster responds, or something accepts connections and stays silent, like a paused replica.
+async fn is_alive(dir: &Path, member: &Member) -> Result<bool> {
+    let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(&member.api_endpoint)).await;
     if !matches!(connected, Ok(Ok(_))) {
         return Ok(false);
     }
-    let mut access = kubeconfig::read(&dir.join("kubeconfig"))?;
-    access.server = format!("https://{}", member.api_endpoint);
-    let client = Client::new(access)?;
-    // A certificate that is not this cluster's is an error, and no replica.
-    Ok(match timeout(PATIENCE, client.get("/livez")).await {
-        Ok(answer) => answer.is_ok(),
+    let client_config = kubeconfig::read(&dir.join("kubeconfig"))?;
+    let client = ApiClient::new(&client_config.at(&member.api_endpoint))?;
+    // A server with another cluster's certificate fails the handshake, and does not count.
+    Ok(match timeout(PROBE_TIMEOUT, client.get("/livez")).await {
+        Ok(response) => response.is_ok(),
         Err(_) => true,
     })
 }
 
-/// When the log was last written, as its files say.
+/// The latest modification time of the log's files.
 fn last_write(store: &Path) -> Option<String> {
     let files = std::fs::read_dir(store.join("log")).ok()?;
     let times = files
@@ -221,11 +214,11 @@ fn last_write(store: &Path) -> Option<String> {
     Some(newest.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
 }
 
-fn print(account: &Account, last_write: Option<String>) {
-    let Account { last, members, .. } = account;
+fn print(summary: &Account, last_write: Option<String>) {
+    let Account { last, members, .. } = summary;
     println!(
         "replica {} of cluster {}",
-        account.replica_id, account.cluster_id
+        summary.replica_id, summary.cluster_id
     );
     println!(
         "  last write      {}",
@@ -237,12 +230,12 @@ fn print(account: &Account, last_write: Option<String>) {
     );
     println!(
         "  committed       entry {} at least",
-        account.committed_index
+        summary.committed_index
     );
-    println!("  vote            term {}", account.term);
+    println!("  vote            term {}", summary.term);
     println!(
         "  state           revision {}, {} objects",
-        account.revision, account.n_objects
+        summary.revision, summary.n_objects
     );
     let row = |member: &Member| {
         let role = if member.voter { "voter" } else { "learner" };
@@ -253,63 +246,63 @@ fn print(account: &Account, last_write: Option<String>) {
             member.api_endpoint.clone(),
         ]
     };
-    println!("\nits cluster's members, as it last heard:");
+    println!("\nLast known members:");
     output::table(
         &["ID", "ROLE", "NAME", "API"],
         &members.iter().map(row).collect::<Vec<_>>(),
     );
-    println!("\nwhat may be missing, and what may be too much:");
-    for line in doubts(account) {
+    println!("\nWrites that may be lost, and unacknowledged writes that may be kept:");
+    for line in caveats(summary) {
         println!("  - {line}");
     }
 }
 
-/// What cannot be known from one replica.
-fn doubts(account: &Account) -> Vec<String> {
-    let Account { last, .. } = account;
-    let voters = account.members.iter().filter(|member| member.voter).count();
-    let salvaged = account.log_damage.as_ref().map(|damage| {
+/// Describes how the recovered state may differ from what clients were told.
+fn caveats(summary: &Account) -> Vec<String> {
+    let Account { last, .. } = summary;
+    let voters = summary.members.iter().filter(|member| member.voter).count();
+    let salvaged = summary.log_damage.as_ref().map(|damage| {
         let index = last.index;
         format!("all writes after entry {index}, because the log is damaged: {damage}")
     });
     if voters <= 1 {
-        let nothing = "nothing: it was the only voter, and all that was acknowledged is here";
+        let nothing = "none: this was the only voter, so it has every acknowledged write";
         return vec![salvaged.unwrap_or_else(|| nothing.into())];
     }
-    let mut doubts = vec![format!(
-        "writes after entry {} that the other voters acknowledged without this one: how many, only their disks know",
+    let mut caveats = vec![format!(
+        "writes after entry {} that the other voters acknowledged without this one; only their disks show how many",
         last.index
     )];
-    doubts.extend(salvaged);
-    let open = last.index.saturating_sub(account.committed_index);
-    if open > 0 {
-        doubts.push(format!(
-            "the last {open} entries: they are kept, though nobody may ever have been told that they succeeded"
+    caveats.extend(salvaged);
+    let n_uncommitted = last.index.saturating_sub(summary.committed_index);
+    if n_uncommitted > 0 {
+        caveats.push(format!(
+            "the last {n_uncommitted} entries are kept, although they may never have been acknowledged"
         ));
     }
-    if account.term > last.term {
-        doubts.push(format!(
+    if summary.term > last.term {
+        caveats.push(format!(
             "it voted in term {}, after its last entry: a later leader may have written more than this replica has",
-            account.term
+            summary.term
         ));
     }
-    doubts.push("statuses of pods and nodes are old until their agents return".into());
-    doubts
+    caveats.push("pod and node statuses are stale until the agents reconnect".into());
+    caveats
 }
 
-fn to_json(account: &Account) -> serde_json::Value {
-    let voters = account.members.iter().filter(|member| member.voter);
+fn to_json(summary: &Account) -> serde_json::Value {
+    let voters = summary.members.iter().filter(|member| member.voter);
     serde_json::json!({
-        "clusterId": account.cluster_id,
-        "replicaId": account.replica_id,
-        "voteTerm": account.term,
-        "lastTerm": account.last.term,
-        "lastIndex": account.last.index,
-        "committedIndex": account.committed_index,
-        "revision": account.revision,
-        "objects": account.n_objects,
+        "clusterId": summary.cluster_id,
+        "replicaId": summary.replica_id,
+        "voteTerm": summary.term,
+        "lastTerm": summary.last.term,
+        "lastIndex": summary.last.index,
+        "committedIndex": summary.committed_index,
+        "revision": summary.revision,
+        "objects": summary.n_objects,
         "voters": voters.map(|member| member.id).collect::<Vec<_>>(),
-        "doubts": doubts(account),
+        "doubts": caveats(summary),
     })
 }
 
@@ -322,18 +315,18 @@ mod tests {
         for n_done in 0..=EXCHANGE.len() {
             let temp = tempfile::tempdir().unwrap();
             let dir = temp.path();
-            for (folder, content) in [(STORE, "old"), (NEW, "new")] {
+            for (folder, content) in [(STORE, "old"), (NEW_STORE, "new")] {
                 std::fs::create_dir(dir.join(folder)).unwrap();
                 std::fs::write(dir.join(folder).join(content), "").unwrap();
             }
-            claim(dir, "a", 1).unwrap();
+            write_identity(dir, "a", 1).unwrap();
             EXCHANGE[..n_done]
                 .iter()
                 .for_each(|step| step(dir).unwrap());
-            // So begins the next attempt.
+            // The next attempt starts with this.
             remove_unfinished(dir).unwrap();
             let is_done = n_done == EXCHANGE.len();
-            let kept = dir.join(if is_done { OLD } else { STORE });
+            let kept = dir.join(if is_done { OLD_STORE } else { STORE });
             assert!(kept.join("old").exists(), "after {n_done} steps");
             assert_eq!(dir.join(STORE).join("new").exists(), is_done);
             // The store's own identity is exchanged with it.

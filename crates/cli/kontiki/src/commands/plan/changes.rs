@@ -2,51 +2,41 @@
 //! validation.
 
 use anyhow::Result;
+use kontiki_client::diff::{Difference, between};
+use kontiki_client::manifests::planned;
+use kontiki_client::objects::ObjectClient;
+use kontiki_client::secrets;
 use serde_json::{Value, json};
 
-use super::manifests::planned;
-use crate::difference::{Difference, between};
-use crate::objects::Objects;
-use crate::secrets;
+/// Metadata fields that are omitted from the diff of a new object.
+const IDENTITY_FIELDS: [&str; 4] = ["name", "namespace", "uid", "creationTimestamp"];
 
-/// Fields of metadata that say nothing new of an object that is new.
-const GIVEN: [&str; 4] = ["name", "namespace", "uid", "creationTimestamp"];
-
-/// What would become of an object.
 #[derive(Debug, PartialEq)]
-pub enum What {
-    /// It is new.
+pub enum Action {
     Create,
-    /// It becomes another.
     Update,
-    /// It stays as it is.
-    Nothing,
-    /// The server would not take it, for this reason.
-    Refused(String),
+    Unchanged,
+    /// The server would reject the object, for this reason.
+    Rejected(String),
 }
 
 /// One object of the plan.
 pub struct Change {
-    /// `Deployment default/web`.
+    /// Kind and name, such as `Deployment default/web`.
     pub title: String,
     /// Resource with its group, as quotas name it.
     pub resource: String,
-    /// What becomes of it.
-    pub what: What,
-    /// Field by field.
+    pub action: Action,
     pub differences: Vec<Difference>,
-    /// The object before.
     pub old: Option<Value>,
-    /// The object after.
     pub new: Value,
-    /// Whether the server has looked at it.
+    /// Whether the server has validated it in a dry run.
     pub is_checked: bool,
 }
 
 impl Change {
-    /// Asks the server what would become of a manifest.
     pub async fn plan(
-        objects: &mut Objects,
+        objects: &ObjectClient,
         manifest: &Value,
         old: Option<Value>,
         namespace: &str,
@@ -54,8 +44,8 @@ impl Change {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (kind, name) = (text(&manifest["kind"]), text(&manifest["metadata"]["name"]));
         let mut new = manifest.clone();
-        let Ok(resource) = objects.of(manifest) else {
-            // Of a kind that another object of the plan may define.
+        let Ok(resource) = objects.resource_of(manifest) else {
+            // Another manifest of the plan may define the kind.
             let title = format!("{kind} {name}");
             return Ok(Self::new(title, String::new(), None, new, false));
         };
@@ -67,19 +57,19 @@ impl Change {
             new["metadata"]["namespace"] = json!(namespace);
         }
         let path = objects.path_of(manifest, namespace)?;
-        let answer = objects.apply_at(&path, manifest, "&dryRun=All").await?;
+        let response = objects.apply_at(&path, manifest, "&dryRun=All").await?;
         let id = match resource.api_version.split_once('/') {
             Some((group, _)) => format!("{}.{group}", resource.plural),
             None => resource.plural.clone(),
         };
-        if answer.code == 404 && old.is_none() {
+        if response.code == 404 && old.is_none() {
             return Ok(Self::new(title, id, None, new, false));
         }
-        match secrets::mask_error(answer.json(), manifest) {
-            Ok(answered) => Ok(Self::new(title, id, old, answered, true)),
-            Err(error) if answer.code < 500 => {
+        match secrets::mask_error(response.json(), manifest) {
+            Ok(dry_run) => Ok(Self::new(title, id, old, dry_run, true)),
+            Err(error) if response.code < 500 => {
                 let mut change = Self::new(title, id, old, new, true);
-                change.what = What::Refused(format!("{error:#}"));
+                change.action = Action::Rejected(format!("{error:#}"));
                 change.differences.clear();
                 Ok(change)
             }
@@ -98,9 +88,9 @@ impl Change {
         let before = match &old {
             Some(old) => planned(old),
             None => {
-                // Of a new object everything is new: no need to say again what it is.
+                // Every field of a new object is a difference, so omit those that the title already shows.
                 if let Some(metadata) = after["metadata"].as_object_mut() {
-                    metadata.retain(|field, _| !GIVEN.contains(&field.as_str()));
+                    metadata.retain(|field, _| !IDENTITY_FIELDS.contains(&field.as_str()));
                 }
                 if let Some(fields) = after.as_object_mut() {
                     fields.retain(|_, value| value.as_object().is_none_or(|it| !it.is_empty()));
@@ -112,15 +102,15 @@ impl Change {
         if secrets::is_secret(&new) {
             secrets::mask_differences(&mut differences);
         }
-        let what = match &old {
-            None => What::Create,
-            Some(_) if differences.is_empty() => What::Nothing,
-            Some(_) => What::Update,
+        let action = match &old {
+            None => Action::Create,
+            Some(_) if differences.is_empty() => Action::Unchanged,
+            Some(_) => Action::Update,
         };
         Self {
             title,
             resource,
-            what,
+            action,
             differences,
             old,
             new,
@@ -128,29 +118,29 @@ impl Change {
         }
     }
 
-    /// Whether applying would change something, or fail to.
-    pub fn is_one(&self) -> bool {
-        self.what != What::Nothing
+    /// Whether applying the manifest would change the object or fail.
+    pub fn is_change(&self) -> bool {
+        self.action != Action::Unchanged
     }
 
-    /// Whether the object will be as planned.
-    pub fn will_be(&self) -> bool {
-        matches!(self.what, What::Create | What::Update)
+    /// Whether applying the manifest would write the object.
+    pub fn is_write(&self) -> bool {
+        matches!(self.action, Action::Create | Action::Update)
     }
 
-    /// For machines.
     pub fn to_json(&self) -> Value {
-        let (what, reason) = match &self.what {
-            What::Create => ("create", None),
-            What::Update => ("update", None),
-            What::Nothing => ("none", None),
-            What::Refused(why) => ("refused", Some(why)),
+        let (action, reason) = match &self.action {
+            Action::Create => ("create", None),
+            Action::Update => ("update", None),
+            Action::Unchanged => ("none", None),
+            Action::Rejected(reason) => ("refused", Some(reason)),
         };
-        let differences = self.differences.iter();
-        let differences =
-            differences.map(|it| json!({"path": it.path, "old": it.old, "new": it.new}));
+        let differences = self
+            .differences
+            .iter()
+            .map(|it| json!({"path": it.path, "old": it.old, "new": it.new}));
         json!({
-            "object": self.title, "action": what, "reason": reason, "checked": self.is_checked,
+            "object": self.title, "action": action, "reason": reason, "checked": self.is_checked,
             "differences": differences.collect::<Vec<_>>(),
         })
     }

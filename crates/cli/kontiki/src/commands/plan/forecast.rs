@@ -10,71 +10,71 @@ use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::selector::typed;
-use kontiki_policy::quota::{Change as Use, Owned, charge};
+use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS};
+use kontiki_client::objects::ObjectClient;
+use kontiki_policy::quota::{Change as QuotaChange, Owned, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
 use serde_json::{Value, json};
 
 use super::changes::Change;
 use super::placement;
 use super::pods::Batch;
-use crate::objects::Objects;
 
-/// Decisions taken at once.
+/// Scheduling decisions per call of the scheduler.
 const BATCH: usize = 500;
-/// Time between two tries of a pod: longer than any back-off, in milliseconds.
-const LATER_MS: u64 = 60_000;
-/// Tries at most: one to find no room, one after somebody was sent away for it, and some for others in between.
-const TRIES: u64 = 5;
-/// Filters by which a node is none of a DaemonSet's.
-const NOT_FOR_DAEMONS: [&str; 3] = ["NodeUnschedulable", "TaintToleration", "NodeAffinity"];
+/// Simulated time between two rounds. It is longer than any back-off.
+const ROUND_MS: u64 = 60_000;
+/// A pod needs one round to preempt and one to be bound. The others leave room for pods that come in between.
+const MAX_ROUNDS: u64 = 5;
+/// A DaemonSet creates no pod for a node that one of these filters rejects.
+const DAEMON_SET_FILTERS: [&str; 3] = ["NodeUnschedulable", "TaintToleration", "NodeAffinity"];
 
-/// Where the pods of one object land.
+/// Where the new pods of one object would be scheduled.
 #[derive(Debug, Default)]
 pub struct Placement {
     title: String,
-    /// Pods by node.
+    /// Number of pods by node.
     nodes: BTreeMap<String, u64>,
-    /// Pods without a node, by the reason.
+    /// Number of unschedulable pods by reason.
     waiting: BTreeMap<String, u64>,
 }
 
 impl fmt::Display for Placement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes = self.nodes.iter().map(|(node, n)| format!("{n} on {node}"));
-        let waiting = self.waiting.iter();
-        let waiting = waiting.map(|(why, n)| format!("{n} without a node: {why}"));
+        let waiting = self
+            .waiting
+            .iter()
+            .map(|(reason, n)| format!("{n} unschedulable: {reason}"));
         let parts: Vec<_> = nodes.chain(waiting).collect();
         write!(f, "{}: {}", self.title, parts.join(", "))
     }
 }
 
 impl Placement {
-    /// For machines.
     pub fn to_json(&self) -> Value {
         json!({"object": self.title, "nodes": self.nodes, "waiting": self.waiting})
     }
 }
 
-/// What is to be expected.
+/// The predicted effect of a plan on pods.
 #[derive(Debug, Default)]
 pub struct Forecast {
-    /// By object.
     pub placements: Vec<Placement>,
     /// Pods that would be preempted, with their nodes.
     pub preempted: Vec<String>,
-    /// What would be refused, and why.
-    pub refused: Vec<String>,
+    /// The objects and pods that would be rejected, with the reasons.
+    pub rejected: Vec<String>,
 }
 
-/// Quotas by namespace, with what the plan uses of them.
+/// Quotas by namespace. Their usage includes the planned objects.
 type Quotas = BTreeMap<String, Vec<ResourceQuota>>;
 
 impl Forecast {
-    /// Follows the changes to the nodes.
-    pub async fn make(objects: &mut Objects, changes: &[Change]) -> Result<Self> {
+    pub async fn predict(objects: &ObjectClient, changes: &[Change]) -> Result<Self> {
         let mut forecast = Self::default();
         let mut quotas = quotas(objects).await;
-        let changes: Vec<&Change> = changes.iter().filter(|change| change.will_be()).collect();
+        let changes: Vec<&Change> = changes.iter().filter(|change| change.is_write()).collect();
         let batches = forecast.batches(objects, &changes, &mut quotas).await?;
         if batches.is_empty() {
             return Ok(forecast);
@@ -86,7 +86,7 @@ impl Forecast {
         let mut pods = BTreeMap::new();
         for (idx, batch) in batches.iter().enumerate() {
             if let Some(selector) = &batch.replaces {
-                forget(objects, &mut scheduler, &batch.pod, selector).await?;
+                remove_replaced_pods(objects, &mut scheduler, &batch.pod, selector).await?;
             }
             forecast.placements.push(Placement {
                 title: batch.title.clone(),
@@ -99,7 +99,7 @@ impl Forecast {
             for pod in forecast.admitted(&mut quotas, batch, &nodes) {
                 let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
                 pods.insert(uid.to_owned(), idx);
-                placement::observe(&mut scheduler, "pods", &pod);
+                placement::observe(&mut scheduler, PODS, &pod);
             }
         }
         forecast.schedule(&mut scheduler, pods);
@@ -109,18 +109,18 @@ impl Forecast {
         Ok(forecast)
     }
 
-    /// The pods that the changes bring, where no quota refuses the changed object itself.
+    /// The pods that the changes would create. Objects that exceed a quota themselves create none.
     async fn batches(
         &mut self,
-        objects: &mut Objects,
+        objects: &ObjectClient,
         changes: &[&Change],
         quotas: &mut Quotas,
     ) -> Result<Vec<Batch>> {
         let mut batches = Vec::new();
         for change in changes {
-            match take(quotas, &change.resource, &change.new, change.old.as_ref()) {
-                Ok(()) => batches.extend(Batch::of(objects, change).await?),
-                Err(why) => self.refused.push(format!("{}: {why}", change.title)),
+            match charge_quotas(quotas, &change.resource, &change.new, change.old.as_ref()) {
+                Ok(()) => batches.extend(Batch::from_change(objects, change).await?),
+                Err(reason) => self.rejected.push(format!("{}: {reason}", change.title)),
             }
         }
         Ok(batches)
@@ -129,20 +129,20 @@ impl Forecast {
     /// The pods of a batch that no quota refuses.
     fn admitted(&mut self, quotas: &mut Quotas, batch: &Batch, nodes: &[String]) -> Vec<Value> {
         let title = &batch.title;
-        if let Some(why) = &batch.refused {
-            self.refused.push(format!("pods of {title}: {why}"));
+        if let Some(reason) = &batch.rejected {
+            self.rejected.push(format!("pods of {title}: {reason}"));
             return Vec::new();
         }
         let count = batch.count.unwrap_or(nodes.len() as u64);
         let mut pods = Vec::new();
         for idx in 0..count {
-            // A Pod was counted already, as the object that it is.
+            // A bare Pod has already been charged as a changed object.
             if !title.starts_with("Pod ")
-                && let Err(why) = take(quotas, "pods", &batch.pod, None)
+                && let Err(reason) = charge_quotas(quotas, PODS, &batch.pod, None)
             {
-                let left = count - idx;
-                self.refused
-                    .push(format!("{left} of {count} pods of {title}: {why}"));
+                let n_rejected = count - idx;
+                self.rejected
+                    .push(format!("{n_rejected} of {count} pods of {title}: {reason}"));
                 break;
             }
             let mut pod = batch.pod.clone();
@@ -150,8 +150,9 @@ impl Forecast {
             pod["metadata"]["name"] = json!(format!("{name}-{idx}"));
             pod["metadata"]["uid"] = json!(format!("planned {title} {idx}"));
             if let Some(spec) = pod["spec"].as_object_mut() {
-                spec.remove("schedulerName"); // profiles are the servers': here all go by the default's rules
-                // What is made for a pod once it is there is not to be missed before.
+                // Profiles are configured on the servers, so the forecast uses the default one.
+                spec.remove("schedulerName");
+                // Claims from templates are only created once the pod exists, and must not block it here.
                 for (list, template) in [
                     ("volumes", "ephemeral"),
                     ("resourceClaims", "resourceClaimTemplateName"),
@@ -173,17 +174,17 @@ impl Forecast {
         pods
     }
 
-    /// Lets the scheduler decide until every pod has a node or none to hope for.
+    /// Runs the scheduler until every pod is bound or unschedulable.
     fn schedule(&mut self, scheduler: &mut Scheduler, mut pods: BTreeMap<String, usize>) {
-        for now_ms in (1..=TRIES).map(|it| it * LATER_MS) {
-            let is_last = now_ms == TRIES * LATER_MS;
+        for now_ms in (1..=MAX_ROUNDS).map(|it| it * ROUND_MS) {
+            let is_last = now_ms == MAX_ROUNDS * ROUND_MS;
             loop {
                 let decisions = scheduler.schedule(now_ms, BATCH);
                 if decisions.is_empty() {
                     break;
                 }
                 for decision in decisions {
-                    self.settle(scheduler, decision, &mut pods, is_last, now_ms);
+                    self.record_decision(scheduler, decision, &mut pods, is_last, now_ms);
                 }
             }
             if pods.is_empty() {
@@ -192,7 +193,7 @@ impl Forecast {
         }
     }
 
-    fn settle(
+    fn record_decision(
         &mut self,
         scheduler: &mut Scheduler,
         decision: Decision,
@@ -213,13 +214,13 @@ impl Forecast {
                 nominated,
             } => {
                 let Some(idx) = pods.get(&*pod.uid).copied() else {
-                    return; // it waits with or without the plan
+                    return; // An existing pending pod, which is not part of the plan.
                 };
                 for victim in &victims {
                     let node = nominated.as_deref().unwrap_or_default();
                     let name = format!("{}/{} on {node}", victim.namespace, victim.name);
                     if !self.preempted.contains(&name) {
-                        self.preempted.push(name); // several may have asked for its room at once
+                        self.preempted.push(name); // Several pods may choose the same victim.
                     }
                     scheduler.pod_removed(&victim.uid, now_ms);
                 }
@@ -233,24 +234,29 @@ impl Forecast {
     }
 }
 
-/// The quotas of the cluster. Without the right to list them, the forecast goes on.
-async fn quotas(objects: &mut Objects) -> Quotas {
+/// The quotas of the cluster; empty if the user may not list them.
+async fn quotas(objects: &ObjectClient) -> Quotas {
     let mut quotas = Quotas::new();
-    let listed = placement::list(objects, "resourcequotas", |quota| {
-        if let Ok(quota) = serde_json::from_value::<ResourceQuota>(quota.clone()) {
-            let namespace = quota.metadata.namespace.clone().unwrap_or_default();
-            quotas.entry(namespace).or_default().push(quota);
-        }
-    });
+    let listed = placement::list(
+        objects,
+        RESOURCE_QUOTAS,
+        |quota| match serde_json::from_value::<ResourceQuota>(quota.clone()) {
+            Ok(quota) => {
+                let namespace = quota.metadata.namespace.clone().unwrap_or_default();
+                quotas.entry(namespace).or_default().push(quota);
+            }
+            Err(error) => eprintln!("note: ignoring an invalid quota: {error}"),
+        },
+    );
     if let Err(error) = listed.await {
-        eprintln!("note: quotas are not looked at: {error:#}");
+        eprintln!("note: ignoring quotas: {error:#}");
     }
     quotas
 }
 
-/// Shows a changed object to the scheduler. A Deployment's pods are a ReplicaSet's, and are spread as such.
+/// Informs the scheduler of a changed object. A Deployment also gets a ReplicaSet, by which its pods are spread.
 fn observe(scheduler: &mut Scheduler, change: &Change) {
-    if change.resource != "pods" {
+    if change.resource != PODS {
         placement::observe(scheduler, &change.resource, &change.new);
     }
     if change.new["kind"] == "Deployment" {
@@ -261,23 +267,23 @@ fn observe(scheduler: &mut Scheduler, change: &Change) {
             },
             "spec": {"selector": change.new["spec"]["selector"]},
         });
-        placement::observe(scheduler, "replicasets.apps", &replica_set);
+        placement::observe(scheduler, REPLICA_SETS, &replica_set);
     }
 }
 
-/// The nodes on which a DaemonSet has a pod.
+/// The nodes for which a DaemonSet would create this pod.
 fn nodes_for(scheduler: &mut Scheduler, pod: &Value) -> Result<Vec<String>> {
     let pod = serde_json::from_value(pod.clone())?;
     let nodes = scheduler.report(Arc::new(pod)).nodes.into_iter();
-    let is_one = |node: &NodeReport| {
+    let is_eligible = |node: &NodeReport| {
         let mut refusals = node.refusals.iter();
-        !refusals.any(|it| NOT_FOR_DAEMONS.contains(&it.plugin))
+        !refusals.any(|it| DAEMON_SET_FILTERS.contains(&it.plugin))
     };
-    Ok(nodes.filter(is_one).map(|node| node.node).collect())
+    Ok(nodes.filter(is_eligible).map(|node| node.node).collect())
 }
 
 /// Counts an object against the quotas of its namespace.
-fn take(
+fn charge_quotas(
     quotas: &mut Quotas,
     resource: &str,
     new: &Value,
@@ -289,7 +295,7 @@ fn take(
     };
     let new = Owned::of(resource, new);
     let old = old.map(|old| Owned::of(resource, old));
-    let change = Use {
+    let change = QuotaChange {
         new: new.subject(),
         old: old.as_ref().map(Owned::subject),
     };
@@ -303,16 +309,16 @@ fn take(
     Ok(())
 }
 
-/// Takes pods away that will be replaced.
-async fn forget(
-    objects: &mut Objects,
+/// Removes the pods that a rollout would replace from the scheduler.
+async fn remove_replaced_pods(
+    objects: &ObjectClient,
     scheduler: &mut Scheduler,
     pod: &Value,
     selector: &Value,
 ) -> Result<()> {
     let selector: LabelSelector = serde_json::from_value(selector.clone())?;
     let namespace = &pod["metadata"]["namespace"];
-    placement::list(objects, "pods", |other| {
+    placement::list(objects, PODS, |other| {
         let labels = serde_json::from_value(other["metadata"]["labels"].clone()).ok();
         if other["metadata"]["namespace"] == *namespace
             && typed::matches(&selector, labels.as_ref())

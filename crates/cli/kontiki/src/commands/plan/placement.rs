@@ -4,25 +4,25 @@
 use std::sync::Arc;
 
 use anyhow::Result;
+use kontiki_base::resources::{NODES, PODS};
+use kontiki_client::objects::ObjectClient;
 use kontiki_scheduler::{Object, RESOURCES, Scheduler};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::objects::Objects;
-
-/// An object that the API answered.
-struct Answered<'a> {
+/// Adapts an object from the API to the scheduler's input.
+struct ListedObject<'a> {
     resource: &'a str,
     object: &'a Value,
 }
 
-impl Answered<'_> {
+impl ListedObject<'_> {
     fn metadata(&self, field: &str) -> &str {
         self.object["metadata"][field].as_str().unwrap_or_default()
     }
 }
 
-impl Object for Answered<'_> {
+impl Object for ListedObject<'_> {
     fn resource(&self) -> &str {
         self.resource
     }
@@ -44,19 +44,21 @@ impl Object for Answered<'_> {
     }
 }
 
-/// A scheduler that knows all objects that this user may list. He must have access to nodes and pods; if other kinds are not
-/// accessible, a warning is printed to standard error.
-pub async fn scheduler(objects: &mut Objects) -> Result<Scheduler> {
+/// A scheduler that knows all objects that the user may list. Nodes and pods are required; other inaccessible resources only
+/// cause a note on standard error.
+pub async fn scheduler(objects: &ObjectClient) -> Result<Scheduler> {
     let mut scheduler = Scheduler::default();
     for resource in RESOURCES {
         let listed = list(objects, resource, |object| {
             observe(&mut scheduler, resource, object);
         });
         match listed.await {
-            Err(error) if matches!(resource, "nodes" | "pods") => {
-                return Err(error.context(format!("where pods go is not known without {resource}")));
+            Err(error) if matches!(resource, NODES | PODS) => {
+                return Err(error.context(format!(
+                    "failed to list {resource}, which are needed to predict scheduling"
+                )));
             }
-            Err(error) => eprintln!("note: {resource} are not looked at: {error:#}"),
+            Err(error) => eprintln!("note: ignoring {resource}: {error:#}"),
             Ok(()) => {}
         }
     }
@@ -65,11 +67,11 @@ pub async fn scheduler(objects: &mut Objects) -> Result<Scheduler> {
 
 /// Informs a scheduler of an object.
 pub fn observe(scheduler: &mut Scheduler, resource: &str, object: &Value) {
-    scheduler.observe(&Answered { resource, object }, true, 0);
+    scheduler.observe(&ListedObject { resource, object }, true, 0);
 }
 
-/// Shows all objects of a resource, page by page.
-pub async fn list(objects: &mut Objects, resource: &str, show: impl FnMut(&Value)) -> Result<()> {
-    let path = objects.called(resource)?.path("", "");
-    objects.list(&path, show).await
+/// Visits all objects of a resource, in all namespaces.
+pub async fn list(objects: &ObjectClient, resource: &str, visit: impl FnMut(&Value)) -> Result<()> {
+    let path = objects.resource_named(resource)?.path("", "");
+    objects.list(&path, visit).await
 }

@@ -2,44 +2,44 @@
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::PodSpec;
+use kontiki_client::objects::ObjectClient;
 use kontiki_controllers::tolerate;
 use serde_json::{Value, json};
 
 use super::changes::Change;
-use crate::objects::Objects;
 
-/// Pods of one object that are looked at; the others land as these do.
-const PODS: u64 = 10_000;
+/// Maximum number of simulated pods per object.
+const MAX_PODS: u64 = 10_000;
 
-/// Pods to come.
+/// The new pods of one object.
 pub struct Batch {
-    /// The object that has them made.
+    /// The title of the owning object.
     pub title: String,
-    /// One of them, as the server would store it.
+    /// One of the pods, as the server would store it.
     pub pod: Value,
-    /// How many; none for one on each node that takes it.
+    /// `None` for one pod on each eligible node.
     pub count: Option<u64>,
-    /// The selector of the pods that they replace, if they do.
+    /// For a rollout, the selector of the pods that they replace.
     pub replaces: Option<Value>,
-    /// Why the server would not take them.
-    pub refused: Option<String>,
+    /// The reason why the server would reject them.
+    pub rejected: Option<String>,
 }
 
 /// How many additional pods an object will have, and whether they replace existing ones.
-fn wanted(change: &Change) -> Option<(Option<u64>, bool)> {
+fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
     let replicas = |object: &Value| object["spec"]["replicas"].as_u64().unwrap_or(1);
     let (old, new) = (change.old.as_ref(), &change.new);
     let template = |object: &Value| object["spec"]["template"].clone();
-    let is_other = old.is_some_and(|old| template(old) != template(new));
-    let more = old.map_or(replicas(new), |old| {
+    let is_rollout = old.is_some_and(|old| template(old) != template(new));
+    let n_added = old.map_or(replicas(new), |old| {
         replicas(new).saturating_sub(replicas(old))
     });
     match new["kind"].as_str()? {
-        "Deployment" | "StatefulSet" if is_other => Some((Some(replicas(new)), true)),
+        "Deployment" | "StatefulSet" if is_rollout => Some((Some(replicas(new)), true)),
         "Deployment" | "StatefulSet" | "ReplicaSet" | "ReplicationController" => {
-            Some((Some(more), false))
+            Some((Some(n_added), false))
         }
-        "DaemonSet" if old.is_none() || is_other => Some((None, is_other)),
+        "DaemonSet" if old.is_none() || is_rollout => Some((None, is_rollout)),
         "Job" if old.is_none() && new["spec"]["suspend"] != true => {
             let number = |field: &str| new["spec"][field].as_u64();
             let parallel = number("parallelism").unwrap_or(1);
@@ -52,18 +52,19 @@ fn wanted(change: &Change) -> Option<(Option<u64>, bool)> {
 }
 
 impl Batch {
-    /// The pods that a change brings; none if it brings none.
-    pub async fn of(objects: &mut Objects, change: &Change) -> Result<Option<Self>> {
-        let Some((count, replaces)) = wanted(change).filter(|(count, _)| *count != Some(0)) else {
+    /// `None` if the change creates no pods.
+    pub async fn from_change(objects: &ObjectClient, change: &Change) -> Result<Option<Self>> {
+        let Some((count, replaces)) = new_pods(change).filter(|(count, _)| *count != Some(0))
+        else {
             return Ok(None);
         };
         let new = &change.new;
         let mut batch = Self {
             title: change.title.clone(),
             pod: new.clone(),
-            count: count.map(|count| count.min(PODS)),
+            count: count.map(|count| count.min(MAX_PODS)),
             replaces: replaces.then(|| new["spec"]["selector"].clone()),
-            refused: None,
+            rejected: None,
         };
         if new["kind"] == "Pod" {
             return Ok(Some(batch));
@@ -85,23 +86,23 @@ impl Batch {
             tolerate(&mut spec);
             pod["spec"] = json!(spec);
         }
-        // The server adds what its admission does to pods: priority, limits, accounts.
+        // A dry run applies admission: priority, LimitRanges and the ServiceAccount.
         let namespace = new["metadata"]["namespace"].as_str().unwrap_or_default();
         let mut draft = pod.clone();
         if let Some(metadata) = draft["metadata"].as_object_mut() {
             metadata.remove("name");
             metadata.insert("generateName".into(), json!("plan-"));
         }
-        let path = objects.called("pods")?.path(namespace, "") + "?dryRun=All";
-        let answer = objects.send("POST", &path, Some(&draft)).await?;
+        let path = objects.resource_named("pods")?.path(namespace, "") + "?dryRun=All";
+        let response = objects.send("POST", &path, Some(&draft)).await?;
         batch.pod = pod;
-        match answer.json() {
-            Ok(answered) => {
-                batch.pod["spec"] = answered["spec"].clone();
-                batch.pod["metadata"]["labels"] = answered["metadata"]["labels"].clone();
+        match response.json() {
+            Ok(dry_run) => {
+                batch.pod["spec"] = dry_run["spec"].clone();
+                batch.pod["metadata"]["labels"] = dry_run["metadata"]["labels"].clone();
             }
-            Err(error) if change.is_checked && answer.code < 500 => {
-                batch.refused = Some(format!("{error:#}"));
+            Err(error) if change.is_checked && response.code < 500 => {
+                batch.rejected = Some(format!("{error:#}"));
             }
             Err(_) => {}
         }
@@ -112,14 +113,14 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
-    use super::super::changes::What;
+    use super::super::changes::Action;
     use super::*;
 
     fn change(old: Option<Value>, new: Value) -> Change {
         Change {
             title: String::new(),
             resource: String::new(),
-            what: What::Update,
+            action: Action::Update,
             differences: Vec::new(),
             old,
             new,
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_make_as_many_pods_as_the_change_asks_for() {
+    fn counts_the_pods_that_a_change_creates() {
         let web = |replicas: u64, image: &str| json!({"kind": "Deployment", "spec": {"replicas": replicas, "template": {"image": image}}});
         for (old, new, expected) in [
             (None, web(3, "v1"), Some((Some(3), false))),
@@ -143,7 +144,7 @@ mod tests {
             ),
             (None, json!({"kind": "Service"}), None),
         ] {
-            assert_eq!(wanted(&change(old, new.clone())), expected, "{new}");
+            assert_eq!(new_pods(&change(old, new.clone())), expected, "{new}");
         }
     }
 }

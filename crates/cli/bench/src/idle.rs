@@ -1,0 +1,29 @@
+//! Resident memory and CPU time of each process of an idle cluster. Workloads that already run on it are included.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::FutureExt as _;
+use tokio::time::sleep;
+
+use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::report::Results;
+use super::usage::CLIENT;
+
+/// `--count` is the duration in seconds. Each second counts as one operation.
+pub const BENCH: Bench = Bench {
+    name: "idle",
+    default_count: 30,
+    default_connections: CONNECTIONS,
+    run: |load| run_bench(load).boxed(),
+};
+
+async fn run_bench(load: &BenchParams) -> Result<Results> {
+    load.processes.check()?;
+    let meter = load.processes.meter();
+    sleep(Duration::from_secs(load.count as u64)).await;
+    let results = meter.finish(load.count);
+    let sum = |key| (key, results.sum(key, |name| name != CLIENT));
+    let all = vec![sum("cpuPercent"), sum("residentBytes")];
+    Ok(results.with("all but the client", all))
+}

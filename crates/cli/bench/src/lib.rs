@@ -1,0 +1,55 @@
+//! The benchmarks of `kontiki bench`, one file each. Most use only the public API, so they run against any Kubernetes API server.
+
+// Replaces the printing macros of `std`.
+#[macro_use]
+extern crate kontiki_io;
+
+pub use disk::syncs_per_s;
+pub use params::{Bench, BenchParams, InProcess};
+pub use report::{Report, Results};
+pub use usage::{Processes, named_process};
+
+mod create_pods;
+mod disk;
+mod failover;
+mod get;
+mod heartbeat;
+mod idle;
+mod list;
+mod load;
+mod memory;
+mod nodes;
+mod operations;
+mod overload;
+mod params;
+mod pod_start;
+mod raft;
+mod report;
+mod rollout;
+mod running;
+mod schedule;
+mod services;
+mod transfer;
+mod update_status;
+mod usage;
+mod watch;
+
+pub const BENCHES: &[Bench] = &[
+    create_pods::BENCH,
+    get::BENCH,
+    failover::BENCH,
+    idle::BENCH,
+    list::BENCH,
+    watch::BENCH,
+    memory::BENCH,
+    pod_start::BENCH,
+    update_status::BENCH,
+    raft::BENCH,
+    rollout::BENCH,
+    running::BENCH,
+    heartbeat::BENCH,
+    overload::BENCH,
+    transfer::BENCH,
+];
+
+pub const IN_PROCESS: &[InProcess] = &[schedule::BENCH, services::BENCH];

@@ -1,0 +1,196 @@
+//! CPU time and memory of processes, read from `/proc`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_local::layout::Layout;
+use kontiki_local::process::Process;
+use tokio::time::Instant;
+
+use super::report::{Results, Row};
+
+/// The kernel's unit in `/proc/PID/stat`: `USER_HZ` is 100 on every Linux.
+const TICK: Duration = Duration::from_millis(10);
+/// Positions of `utime` and `stime` after the process name.
+const UTIME_IDX: usize = 11;
+const STIME_IDX: usize = 12;
+/// The name of this process in reports.
+pub const CLIENT: &str = "client";
+
+/// The processes that are measured in addition to this one.
+#[derive(Debug, Default)]
+pub struct Processes {
+    /// The processes of a `kontiki up` cluster.
+    pub local: Option<Layout>,
+    /// Other processes by name and pid, such as the servers of another distribution.
+    pub named: Vec<(String, i32)>,
+}
+
+/// Measures resource usage from its creation until `finish`.
+pub struct Meter<'a> {
+    processes: &'a Processes,
+    /// By process id.
+    before: BTreeMap<i32, Usage>,
+    started: Instant,
+}
+
+/// Cumulative CPU time and current memory of a process.
+#[derive(Debug, Default)]
+struct Usage {
+    cpu: Duration,
+    resident_bytes: u64,
+    peak_bytes: u64,
+}
+
+/// Parses `NAME=PID`, and checks that the process is running.
+pub fn named_process(text: &str) -> Result<(String, i32)> {
+    let (name, id) = text.split_once('=').context("expected NAME=PID")?;
+    let id: i32 = id.parse().context("the process id must be a number")?;
+    Usage::read(id).with_context(|| format!("process {id} is not running"))?;
+    Ok((name.to_owned(), id))
+}
+
+impl Processes {
+    /// Fails if only this process is known.
+    pub fn check(&self) -> Result<()> {
+        ensure!(
+            self.all().len() > 1,
+            "this benchmark measures server processes: pass the --data-dir of a `kontiki up` cluster, or each process with --pid"
+        );
+        Ok(())
+    }
+
+    /// Names and pids of the running processes.
+    fn all(&self) -> Vec<(String, i32)> {
+        let own = (CLIENT.to_owned(), nix::unistd::getpid().as_raw());
+        let local = self
+            .local
+            .iter()
+            .flat_map(Process::all)
+            .filter_map(|process| Some((process.name.clone(), process.pid()?.as_raw())));
+        let named = self.named.iter().cloned();
+        [own].into_iter().chain(local).chain(named).collect()
+    }
+
+    pub fn meter(&self) -> Meter<'_> {
+        let sample = |(_, id): (String, i32)| {
+            // Writing 5 resets the peak resident size (proc(5)). Without permission, only growth beyond the old peak shows.
+            let _ = fs::write(format!("/proc/{id}/clear_refs"), "5");
+            Some((id, Usage::read(id)?))
+        };
+        Meter {
+            processes: self,
+            before: self.all().into_iter().filter_map(sample).collect(),
+            started: Instant::now(),
+        }
+    }
+}
+
+impl Meter<'_> {
+    /// The usage of each process per operation. A process that started during the run is counted from its start.
+    pub fn finish(self, n_operations: usize) -> Results {
+        let elapsed = self.started.elapsed();
+        let row = |(name, id): (String, i32)| {
+            let (none, now) = (Usage::default(), Usage::read(id)?);
+            let earlier = self.before.get(&id).unwrap_or(&none);
+            Some((name, now.since(earlier, elapsed, n_operations)))
+        };
+        let processes = self.processes.all().into_iter();
+        Results::from_processes(processes.filter_map(row).collect())
+    }
+}
+
+impl Usage {
+    fn read(id: i32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
+        let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+        Some(Self {
+            cpu: TICK * ticks(&stat)?,
+            resident_bytes: status_bytes(&status, "VmRSS:")?,
+            peak_bytes: status_bytes(&status, "VmHWM:")?,
+        })
+    }
+
+    fn since(&self, earlier: &Self, elapsed: Duration, n_operations: usize) -> Row {
+        let cpu_s = self.cpu.saturating_sub(earlier.cpu).as_secs_f64();
+        let n_operations = n_operations.max(1) as f64;
+        let grown = self.resident_bytes as f64 - earlier.resident_bytes as f64;
+        let peak_growth = self.peak_bytes.saturating_sub(earlier.peak_bytes);
+        vec![
+            ("cpuMsPerOperation", 1e3 * cpu_s / n_operations),
+            ("cpuPercent", 100.0 * cpu_s / elapsed.as_secs_f64()),
+            ("residentBytes", self.resident_bytes as f64),
+            ("peakGrowthBytes", peak_growth as f64),
+            ("bytesPerOperation", grown / n_operations),
+        ]
+    }
+}
+
+fn status_bytes(status: &str, field: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
+    let kib: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+fn ticks(stat: &str) -> Option<u32> {
+    // The name may contain anything but is in the last parentheses.
+    let (_, rest) = stat.rsplit_once(") ")?;
+    let fields: Vec<&str> = rest.split(' ').collect();
+    let number = |idx: usize| fields.get(idx)?.parse::<u32>().ok();
+    Some(number(UTIME_IDX)? + number(STIME_IDX)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_and_system_time_add_up() {
+        let stat = "7 (a) (b) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 9 9 20 0 4 0 100 1 1";
+        assert_eq!(ticks(stat), Some(300));
+        assert_eq!(ticks("nonsense"), None);
+    }
+
+    #[test]
+    fn parses_resident_memory_from_status() {
+        let status = "VmPeak:\t   90 kB\nVmRSS:\t   42 kB\nRssAnon:\t 30 kB\n";
+        assert_eq!(status_bytes(status, "VmRSS:"), Some(42 * 1024));
+        assert_eq!(status_bytes("Threads:\t4\n", "VmRSS:"), None);
+    }
+
+    #[test]
+    fn usage_is_reported_per_operation() {
+        let usage = |ticks: u32, resident_bytes, peak_bytes| Usage {
+            cpu: TICK * ticks,
+            resident_bytes,
+            peak_bytes,
+        };
+        let (earlier, now) = (usage(100, 5000, 5000), usage(150, 4000, 9000));
+        let row = now.since(&earlier, Duration::from_secs(1), 10);
+        let values: Vec<f64> = row.into_iter().map(|(_, value)| value).collect();
+        assert_eq!(values, [50.0, 50.0, 4000.0, 4000.0, -100.0]);
+    }
+
+    #[test]
+    fn client_process_is_always_measured() {
+        let processes = Processes::default();
+        assert!(processes.check().is_err());
+        let results = processes.meter().finish(1);
+        assert!(results.sum("residentBytes", |name| name == CLIENT) > 0.0);
+    }
+
+    #[test]
+    fn a_process_is_named_by_its_id() {
+        let own = std::process::id();
+        let named = vec![named_process(&format!("etcd={own}")).unwrap()];
+        let processes = Processes { local: None, named };
+        processes.check().unwrap();
+        let results = processes.meter().finish(1);
+        assert!(results.sum("residentBytes", |name| name == "etcd") > 0.0);
+        for wrong in ["7", "etcd=x", "etcd=-1"] {
+            assert!(named_process(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The REST client of the commands, on top of `kube-client`. It returns responses of any status, which callers check.
+
+use std::error::Error;
+use std::io;
+
+use anyhow::{Context as _, Result, anyhow};
+use bytes::Bytes;
+use futures::Stream;
+use http::{HeaderName, HeaderValue};
+use kube_client::client::Body;
+use serde_json::Value;
+
+use crate::config::{Access, sanitize};
+use crate::https::{self, Answer};
+
+/// The `limit` of each page of a list.
+const PAGE_SIZE: usize = 500;
+
+/// A client of one API server, with a connection pool.
+pub struct ApiClient {
+    inner: kube_client::Client,
+    config: Access,
+}
+
+impl ApiClient {
+    pub fn new(config: &Access) -> Result<Self> {
+        Ok(Self {
+            inner: config.to_kube()?.try_into().map_err(sanitize)?,
+            config: config.clone(),
+        })
+    }
+
+    pub async fn get(&self, path: &str) -> Result<Answer> {
+        self.send_with("GET", path, &[], Bytes::new()).await
+    }
+
+    /// Sends a request and reads the whole response. Both are JSON, unless `headers` say otherwise.
+    pub async fn send_with(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(HeaderName, &'static str)],
+        body: Bytes,
+    ) -> Result<Answer> {
+        let mut request = https::request(&self.config, method, path.to_owned(), Body::from(body))?;
+        for (name, value) in headers {
+            request
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
+        }
+        let request = self.config.authorize(request).await?;
+        https::read_response(
+            self.inner
+                .send(request)
+                .await
+                .map_err(|error| self.explain(&error))?,
+        )
+        .await
+    }
+
+    /// Visits all objects of a collection, page by page.
+    pub async fn list(&self, path: &str, mut visit: impl FnMut(&Value)) -> Result<()> {
+        let mut token = String::new();
+        loop {
+            let page = self
+                .get(&format!("{path}?limit={PAGE_SIZE}&continue={token}"))
+                .await?
+                .json()?;
+            page["items"]
+                .as_array()
+                .context("the response is not a list")?
+                .iter()
+                .for_each(&mut visit);
+            token = match page["metadata"]["continue"].as_str() {
+                Some(next) if !next.is_empty() => next.to_owned(),
+                _ => return Ok(()),
+            };
+        }
+    }
+
+    /// POSTs a tar archive of any length. It uses the bare client, because `kube-client` cannot stream a request body.
+    pub async fn upload(
+        &self,
+        path: &str,
+        content: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) -> Result<Answer> {
+        https::Client::new(self.config.clone())?
+            .upload(path, content)
+            .await
+    }
+
+    /// Reduces a transport error to its root cause, with a hint if the server could not be reached at all.
+    fn explain(&self, error: &kube_client::Error) -> anyhow::Error {
+        let causes = || std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
+        let is_connect = causes()
+            .filter_map(|cause| cause.downcast_ref::<hyper_util::client::legacy::Error>())
+            .any(|error| error.is_connect());
+        // This is how the errors of a TLS handshake are wrapped.
+        let is_tls = causes()
+            .filter_map(|cause| cause.downcast_ref::<io::Error>())
+            .any(|error| {
+                matches!(
+                    error.kind(),
+                    io::ErrorKind::Other | io::ErrorKind::InvalidData
+                )
+            });
+        let root_cause = anyhow!("{}", causes().last().unwrap_or(error));
+        if is_connect && !is_tls {
+            root_cause.context(self.config.unreachable_hint())
+        } else {
+            root_cause
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The settings for connecting to one API server, and their translation to `kube-client`, which sets up TLS and runs credential
+//! plugins.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::future::BoxFuture;
+use http::header::AUTHORIZATION;
+use http::{Request, Uri};
+use kontiki_base::limits::HANDSHAKE_TIMEOUT;
+use kontiki_pki::Pair;
+use kube_client::client::middleware::AuthLayer;
+use kube_client::client::{AuthError, ConfigExt as _};
+use kube_client::config::ExecConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use tower::{Layer as _, ServiceExt as _};
+
+/// The address of an API server, how to verify it, and the client's credentials.
+#[derive(Debug, Clone)]
+#[deprecated = "Access=>ClientConfig later 2"]
+pub struct Access {
+    /// `https://host:port`, optionally followed by a path.
+    pub server: String,
+    /// The authorities that may have signed the server's certificate. If empty, the system's roots are used.
+    pub ca_pem: String,
+    /// The client certificate.
+    pub identity: Option<Pair>,
+    /// The bearer token.
+    pub token: Option<String>,
+    pub options: ConnectOptions,
+}
+
+/// The settings of a kubeconfig that Kontiki's own kubeconfigs do not use.
+#[derive(Debug, Clone, Default)]
+pub struct ConnectOptions {
+    pub(crate) skips_tls_verification: bool,
+    pub(crate) tls_server_name: Option<String>,
+    pub(crate) proxy: Option<Uri>,
+    pub(crate) plugin: Option<Arc<Plugin>>,
+}
+
+/// A credential plugin (`exec`) that has been run, by the kind of credential that it returned.
+pub(crate) enum Plugin {
+    /// The layer runs the plugin again when the token expires.
+    Token(AuthLayer),
+    /// `kube-client` does not expose the certificate, so the TLS config that contains it is kept.
+    Certificate(ExecConfig, rustls::ClientConfig),
+}
+
+impl fmt::Debug for Plugin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Plugin").finish_non_exhaustive()
+    }
+}
+
+impl Access {
+    /// `host:port` of the server.
+    pub fn endpoint(&self) -> &str {
+        let address = self.server.trim_start_matches("https://");
+        address
+            .split_once('/')
+            .map_or(address, |(endpoint, _)| endpoint)
+    }
+
+    /// The path of the server's URL, which precedes that of every request. It is usually empty.
+    pub(crate) fn base_path(&self) -> &str {
+        self.server.trim_start_matches("https://")[self.endpoint().len()..].trim_end_matches('/')
+    }
+
+    /// The server's host name or IP address, without brackets.
+    pub(crate) fn host(&self) -> &str {
+        let endpoint = self.endpoint();
+        endpoint
+            .rsplit_once(':')
+            .map_or(endpoint, |(host, _)| host)
+            .trim_matches(['[', ']'])
+    }
+
+    /// The same settings for another `host:port`.
+    pub fn at(&self, endpoint: &str) -> Self {
+        Self {
+            server: format!("https://{endpoint}"),
+            ..self.clone()
+        }
+    }
+
+    /// The same server, with this token as the only credential.
+    pub fn with_token(&self, token: &str) -> Self {
+        let mut config = self.clone();
+        (config.identity, config.options.plugin) = (None, None);
+        config.token = Some(token.to_owned());
+        config
+    }
+
+    /// Whether the server has an address of the kind that `kontiki up` uses.
+    pub(crate) fn is_local(&self) -> bool {
+        self.endpoint().starts_with("127.")
+    }
+
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.host() == "localhost" || self.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    /// The error message for a server that cannot be reached.
+    pub(crate) fn unreachable_hint(&self) -> String {
+        let advice = match &self.options.proxy {
+            Some(proxy) => format!(" through the proxy {}", proxy.host().unwrap_or_default()),
+            None if self.is_local() => "; run `kontiki up` to restart a local cluster".to_owned(),
+            None => String::new(),
+        };
+        format!("no API server answers at {}{advice}", self.endpoint())
+    }
+
+    /// The equivalent config of `kube-client`, without a token: requests carry that themselves.
+    pub(crate) fn to_kube(&self) -> Result<kube_client::Config> {
+        let mut config = kube_client::Config::new(self.server.parse()?);
+        if !self.ca_pem.is_empty() {
+            let roots = CertificateDer::pem_slice_iter(self.ca_pem.as_bytes())
+                .map(|cert| Ok(cert?.to_vec()))
+                .collect::<Result<_>>();
+            config.root_cert = Some(roots.context("malformed certificate authority")?);
+        }
+        if let Some(pair) = &self.identity {
+            config.auth_info.client_certificate_data = Some(STANDARD.encode(&pair.cert_pem));
+            config.auth_info.client_key_data = Some(STANDARD.encode(&pair.key_pem).into());
+        }
+        if let Some(Plugin::Certificate(plugin, _)) = self.options.plugin.as_deref() {
+            config.auth_info.exec = Some(plugin.clone());
+        }
+        config.accept_invalid_certs = self.options.skips_tls_verification;
+        config
+            .tls_server_name
+            .clone_from(&self.options.tls_server_name);
+        config.proxy_url.clone_from(&self.options.proxy);
+        config.connect_timeout = Some(HANDSHAKE_TIMEOUT);
+        // Commands report a failure at once, and callers that poll have their own timeouts.
+        config.default_retry = false;
+        Ok(config)
+    }
+
+    pub(crate) fn tls_config(&self) -> Result<rustls::ClientConfig> {
+        match self.options.plugin.as_deref() {
+            Some(Plugin::Certificate(_, tls)) => Ok(tls.clone()),
+            _ => self.to_kube()?.rustls_client_config().map_err(sanitize),
+        }
+    }
+
+    /// Runs a credential plugin, and adds the token or certificate that it returns.
+    pub(crate) async fn with_exec_plugin(mut self, plugin: ExecConfig) -> Result<Self> {
+        let command = plugin.command.clone().unwrap_or_default();
+        let failed = || format!("the credential plugin {command:?} failed");
+        let mut config = self.to_kube()?;
+        config.auth_info.exec = Some(plugin.clone());
+        // The plugin blocks, possibly on a prompt. And `kube-client` panics if a token is not a valid header value.
+        let run = tokio::task::spawn_blocking(move || {
+            Ok(match config.auth_layer()? {
+                Some(layer) => Plugin::Token(layer),
+                None => Plugin::Certificate(plugin, config.rustls_client_config()?),
+            })
+        });
+        self.options.plugin = Some(Arc::new(
+            run.await
+                .with_context(failed)?
+                .map_err(sanitize)
+                .with_context(failed)?,
+        ));
+        if let Some(header) = self
+            .authorize(Request::new(String::new()))
+            .await?
+            .headers()
+            .get(AUTHORIZATION)
+        {
+            self.token = header.to_str()?.strip_prefix("Bearer ").map(str::to_owned);
+        }
+        Ok(self)
+    }
+
+    /// Sets the credential plugin's current token on a request, if there is such a plugin.
+    pub(crate) async fn authorize<B>(&self, request: Request<B>) -> Result<Request<B>>
+    where
+        B: hyper::body::Body + Send + 'static,
+    {
+        let Some(Plugin::Token(layer)) = self.options.plugin.as_deref() else {
+            return Ok(request);
+        };
+        match pass_through(layer, request).await {
+            Ok(response) => Ok(response.into_body()),
+            Err(error) => Err(match error.downcast::<AuthError>() {
+                Ok(error) => sanitize(kube_client::Error::Auth(*error)),
+                Err(other) => anyhow!("{other}"),
+            }
+            .context("the credential plugin failed to refresh its token")),
+        }
+    }
+}
+
+/// Sends a request through the layer to a service that hands it back, which is the only way to get at a plugin's token.
+fn pass_through<B>(
+    layer: &AuthLayer,
+    request: Request<B>,
+) -> BoxFuture<'static, Result<http::Response<Request<B>>, tower::BoxError>>
+where
+    B: hyper::body::Body + Send + 'static,
+{
+    let echo = tower::service_fn(|request: Request<B>| {
+        std::future::ready(Ok::<_, tower::BoxError>(http::Response::new(request)))
+    });
+    Box::pin(layer.layer(echo).oneshot(request))
+}
+
+/// Converts an error of `kube-client`. Those about a plugin would quote its output, which may contain a credential.
+pub(crate) fn sanitize(error: kube_client::Error) -> anyhow::Error {
+    match error {
+        kube_client::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
+            anyhow!("it ended with {}", out.status)
+        }
+        kube_client::Error::Auth(AuthError::AuthExecParse(_)) => {
+            anyhow!("its output is not an ExecCredential")
+        }
+        // The text of each error already includes its cause.
+        kube_client::Error::Auth(other) => anyhow!("{other}"),
+        other => anyhow!("{other}"),
+    }
+}

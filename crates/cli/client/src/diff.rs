@@ -1,0 +1,148 @@
+//! Describes the differences of two objects field by field: `spec.containers[web].image: v1 → v2`.
+
+use std::fmt;
+
+use serde_json::{Map, Value};
+
+/// Longer values are truncated to this many characters.
+const MAX_VALUE_CHARS: usize = 120;
+
+/// A field that was changed, added or removed.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Difference {
+    /// The field's path, such as `spec.replicas`.
+    pub path: String,
+    pub old: Option<Value>,
+    pub new: Option<Value>,
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, old, new } = self;
+        match (old, new) {
+            (None, Some(new)) => write!(f, "+ {path}: {}", format_value(new)),
+            (Some(old), None) => write!(f, "- {path}: {}", format_value(old)),
+            (Some(old), Some(new)) => {
+                write!(f, "~ {path}: {} → {}", format_value(old), format_value(new))
+            }
+            (None, None) => write!(f, "  {path}"),
+        }
+    }
+}
+
+fn format_value(value: &Value) -> String {
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
+    // Escape control characters, to keep the value on one line.
+    let one_line = |c: char| {
+        if c.is_control() {
+            c.escape_debug().to_string()
+        } else {
+            c.to_string()
+        }
+    };
+    let text: String = text.chars().map(one_line).collect();
+    match text.char_indices().nth(MAX_VALUE_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}
+
+/// All differences, in the order of the fields.
+pub fn between(old: &Value, new: &Value) -> Vec<Difference> {
+    let mut found = Vec::new();
+    compare("", Some(old), Some(new), &mut found);
+    found
+}
+
+fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, found: &mut Vec<Difference>) {
+    if old == new {
+        return;
+    }
+    let empty = Map::new();
+    if let (Some(Value::Object(old)), Some(Value::Object(new))) = (old, new) {
+        return by_name(path, old, new, found);
+    }
+    if let (Some(old), Some(new)) = (old.and_then(items_by_name), new.and_then(items_by_name)) {
+        return by_name(path, &old, &new, found);
+    }
+    // Objects that were added or removed as a whole are described field by field.
+    match (old, new) {
+        (None, Some(Value::Object(new))) if !new.is_empty() => by_name(path, &empty, new, found),
+        (Some(Value::Object(old)), None) if !old.is_empty() => by_name(path, old, &empty, found),
+        _ => found.push(Difference {
+            path: path.to_owned(),
+            old: old.cloned(),
+            new: new.cloned(),
+        }),
+    }
+}
+
+fn by_name(
+    path: &str,
+    old: &Map<String, Value>,
+    new: &Map<String, Value>,
+    found: &mut Vec<Difference>,
+) {
+    let added = new.keys().filter(|name| !old.contains_key(*name));
+    for name in old.keys().chain(added) {
+        let path = match name.starts_with('[') {
+            _ if path.is_empty() => name.clone(),
+            true => format!("{path}{name}"),
+            false if name.contains('.') => format!("{path}[{name}]"),
+            false => format!("{path}.{name}"),
+        };
+        compare(&path, old.get(name), new.get(name), found);
+    }
+}
+
+/// The items of a list by their names, if they have any. The order of such lists is irrelevant.
+fn items_by_name(list: &Value) -> Option<Map<String, Value>> {
+    let items = list.as_array()?;
+    let mut by_name = Map::new();
+    for item in items {
+        let name = item.get("name")?.as_str()?;
+        if by_name.insert(format!("[{name}]"), item.clone()).is_some() {
+            return None;
+        }
+    }
+    (!by_name.is_empty()).then_some(by_name)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn differences_name_the_field_and_both_values() {
+        let old = json!({"metadata": {"labels": {"app.kubernetes.io/name": "a"}}, "spec": {
+            "replicas": 2, "containers": [{"name": "web", "image": "v1"}, {"name": "log", "image": "l"}],
+            "args": ["a"], "text": "one",
+        }});
+        let new = json!({"metadata": {"labels": {"app.kubernetes.io/name": "b"}}, "spec": {
+            "replicas": 2, "containers": [{"name": "web", "image": "v2", "tty": true}], "args": ["a", "b"],
+            "text": "\"one\"\ntwo", "selector": {"app": "x"},
+        }});
+        let lines: Vec<String> = between(&old, &new)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        assert_eq!(
+            lines,
+            [
+                "~ metadata.labels[app.kubernetes.io/name]: a → b",
+                "~ spec.args: [\"a\"] → [\"a\",\"b\"]",
+                "- spec.containers[log].image: l",
+                "- spec.containers[log].name: log",
+                "~ spec.containers[web].image: v1 → v2",
+                "+ spec.containers[web].tty: true",
+                "~ spec.text: one → \"one\"\\ntwo",
+                "+ spec.selector.app: x",
+            ]
+        );
+        assert!(between(&new, &new).is_empty());
+    }
+}

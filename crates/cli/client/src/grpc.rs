@@ -1,0 +1,123 @@
+//! The gRPC client of the administrative commands.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use kontiki_pki::Pair;
+use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
+use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
+use tonic::{Request, Status};
+
+use crate::config::Access;
+use crate::transport;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A host name that the certificates of all replicas contain.
+pub const SERVER_NAME: &str = "kubernetes";
+
+/// A channel that sends the client's bearer token with each call.
+pub type AuthorizedChannel = InterceptedService<Channel, Bearer>;
+pub type Cluster = ClusterServiceClient<AuthorizedChannel>;
+
+/// Opens a channel to an API server. It presents the client certificate, but no token.
+pub async fn channel(config: &Access) -> Result<Channel> {
+    let mut tls = config.tls_config()?;
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    let (tls, target) = (Arc::new(tls), Arc::new(config.clone()));
+    let connector = tower::service_fn(move |_| {
+        let (tls, target) = (tls.clone(), target.clone());
+        async move {
+            let tcp = transport::connect_tcp(&target).await?;
+            transport::connect_tls(&target, tls, tcp)
+                .await
+                .map(TokioIo::new)
+        }
+    });
+    // The scheme `http` keeps tonic from adding TLS on top of the connector's.
+    Channel::from_shared(format!("http://{}", config.endpoint()))?
+        .origin(config.server.parse()?)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_with_connector(connector)
+        .await
+        .with_context(|| config.unreachable_hint())
+}
+
+/// Like `channel`, to another `host:port`.
+pub async fn channel_to(config: &Access, endpoint: String) -> Result<Channel> {
+    channel(&config.at(&endpoint)).await
+}
+
+/// Opens a channel to a replica, and verifies it by `SERVER_NAME` instead of its address.
+pub async fn replica(endpoint: &str, ca_pem: &str, pair: &Pair) -> Result<Channel> {
+    let tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(ca_pem))
+        .identity(Identity::from_pem(&pair.cert_pem, &pair.key_pem))
+        .domain_name(SERVER_NAME);
+    Channel::from_shared(format!("https://{endpoint}"))?
+        .tls_config(tls)?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .connect()
+        .await
+        .with_context(|| format!("no replica answers at {endpoint}"))
+}
+
+/// Adds the `authorization` header to each call, if the client has a token.
+#[derive(Clone)]
+pub struct Bearer(pub(crate) Option<MetadataValue<Ascii>>);
+
+impl Bearer {
+    pub(crate) fn new(config: &Access) -> Result<Self> {
+        let header = config
+            .token
+            .as_ref()
+            .map(|token| format!("Bearer {token}").parse())
+            .transpose();
+        Ok(Self(header.context("the kubeconfig's token is malformed")?))
+    }
+}
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(header) = &self.0 {
+            request
+                .metadata_mut()
+                .insert("authorization", header.clone());
+        }
+        Ok(request)
+    }
+}
+
+pub fn authorize(channel: Channel, config: &Access) -> Result<AuthorizedChannel> {
+    Ok(InterceptedService::new(channel, Bearer::new(config)?))
+}
+
+/// Connects a generated client, given by its `with_origin` constructor, which honours a path in the server's URL.
+pub async fn connect<T>(
+    config: &Access,
+    with_origin: fn(AuthorizedChannel, Uri) -> T,
+) -> Result<T> {
+    Ok(with_origin(
+        authorize(channel(config).await?, config)?,
+        config.server.parse()?,
+    ))
+}
+
+pub async fn cluster(config: &Access) -> Result<Cluster> {
+    connect(config, ClusterServiceClient::with_origin).await
+}
+
+pub async fn backups(config: &Access) -> Result<BackupServiceClient<AuthorizedChannel>> {
+    connect(config, BackupServiceClient::with_origin).await
+}
+
+/// Converts a failed call to an error that only consists of the server's message.
+pub fn status_error(status: Status) -> anyhow::Error {
+    anyhow::anyhow!("{}", status.message())
+}

@@ -1,0 +1,336 @@
+//! A bare HTTPS client whose caller controls each connection, for benchmarks, tests and streamed uploads. Commands use
+//! [`ApiClient`](crate::api::ApiClient).
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use bytes::{Bytes, BytesMut};
+use futures::{Stream, TryStreamExt as _};
+use http::header::{HeaderName, HeaderValue};
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::{Body, Frame};
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use kontiki_base::limits::HANDSHAKE_TIMEOUT;
+use kontiki_base::task::{TaskKind, spawn};
+use serde_json::Value;
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+use crate::config::Access;
+use crate::transport;
+
+/// Size limit of a buffered response, and of one line of a stream.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+
+/// Connects to one API server.
+#[derive(Clone)]
+pub struct Client {
+    config: Arc<Access>,
+    tls: Arc<rustls::ClientConfig>,
+}
+
+/// An HTTP/1.1 connection.
+pub struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    config: Arc<Access>,
+}
+
+/// An HTTP/2 connection. Clones share it.
+#[derive(Clone)]
+pub struct Http2Connection {
+    sender: http2::SendRequest<Full<Bytes>>,
+    config: Arc<Access>,
+}
+
+/// A response with its whole body.
+#[derive(Debug)]
+#[deprecated = "Answer=>Response later 3"]
+pub struct Answer {
+    pub code: u16,
+    pub body: Bytes,
+}
+
+impl Client {
+    pub fn new(config: Access) -> Result<Self> {
+        let tls = config.tls_config()?;
+        Ok(Self {
+            config: Arc::new(config),
+            tls: Arc::new(tls),
+        })
+    }
+
+    #[deprecated = "access=>config later 1"]
+    pub fn access(&self) -> &Access {
+        &self.config
+    }
+
+    /// Opens an HTTP/1.1 connection.
+    pub async fn connect(&self) -> Result<Connection> {
+        Ok(Connection {
+            sender: self.open().await?,
+            config: self.config.clone(),
+        })
+    }
+
+    async fn open<B>(&self) -> Result<http1::SendRequest<B>>
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let stream = self.handshake(self.tls.clone()).await?;
+        let (sender, connection) = http1::handshake(stream).await?;
+        spawn(TaskKind::Command, async move {
+            // The sender sees the error of a broken connection.
+            let _ = connection.await;
+        });
+        Ok(sender)
+    }
+
+    async fn handshake(
+        &self,
+        tls: Arc<rustls::ClientConfig>,
+    ) -> Result<TokioIo<TlsStream<BufReader<TcpStream>>>> {
+        let hint = || self.config.unreachable_hint();
+        // A replica that is starting or paused accepts connections but does not respond.
+        let connect = async {
+            let tcp = transport::connect_tcp(&self.config)
+                .await
+                .with_context(hint)?;
+            transport::connect_tls(&self.config, tls, tcp).await
+        };
+        let connected = tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await;
+        Ok(TokioIo::new(connected.with_context(hint)??))
+    }
+
+    /// Opens an HTTP/2 connection.
+    pub async fn connect_http2(&self) -> Result<Http2Connection> {
+        let mut tls = (*self.tls).clone();
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        let stream = self.handshake(Arc::new(tls)).await?;
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+        spawn(TaskKind::Command, async move {
+            // The streams see the error of a broken connection.
+            let _ = connection.await;
+        });
+        Ok(Http2Connection {
+            sender,
+            config: self.config.clone(),
+        })
+    }
+
+    /// POSTs a tar archive of any length, on a new connection.
+    pub async fn upload(
+        &self,
+        path: &str,
+        content: impl Stream<Item = std::io::Result<Bytes>> + Send + 'static,
+    ) -> Result<Answer> {
+        let mut sender = self.open().await?;
+        let body = StreamBody::new(content.map_ok(Frame::data));
+        let uri = format!("{}{path}", self.config.base_path());
+        let mut request = request(&self.config, "POST", uri, body)?;
+        let headers = request.headers_mut();
+        headers.insert("host", self.config.endpoint().parse()?);
+        headers.insert(
+            "content-type",
+            HeaderValue::from_static("application/x-tar"),
+        );
+        read_response(sender.send_request(request).await?).await
+    }
+
+    /// Sends one GET on a new connection.
+    pub async fn get(&self, path: &str) -> Result<Answer> {
+        self.connect().await?.send("GET", path, Bytes::new()).await
+    }
+}
+
+impl Connection {
+    /// Sends a JSON request and reads the whole response.
+    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Answer> {
+        self.send_with(method, path, &[], body).await
+    }
+
+    /// Like `send`, with headers that override the defaults.
+    pub async fn send_with(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(HeaderName, &'static str)],
+        body: Bytes,
+    ) -> Result<Answer> {
+        read_response(self.request(method, path, headers, body).await?).await
+    }
+
+    /// Sends a GET, and streams the response line by line.
+    pub async fn stream(&mut self, path: &str) -> Result<Lines> {
+        let response = self.request("GET", path, &[], Bytes::new()).await?;
+        Lines::new(path, response)
+    }
+
+    /// Sends a GET, and streams the response body.
+    pub async fn body(&mut self, path: &str) -> Result<hyper::body::Incoming> {
+        let response = self.request("GET", path, &[], Bytes::new()).await?;
+        success_body(path, response)
+    }
+
+    async fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(HeaderName, &'static str)],
+        body: Bytes,
+    ) -> Result<http::Response<hyper::body::Incoming>> {
+        let uri = format!("{}{path}", self.config.base_path());
+        let mut request = request(&self.config, method, uri, Full::new(body))?;
+        for (name, value) in headers {
+            let value = HeaderValue::from_static(value);
+            request.headers_mut().insert(name, value);
+        }
+        let host = self.config.endpoint().parse()?;
+        request.headers_mut().insert("host", host);
+        self.sender.ready().await?;
+        Ok(self.sender.send_request(request).await?)
+    }
+}
+
+impl Http2Connection {
+    /// Sends a JSON request and reads the whole response.
+    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Answer> {
+        read_response(self.request(method, path, body).await?).await
+    }
+
+    /// Sends a GET, and streams the response body.
+    pub async fn body(&mut self, path: &str) -> Result<hyper::body::Incoming> {
+        success_body(path, self.request("GET", path, Bytes::new()).await?)
+    }
+
+    async fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: Bytes,
+    ) -> Result<http::Response<hyper::body::Incoming>> {
+        let url = format!(
+            "https://{}{}{path}",
+            self.config.endpoint(),
+            self.config.base_path()
+        );
+        let request = request(&self.config, method, url, Full::new(body))?;
+        self.sender.ready().await?;
+        Ok(self.sender.send_request(request).await?)
+    }
+}
+
+pub(crate) async fn read_response<B>(response: http::Response<B>) -> Result<Answer>
+where
+    B: Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>>,
+{
+    let code = response.status().as_u16();
+    let body = http_body_util::Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+        .collect()
+        .await
+        .map_err(|error| anyhow::anyhow!("{error}"))?
+        .to_bytes();
+    Ok(Answer { code, body })
+}
+
+pub(crate) fn request<B>(
+    config: &Access,
+    method: &str,
+    uri: String,
+    body: B,
+) -> Result<http::Request<B>> {
+    // Callers that send other kinds of patches override the header.
+    let content_type = match method {
+        "PATCH" => "application/merge-patch+json",
+        _ => "application/json",
+    };
+    let mut request = http::Request::builder()
+        .method(method)
+        .uri(uri)
+        .header("user-agent", "kontiki")
+        .header("accept", "application/json")
+        .header("content-type", content_type);
+    if let Some(token) = &config.token {
+        request = request.header("authorization", format!("Bearer {token}"));
+    }
+    Ok(request.body(body)?)
+}
+
+fn success_body(
+    path: &str,
+    response: http::Response<hyper::body::Incoming>,
+) -> Result<hyper::body::Incoming> {
+    if !response.status().is_success() {
+        bail!(
+            "GET {path} failed with status {}",
+            response.status().as_u16()
+        );
+    }
+    Ok(response.into_body())
+}
+
+/// The lines of a streamed response, such as a watch or a followed log.
+pub struct Lines {
+    body: hyper::body::Incoming,
+    buffer: BytesMut,
+}
+
+impl Lines {
+    fn new(path: &str, response: http::Response<hyper::body::Incoming>) -> Result<Self> {
+        Ok(Self {
+            body: success_body(path, response)?,
+            buffer: BytesMut::new(),
+        })
+    }
+
+    /// The next line without its newline; `None` at the end of the stream.
+    pub async fn next_line(&mut self) -> Result<Option<Bytes>> {
+        loop {
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let mut line = self.buffer.split_to(end + 1);
+                line.truncate(end);
+                return Ok(Some(line.freeze()));
+            }
+            if self.buffer.len() > MAX_RESPONSE_BYTES {
+                bail!("a line of the stream is longer than {MAX_RESPONSE_BYTES} bytes");
+            }
+            match self.body.frame().await {
+                Some(frame) => {
+                    if let Ok(data) = frame?.into_data() {
+                        self.buffer.extend_from_slice(&data);
+                    }
+                }
+                None => return Ok(None),
+            }
+        }
+    }
+}
+
+impl Answer {
+    /// The body as JSON, or the error of [`check`](Self::check).
+    pub fn json(&self) -> Result<Value> {
+        self.check()?;
+        Ok(serde_json::from_slice(&self.body).unwrap_or_default())
+    }
+
+    /// Like [`check`](Self::check) for a create, but an object that already exists counts as success.
+    pub fn check_created(&self) -> Result<()> {
+        if self.code == 409 {
+            Ok(())
+        } else {
+            self.check()
+        }
+    }
+
+    /// Fails with the server's message unless the status is a success.
+    pub fn check(&self) -> Result<()> {
+        if self.code < 300 {
+            return Ok(());
+        }
+        let value: Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        let message = value["message"].as_str().unwrap_or("no message");
+        bail!("{message} ({})", self.code)
+    }
+}

@@ -1,0 +1,233 @@
+//! kubeconfig files: which ones a command reads, and how Kontiki writes and updates its own.
+
+mod admin;
+mod failover;
+mod merge;
+pub mod shared;
+
+use std::path::{Path, PathBuf};
+
+pub use admin::{write, write_with_replicas};
+use anyhow::{Result, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_io::files;
+use merge::MergedKubeconfig;
+
+use crate::config::Access;
+
+/// The name of the cluster and of the context in the kubeconfigs that Kontiki writes.
+const CONTEXT: &str = "kontiki";
+/// The name of the user in these kubeconfigs.
+const USER: &str = "kontiki-admin";
+/// The extension of a cluster entry that lists the endpoints of its replicas.
+const REPLICAS_EXTENSION: &str = "kontiki.io/replicas";
+
+/// The flags that select a cluster, as in kubectl. Every client command has them.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct KubeconfigArgs {
+    /// Kubeconfig file [default: $KUBECONFIG, or else ~/.kontiki/kubeconfig, or else ~/.kube/config]
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context [default: the current context]
+    #[arg(long, global = true, value_name = "NAME")]
+    context: Option<String>,
+    #[arg(skip)]
+    ignores_proxies: bool,
+}
+
+impl KubeconfigArgs {
+    /// Selects a replica's own kubeconfig. A replica reaches its cluster directly, whatever `HTTPS_PROXY` says.
+    pub fn direct(path: PathBuf) -> Self {
+        Self {
+            kubeconfig: Some(path),
+            context: None,
+            ignores_proxies: true,
+        }
+    }
+
+    /// Uses `path` unless `--kubeconfig` was given.
+    pub fn or_file(self, path: Option<PathBuf>) -> Self {
+        Self {
+            kubeconfig: self.kubeconfig.or(path),
+            ..self
+        }
+    }
+
+    /// The files to read: `--kubeconfig`, or else the files of `KUBECONFIG` that exist, or else that of `kontiki up`, or else
+    /// kubectl's. If none exists, the first candidate is returned, so that the error names it.
+    pub fn files(&self) -> Vec<PathBuf> {
+        if let Some(path) = &self.kubeconfig {
+            return vec![path.clone()];
+        }
+        let variable = std::env::var_os("KUBECONFIG").unwrap_or_default();
+        let listed: Vec<PathBuf> = std::env::split_paths(&variable)
+            .filter(|path| !path.as_os_str().is_empty())
+            .collect();
+        let existing: Vec<PathBuf> = listed
+            .iter()
+            .filter(|path| path.exists())
+            .cloned()
+            .collect();
+        if !existing.is_empty() {
+            return existing;
+        }
+        if let Some(first) = listed.into_iter().next() {
+            return vec![first];
+        }
+        let (own, kubectl) = (
+            files::default_data_dir().join("kubeconfig"),
+            files::default_kubectl_config(),
+        );
+        // If our own file is merely inaccessible, falling back would silently select another cluster.
+        let is_missing = matches!(own.try_exists(), Ok(false));
+        vec![if is_missing && kubectl.exists() {
+            kubectl
+        } else {
+            own
+        }]
+    }
+
+    /// These flags as command-line arguments.
+    pub fn to_args(&self) -> Vec<String> {
+        let file = self
+            .kubeconfig
+            .as_ref()
+            .map(|path| path.display().to_string());
+        [("--kubeconfig", file), ("--context", self.context.clone())]
+            .into_iter()
+            .filter_map(|(flag, value)| Some([flag.to_owned(), value?]))
+            .flatten()
+            .collect()
+    }
+
+    /// Loads the selected context, and runs its credential plugin if it has one.
+    pub async fn load(&self) -> Result<Access> {
+        self.resolve(&self.read()?).await
+    }
+
+    /// The context's namespace.
+    pub fn namespace(&self) -> Result<String> {
+        Ok(self.read()?.namespace().to_owned())
+    }
+
+    fn read(&self) -> Result<MergedKubeconfig> {
+        MergedKubeconfig::read(&self.files(), self.context.as_deref())
+    }
+
+    async fn resolve(&self, merged: &MergedKubeconfig) -> Result<Access> {
+        let mut client_config = merged.static_config()?;
+        if let Some(pair) = &client_config.identity {
+            kontiki_pki::check_kubeconfig_dates(&pair.cert_pem)?;
+        }
+        if !self.ignores_proxies {
+            client_config.options.proxy = merged.proxy(&client_config)?;
+        }
+        // As in kubectl, a static token takes precedence over a plugin.
+        match merged.exec_plugin()? {
+            Some(plugin) if client_config.token.is_none() => {
+                client_config.with_exec_plugin(plugin).await
+            }
+            _ => Ok(client_config),
+        }
+    }
+}
+
+/// Reads the current context of a kubeconfig that Kontiki has written. It uses neither a proxy nor a credential plugin.
+pub fn read(path: &Path) -> Result<Access> {
+    MergedKubeconfig::read(&[path.to_owned()], None)?.static_config()
+}
+
+/// Replaces a renewed certificate and the authorities in kubeconfig files, and leaves everything else in them unchanged.
+pub fn replace(paths: &[PathBuf], old: &Access, ca_pem: &str, cert_pem: &str) -> Result<()> {
+    let old_cert = old.identity.as_ref().map_or("", |pair| &pair.cert_pem);
+    replace_data(paths, &[(&old.ca_pem, ca_pem), (old_cert, cert_pem)])
+}
+
+/// Replaces the contents of `*-data` fields, each given as its old and its new text.
+pub fn replace_data(paths: &[PathBuf], changes: &[(&str, &str)]) -> Result<()> {
+    let before: Vec<String> = paths
+        .iter()
+        .map(|it| files::read(it))
+        .collect::<Result<_>>()?;
+    let mut after = before.clone();
+    for (old, new) in changes {
+        let (old, new) = (STANDARD.encode(old), STANDARD.encode(new));
+        if old.is_empty() || !after.iter().any(|text| text.contains(&old)) {
+            let paths: Vec<String> = paths.iter().map(|it| it.display().to_string()).collect();
+            bail!(
+                "{} does not embed its certificates (certificate-authority-data, client-certificate-data)",
+                paths.join(", ")
+            );
+        }
+        for text in &mut after {
+            *text = text.replace(&old, &new);
+        }
+    }
+    for ((path, before), after) in paths.iter().zip(&before).zip(&after) {
+        if before != after {
+            files::write_private(path, after.as_bytes())?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_pki::Pair;
+
+    use super::*;
+
+    #[test]
+    fn written_kubeconfig_can_be_read_and_renewed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig");
+        let pair = Pair {
+            cert_pem: "CERT\n".into(),
+            key_pem: "KEY\n".into(),
+        };
+        write(&path, "https://127.0.0.1:6443", "CA\n", &pair).unwrap();
+        let client_config = read(&path).unwrap();
+        assert_eq!(client_config.endpoint(), "127.0.0.1:6443");
+        assert_eq!(client_config.ca_pem, "CA\n");
+        assert_eq!(client_config.identity, Some(pair.clone()));
+
+        let paths = [path.clone()];
+        replace(&paths, &client_config, "OTHER\n", "NEW\n").unwrap();
+        let renewed = read(&path).unwrap();
+        assert_eq!(renewed.ca_pem, "OTHER\n");
+        let cert_pem = "NEW\n".into();
+        assert_eq!(renewed.identity, Some(Pair { cert_pem, ..pair }));
+        assert!(replace(&paths, &client_config, "X", "Y").is_err());
+    }
+
+    #[test]
+    fn rewrite_keeps_user_edits() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig");
+        let pair = Pair {
+            cert_pem: "CERT\n".into(),
+            key_pem: "KEY\n".into(),
+        };
+        let write =
+            |port| write(&path, &format!("https://127.0.0.1:{port}"), "CA\n", &pair).unwrap();
+        write(1);
+        let edited = files::read(&path)
+            .unwrap()
+            .replace("user: k", "namespace: dev\n    user: k");
+        std::fs::write(&path, &edited).unwrap();
+        write(1);
+        assert_eq!(files::read(&path).unwrap(), edited);
+        write(2);
+        assert_eq!(read(&path).unwrap().server, "https://127.0.0.1:2");
+    }
+
+    #[test]
+    fn missing_file_suggests_kontiki_up() {
+        let error = format!(
+            "{:#}",
+            read(Path::new("/nonexistent/kubeconfig")).unwrap_err()
+        );
+        assert!(error.contains("kontiki up"), "{error}");
+    }
+}

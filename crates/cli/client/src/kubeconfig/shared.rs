@@ -1,0 +1,170 @@
+//! Maintains `~/.kube/config`, which kubectl uses by default: `up` adds its cluster to the existing ones, and `down --purge`
+//! removes it.
+//!
+//! This only applies to the cluster in the default directory. An entry with the same name for another machine is not changed.
+
+use std::path::Path;
+
+use anyhow::{Result, anyhow};
+use kontiki_io::files;
+use serde_json::{Value, json};
+
+use super::{CONTEXT, USER};
+
+/// The entries of a cluster in a kubeconfig: the name of the list, and the name of the entry.
+const ENTRIES: [(&str, &str); 3] = [
+    ("clusters", CONTEXT),
+    ("contexts", CONTEXT),
+    ("users", USER),
+];
+const CURRENT: &str = "current-context";
+/// The addresses of clusters that `up` creates. Entries with the same name and another address belong to somebody else.
+const LOCAL: &str = "https://127.0.0.1:";
+
+/// Adds the entries of the kubeconfig `own` to `file`, and selects their context. Returns false if the name is taken.
+pub fn add(file: &Path, own: &Path) -> Result<bool> {
+    let own = read(own)?;
+    let mut all = if file.exists() {
+        read(file)?
+    } else {
+        json!({"apiVersion": "v1", "kind": "Config"})
+    };
+    let before = all.clone();
+    let existing_server = entry_of(&all, ENTRIES[0])["cluster"]["server"].as_str();
+    if existing_server.is_some_and(|server| !server.starts_with(LOCAL)) {
+        return Ok(false);
+    }
+    for key @ (list, name) in ENTRIES {
+        let new = entry_of(&own, key).clone();
+        if !all[list].is_array() {
+            all[list] = json!([]);
+        }
+        let Value::Array(entries) = &mut all[list] else {
+            continue;
+        };
+        match entries.iter_mut().find(|entry| entry["name"] == name) {
+            // The existing context may contain a namespace.
+            Some(_) if list == "contexts" => {}
+            Some(entry) => *entry = new,
+            None => entries.push(new),
+        }
+    }
+    all[CURRENT] = CONTEXT.into();
+    if all != before {
+        if let Some(folder) = file.parent() {
+            files::create_private_dir(folder)?;
+        }
+        write(file, &all)?;
+    }
+    Ok(true)
+}
+
+/// Removes the entries of the kubeconfig `own` from `file`, and deletes the file if nothing else is left.
+pub fn remove(file: &Path, own: &Path) -> Result<()> {
+    if !file.exists() || !own.exists() {
+        return Ok(());
+    }
+    let (own, mut all) = (read(own)?, read(file)?);
+    if entry_of(&own, ENTRIES[0]) != entry_of(&all, ENTRIES[0]) {
+        return Ok(());
+    }
+    let mut n_left = 0;
+    for (list, name) in ENTRIES {
+        if let Some(entries) = all[list].as_array_mut() {
+            entries.retain(|entry| entry["name"] != name);
+            n_left += entries.len();
+        }
+    }
+    if n_left == 0 {
+        return Ok(std::fs::remove_file(file)?);
+    }
+    if all[CURRENT] == CONTEXT {
+        all[CURRENT] = "".into();
+    }
+    write(file, &all)
+}
+
+fn entry_of<'a>(config: &'a Value, (list, name): (&str, &str)) -> &'a Value {
+    let mut entries = config[list].as_array().into_iter().flatten();
+    entries
+        .find(|entry| entry["name"] == name)
+        .unwrap_or(&Value::Null)
+}
+
+pub(super) fn read(path: &Path) -> Result<Value> {
+    let config: Result<Value, _> = serde_saphyr::from_str(&files::read(path)?);
+    config.map_err(|error| anyhow!("{}: {}", path.display(), files::yaml_error(error)))
+}
+
+pub(super) fn write(path: &Path, config: &Value) -> Result<()> {
+    // Each value stays on the line of its key, where scripts look for it.
+    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+    let text = serde_saphyr::to_string_with_options(config, options)?;
+    files::write_private(path, text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use kontiki_pki::Pair;
+
+    use super::*;
+
+    fn own(folder: &Path, port: u16) -> PathBuf {
+        let path = folder.join("own");
+        let pair = Pair {
+            cert_pem: "C".repeat(1500),
+            key_pem: "K\n".into(),
+        };
+        let server = format!("{LOCAL}{port}");
+        super::super::write(&path, &server, "CA\n", &pair).unwrap();
+        path
+    }
+
+    #[test]
+    fn add_and_remove_keep_other_clusters() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(".kube/config");
+        assert!(add(&file, &own(dir.path(), 1)).unwrap());
+        let client_config = super::super::read(&file).unwrap();
+        assert_eq!(client_config.identity.unwrap().cert_pem.len(), 1500);
+        remove(&file, &own(dir.path(), 1)).unwrap();
+        assert!(!file.exists());
+
+        let foreign = "apiVersion: v1\nkind: Config\ncurrent-context: prod\nclusters:\n- name: prod\n  cluster:\n    \
+                      server: https://prod:6443\ncontexts:\n- name: prod\n  context:\n    cluster: prod\n    user: '007'\n";
+        std::fs::write(&file, foreign).unwrap();
+        assert!(add(&file, &own(dir.path(), 1)).unwrap());
+        let mut config = read(&file).unwrap();
+        assert_eq!(config[CURRENT], "kontiki");
+        config["contexts"][1]["context"]["namespace"] = "dev".into();
+        write(&file, &config).unwrap();
+        // The same cluster, started again on another port.
+        assert!(add(&file, &own(dir.path(), 2)).unwrap());
+        let config = read(&file).unwrap();
+        assert_eq!(config["contexts"][1]["context"]["namespace"], "dev");
+        assert_eq!(
+            config["clusters"][1]["cluster"]["server"],
+            "https://127.0.0.1:2"
+        );
+        remove(&file, &own(dir.path(), 1)).unwrap();
+        assert_eq!(read(&file).unwrap(), config, "that is another cluster");
+        remove(&file, &own(dir.path(), 2)).unwrap();
+        let left = read(&file).unwrap();
+        assert_eq!(left["clusters"].as_array().unwrap().len(), 1);
+        assert_eq!(left["contexts"][0]["context"]["user"], "007");
+        assert_eq!(left[CURRENT], "");
+    }
+
+    #[test]
+    fn entry_for_a_remote_cluster_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config");
+        let foreign = "clusters:\n- name: kontiki\n  cluster: {server: 'https://10.0.0.1:6443'}\n";
+        std::fs::write(&file, foreign).unwrap();
+        assert!(!add(&file, &own(dir.path(), 1)).unwrap());
+        remove(&file, &own(dir.path(), 1)).unwrap();
+        assert_eq!(files::read(&file).unwrap(), foreign);
+    }
+}

@@ -1,0 +1,79 @@
+//! Durations and sizes as Compose files write them.
+
+use anyhow::{Context, Result, bail};
+
+/// Parses a duration such as `1m30s` into seconds, rounded up.
+pub fn seconds(text: &str) -> Result<i64> {
+    let (mut total_ms, mut rest) = (0.0, text);
+    while !rest.is_empty() {
+        let end = rest
+            .find(|c: char| c.is_ascii_alphabetic())
+            .unwrap_or(rest.len());
+        let number: f64 = rest[..end]
+            .parse()
+            .with_context(|| format!("invalid duration {text:?}"))?;
+        rest = &rest[end..];
+        let units = [
+            ("ms", 1.0),
+            ("us", 1e-3),
+            ("s", 1e3),
+            ("m", 6e4),
+            ("h", 3.6e6),
+        ];
+        let Some((unit, ms)) = units.into_iter().find(|(unit, _)| rest.starts_with(unit)) else {
+            bail!("invalid duration {text:?}: expected a unit, as in 10s");
+        };
+        rest = &rest[unit.len()..];
+        total_ms += number * ms;
+    }
+    Ok((total_ms / 1000.0).ceil() as i64)
+}
+
+/// Parses a size such as `1.5gb`, `512m` or `1024` into bytes.
+pub fn bytes(text: &str) -> Result<i64> {
+    let lower = text.trim().to_ascii_lowercase();
+    let end = lower
+        .find(|c: char| c.is_ascii_alphabetic())
+        .unwrap_or(lower.len());
+    let (number, unit) = lower.split_at(end);
+    let number: f64 = number
+        .trim()
+        .parse()
+        .with_context(|| format!("invalid size {text:?}"))?;
+    let power = match unit.trim_end_matches('b').trim_end_matches('i') {
+        "" => 0,
+        "k" => 1,
+        "m" => 2,
+        "g" => 3,
+        "t" => 4,
+        _ => bail!("invalid size {text:?}: expected the unit b, k, m, g or t"),
+    };
+    Ok((number * 1024_f64.powi(power)) as i64)
+}
+
+/// Escapes `$(NAME)`, which Kubernetes would expand and Compose does not.
+pub fn literal(text: &str) -> String {
+    text.replace("$(", "$$(")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_durations_and_sizes() {
+        for (text, expected) in [("1m30s", 90), ("500ms", 1), ("2h", 7200), ("0s", 0)] {
+            assert_eq!(seconds(text).unwrap(), expected, "{text}");
+        }
+        assert!(seconds("10").is_err());
+        for (text, expected) in [
+            ("1.5g", 1_610_612_736),
+            ("512MB", 536_870_912),
+            ("7", 7),
+            ("2kib", 2048),
+        ] {
+            assert_eq!(bytes(text).unwrap(), expected, "{text}");
+        }
+        assert!(bytes("1 parsec").is_err());
+    }
+}

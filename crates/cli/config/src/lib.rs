@@ -1,0 +1,538 @@
+//! The configuration files of servers, agents and gateways: TOML with kebab-case keys. Unknown keys are errors, and command-line
+//! flags of the same name take precedence. `docs/configuration.md` is the reference.
+
+mod backup;
+mod gateway;
+mod scheduling;
+mod shared_address;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+pub use gateway::GatewayConfig;
+use kontiki_io::files;
+use kontiki_runtime::docker::DEFAULT_HOST;
+use kontiki_state::resource_set::Resources;
+pub use scheduling::ProfileConfig;
+use serde::{Deserialize, Serialize};
+
+pub use self::backup::{BackupConfig, S3Config};
+
+/// The directory of a replica's Raft log and state, below its data directory.
+pub const STORE: &str = "store";
+/// The directory of keys and certificates, below the data directory.
+pub const PKI: &str = "pki";
+
+/// The configuration of `kontiki server`, one replica of the control plane.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+pub struct ServerConfig {
+    /// Name of the replica, unique in the cluster.
+    pub name: String,
+    /// Raft id; 0 for a joining replica, which is assigned one.
+    pub replica_id: u64,
+    /// Directory for the Raft log, the state and the keys.
+    pub data_dir: PathBuf,
+    /// The address for REST, gRPC and agents.
+    pub listen: SocketAddr,
+    /// A second address for the API, which all replicas of this machine share (`SO_REUSEPORT`): the kernel distributes
+    /// connections among those that run.
+    pub shared_listen: Option<SocketAddr>,
+    /// Another shared address for the pods of this machine, which cannot reach the other addresses if those are loopback ones.
+    /// If it is set, it is the endpoint of `default/kubernetes`.
+    pub pod_listen: Option<SocketAddr>,
+    /// The address for Raft traffic from other replicas.
+    pub peer_listen: SocketAddr,
+    /// `host:port` at which clients and agents reach this replica; defaults to `listen`.
+    pub advertise: String,
+    /// `host:port` at which other replicas reach this one; defaults to `peer-listen`.
+    pub advertise_peer: String,
+    /// An unused address in the replicas' subnet, which is always held by one serving replica. It applies to all replicas.
+    pub virtual_ip: Option<Ipv4Addr>,
+    /// `host` or `host:port` in front of all replicas, for kubeconfigs and certificates. It applies to all replicas.
+    pub control_plane_endpoint: Option<String>,
+    /// Additional host names and addresses for the server certificate.
+    pub hosts: Vec<String>,
+    /// Generated at the first start if empty.
+    pub cluster_id: String,
+    /// The founding members, the same list on each. If empty, this replica founds the cluster alone.
+    pub initial_members: Vec<MemberConfig>,
+    /// Join an existing cluster instead of founding one.
+    pub join: Option<JoinConfig>,
+    /// The pod network. For dual-stack, add an IPv6 network after a comma, here and in `service-cidr`.
+    pub cluster_cidr: String,
+    /// The Service network.
+    pub service_cidr: String,
+    /// First port of NodePort services.
+    pub node_port_first: u16,
+    /// Last port of NodePort services.
+    pub node_port_last: u16,
+    /// Whether webhooks and aggregated API servers may have loopback addresses of this machine. If so, anyone who can configure
+    /// a webhook can connect to all local services.
+    pub allow_loopback_extensions: bool,
+    /// Bearer tokens: CSV of token,user,uid,"group,group".
+    pub token_auth_file: Option<PathBuf>,
+    /// OIDC providers: an `AuthenticationConfiguration` of `apiserver.config.k8s.io` in YAML.
+    pub authentication_config: Option<PathBuf>,
+    /// Allows `spec.externalIPs`, with which a Service can intercept traffic to any address.
+    pub allow_service_external_ips: bool,
+    /// Resources whose objects are encrypted on this replica's disk, like `secrets`, `widgets.example.com`, `*.apps`, `*.*`;
+    /// empty for none.
+    pub encryption_resources: Vec<String>,
+    /// The encryption keys; defaults to `pki/encryption.keys` in the data directory.
+    pub encryption_keyring_file: Option<PathBuf>,
+    /// An `audit.k8s.io/v1` Policy in YAML. Without it, there is no audit log.
+    pub audit_policy_file: Option<PathBuf>,
+    /// The audit log, with one JSON object per line.
+    pub audit_log_file: Option<PathBuf>,
+    /// The size in megabytes at which the audit log is rotated; 0 for never.
+    pub audit_log_max_size: u64,
+    /// Number of rotated audit logs to keep; 0 for all.
+    pub audit_log_max_backup: usize,
+    /// Days to keep rotated audit logs; 0 for no limit.
+    pub audit_log_max_age: u64,
+    /// Log filter, such as `info` or `kontiki=debug`.
+    pub log: String,
+    /// Scheduled snapshots; none without this table.
+    pub backup: Option<BackupConfig>,
+    /// Additional scheduler profiles. This field is last, because TOML requires tables to follow plain values.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scheduler_profiles: Vec<ProfileConfig>,
+}
+
+/// A founding member of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct MemberConfig {
+    /// Raft id.
+    pub id: u64,
+    pub name: String,
+    /// `host:port` of its peer port.
+    pub peer_endpoint: String,
+    /// `host:port` of its API.
+    pub api_endpoint: String,
+}
+
+/// How to join a cluster.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct JoinConfig {
+    /// `host:port` of any replica's API.
+    pub endpoint: String,
+    #[serde(default)]
+    pub token: String,
+    /// A file that holds the join token.
+    #[serde(default)]
+    pub token_file: Option<PathBuf>,
+}
+
+/// The configuration of `kontiki agent`, one node.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+pub struct AgentConfig {
+    /// Defaults to the host name.
+    pub node_name: String,
+    /// `host:port` of replicas' APIs. Other replicas are discovered.
+    pub servers: Vec<String>,
+    /// Directory for keys and pod files.
+    pub data_dir: PathBuf,
+    /// Docker Engine's socket.
+    pub docker_host: String,
+    /// The address at which other nodes reach this one; detected by default.
+    pub node_address: Option<Ipv4Addr>,
+    /// The same for IPv6, in dual-stack clusters.
+    pub node_ipv6_address: Option<Ipv6Addr>,
+    /// Labels of the node, `key=value`.
+    pub labels: Vec<String>,
+    /// Join with a token, unless the node already has a certificate.
+    pub join: Option<JoinConfig>,
+    /// Resources that are not available to pods: `cpu`, `memory`, `ephemeral-storage` (kubelet's `systemReserved`).
+    pub system_reserved: BTreeMap<String, String>,
+    /// Eviction thresholds for `memory.available` and `nodefs.available`, as a quantity or a percentage (kubelet's
+    /// `evictionHard`).
+    pub eviction_hard: BTreeMap<String, String>,
+    /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches any suffix.
+    pub allowed_unsafe_sysctls: Vec<String>,
+    /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the container engine. The agent's
+    /// systemd unit must stop before the engine's (`After=docker.service`).
+    pub shutdown_grace_period: u64,
+    /// Directory of static pod manifests; defaults to `static-pods` in the data directory.
+    pub static_pod_path: Option<PathBuf>,
+    /// Directory of CNI configuration. If set, CNI plugins connect pods instead of the built-in bridge and routes.
+    pub cni_config_dir: Option<PathBuf>,
+    /// Directory of the CNI plugin binaries.
+    pub cni_bin_dir: PathBuf,
+    /// Whether NodePorts, and the ports of Services of type LoadBalancer, are also open at 127.0.0.1, for TCP. If so, anyone who
+    /// can create Services can take ports there that no program uses.
+    pub localhost_ports: bool,
+    /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open while there are routes to serve.
+    /// If this or `ingress-https-port` is 0, the node serves neither.
+    pub ingress_http_port: u16,
+    /// The same for HTTPS listeners (port 443).
+    pub ingress_https_port: u16,
+    /// Run this many simulated nodes instead of a real one.
+    pub hollow: u32,
+    /// Average milliseconds that a simulated container takes to start or stop; defaults to 125.
+    pub hollow_start_ms: Option<u64>,
+    pub log: String,
+}
+
+impl Default for ServerConfig {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            replica_id: 0,
+            data_dir: PathBuf::from("/var/lib/kontiki/server"),
+            listen: SocketAddr::from(([0, 0, 0, 0], 6443)),
+            shared_listen: None,
+            pod_listen: None,
+            peer_listen: SocketAddr::from(([0, 0, 0, 0], 6444)),
+            advertise: String::new(),
+            advertise_peer: String::new(),
+            virtual_ip: None,
+            control_plane_endpoint: None,
+            hosts: Vec::new(),
+            cluster_id: String::new(),
+            initial_members: Vec::new(),
+            join: None,
+            cluster_cidr: "10.244.0.0/16".into(),
+            service_cidr: "10.96.0.0/16".into(),
+            node_port_first: 30000,
+            node_port_last: 32767,
+            allow_loopback_extensions: false,
+            token_auth_file: None,
+            authentication_config: None,
+            allow_service_external_ips: false,
+            encryption_resources: vec!["secrets".into()],
+            encryption_keyring_file: None,
+            audit_policy_file: None,
+            audit_log_file: None,
+            audit_log_max_size: 100,
+            audit_log_max_backup: 10,
+            audit_log_max_age: 30,
+            log: "info".into(),
+            backup: None,
+            scheduler_profiles: Vec::new(),
+        }
+    }
+}
+
+impl Default for AgentConfig {
+    fn default() -> Self {
+        Self {
+            node_name: String::new(),
+            servers: Vec::new(),
+            data_dir: PathBuf::from("/var/lib/kontiki/agent"),
+            docker_host: DEFAULT_HOST.into(),
+            node_address: None,
+            node_ipv6_address: None,
+            labels: Vec::new(),
+            join: None,
+            system_reserved: BTreeMap::new(),
+            eviction_hard: BTreeMap::new(),
+            allowed_unsafe_sysctls: Vec::new(),
+            shutdown_grace_period: 30,
+            static_pod_path: None,
+            cni_config_dir: None,
+            cni_bin_dir: PathBuf::from("/opt/cni/bin"),
+            localhost_ports: false,
+            ingress_http_port: 80,
+            ingress_https_port: 443,
+            hollow: 0,
+            hollow_start_ms: None,
+            log: "info".into(),
+        }
+    }
+}
+
+impl JoinConfig {
+    /// The token, from the config or its file.
+    pub fn token(&self) -> Result<String> {
+        match (&self.token_file, self.token.is_empty()) {
+            (Some(file), true) => Ok(files::read(file)?.trim().to_owned()),
+            (None, false) => Ok(self.token.clone()),
+            _ => bail!("joining needs a token: --token-file, or token-file in [join]"),
+        }
+    }
+}
+
+/// Reads a config file.
+pub fn load<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T> {
+    toml::from_str(&files::read(path)?)
+        .map_err(|error| anyhow::anyhow!(one_line(&error.to_string())))
+        .with_context(|| format!("cannot use {}", path.display()))
+}
+
+/// Writes a config file.
+pub fn save<T: Serialize>(path: &Path, config: &T) -> Result<()> {
+    files::write_private(path, toml::to_string(config)?.as_bytes())
+}
+
+/// TOML errors span several lines and quote the file. This keeps only the position and the reason.
+fn one_line(text: &str) -> String {
+    let mut lines = text.lines();
+    let position = lines.next().unwrap_or_default();
+    let reason = lines
+        .filter(|line| !line.contains('|'))
+        .collect::<Vec<_>>()
+        .join(" ");
+    if reason.is_empty() {
+        position.to_owned()
+    } else {
+        format!("{position}: {}", reason.trim())
+    }
+}
+
+/// A network address and its prefix length.
+type Network<A> = (A, u8);
+
+/// Parses an IPv4 CIDR, optionally followed by a comma and an IPv6 CIDR.
+pub fn parse_cidrs(text: &str) -> Result<(Network<Ipv4Addr>, Option<Network<Ipv6Addr>>)> {
+    let (first, second) = match text.split_once(',') {
+        Some((first, second)) => (first, Some(second)),
+        None => (text, None),
+    };
+    let first = match network(first) {
+        Some((address, bits)) if (8..=28).contains(&bits) => (address, bits),
+        _ => bail!("`{first}` is not an IPv4 network such as 10.96.0.0/16 (prefix length 8 to 28)"),
+    };
+    let second = second.map(|text| match network(text) {
+        Some((address, bits)) if (40..=120).contains(&bits) => Ok((address, bits)),
+        _ => bail!(
+            "`{text}` is not an IPv6 network such as fd00:10:96::/112 (prefix length 40 to 120)"
+        ),
+    });
+    Ok((first, second.transpose()?))
+}
+
+fn network<A: std::str::FromStr>(text: &str) -> Option<Network<A>> {
+    let (address, bits) = text.trim().split_once('/')?;
+    Some((address.parse().ok()?, bits.parse().ok()?))
+}
+
+impl ServerConfig {
+    /// Fills in derived defaults and validates the combination of settings.
+    pub fn complete(mut self) -> Result<Self> {
+        if self.name.is_empty() {
+            self.name = host_name();
+        }
+        if self.advertise.is_empty() {
+            self.advertise = reachable(self.listen);
+        }
+        if self.advertise_peer.is_empty() {
+            self.advertise_peer = reachable(self.peer_listen);
+        }
+        let (_, pods) = parse_cidrs(&self.cluster_cidr)?;
+        let (_, services) = parse_cidrs(&self.service_cidr)?;
+        if pods.is_some() != services.is_some() {
+            bail!(
+                "either both cluster-cidr and service-cidr must include an IPv6 network, or neither"
+            );
+        }
+        if pods.is_some_and(|(_, bits)| bits > 64) {
+            bail!(
+                "the IPv6 network in cluster-cidr must be a /64 or larger, because each node gets a /64"
+            );
+        }
+        self.complete_shared_address()?;
+        self.encrypted_resources()?;
+        if self.node_port_first > self.node_port_last {
+            bail!("node-port-first must not be greater than node-port-last");
+        }
+        if self.join.is_some() && (self.replica_id != 0 || !self.initial_members.is_empty()) {
+            bail!(
+                "[join] cannot be combined with replica-id or initial-members: the cluster assigns the new replica's id"
+            );
+        }
+        if !self.initial_members.is_empty()
+            && !self
+                .initial_members
+                .iter()
+                .any(|member| member.id == self.replica_id)
+        {
+            bail!(
+                "initial-members does not include replica-id {}",
+                self.replica_id
+            );
+        }
+        Ok(self)
+    }
+
+    /// The resources that are encrypted on disk. Names without a group must be known resources of the core group.
+    pub fn encrypted_resources(&self) -> Result<Resources> {
+        let unknown = self.encryption_resources.iter().find(|name| {
+            let core = !name.contains(['.', '*']);
+            core && kontiki_kinds::by_resource(name).is_none()
+        });
+        if let Some(name) = unknown {
+            bail!(
+                "encryption-resources: {name:?} is not a resource of the core group; \
+                 qualify other resources with their group, as in deployments.apps"
+            );
+        }
+        Resources::parse(&self.encryption_resources)
+            .map_err(|reason| anyhow::anyhow!("encryption-resources: {reason}"))
+    }
+
+    /// The settings that must be equal on all replicas, by their config keys.
+    pub fn shared(&self) -> BTreeMap<String, String> {
+        let settings = [
+            ("cluster-cidr", self.cluster_cidr.clone()),
+            ("service-cidr", self.service_cidr.clone()),
+            ("node-port-first", self.node_port_first.to_string()),
+            ("node-port-last", self.node_port_last.to_string()),
+        ];
+        settings
+            .map(|(name, value)| (name.to_owned(), value))
+            .into()
+    }
+
+    /// The cluster IP of `default/kubernetes`: the first address of the Service network.
+    pub fn kubernetes_service_ip(&self) -> String {
+        self.service_ip(1)
+    }
+
+    /// The cluster IP of the DNS Service: by convention, the tenth address.
+    pub fn dns_service_ip(&self) -> String {
+        self.service_ip(10)
+    }
+
+    fn service_ip(&self, nth: u32) -> String {
+        let network = parse_cidrs(&self.service_cidr).map_or(0, |((ip, _), _)| u32::from(ip));
+        Ipv4Addr::from(network + nth).to_string()
+    }
+
+    /// The host names and addresses for the server certificate.
+    pub fn certificate_hosts(&self) -> Vec<String> {
+        let mut hosts = self.hosts.clone();
+        hosts.push(host_name());
+        hosts.push(self.kubernetes_service_ip());
+        let addresses = [Some(self.listen), self.shared_listen, self.pod_listen];
+        hosts.extend(
+            addresses
+                .into_iter()
+                .flatten()
+                .filter(|address| !address.ip().is_unspecified())
+                .map(|address| address.ip().to_string()),
+        );
+        if let Some((host, _)) = self.advertise.rsplit_once(':') {
+            hosts.push(host.trim_matches(['[', ']']).to_owned());
+        }
+        hosts.sort();
+        hosts.dedup();
+        hosts
+    }
+}
+
+/// The `host:port` at which a listening address is reachable. A wildcard is replaced by the machine's primary address.
+fn reachable(address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        format!("{}:{}", primary_address(), address.port())
+    } else {
+        address.to_string()
+    }
+}
+
+/// The source address of this machine's default route; loopback if it has none.
+pub fn primary_address() -> Ipv4Addr {
+    // Connecting a datagram socket sends nothing: it asks the kernel which source address a route would use.
+    let probe = || -> std::io::Result<std::net::IpAddr> {
+        let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
+        socket.connect("192.0.2.1:9")?;
+        Ok(socket.local_addr()?.ip())
+    };
+    match probe() {
+        Ok(std::net::IpAddr::V4(address)) if !address.is_unspecified() => address,
+        _ => Ipv4Addr::LOCALHOST,
+    }
+}
+
+/// The host name, in lower case as node names require.
+pub fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = name.trim().to_lowercase();
+    if name.is_empty() {
+        "localhost".into()
+    } else {
+        name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_keys_are_refused_by_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("server.toml");
+        std::fs::write(&path, "name = \"a\"\nlisten-adress = \"1.2.3.4:1\"\n").unwrap();
+        let error = format!("{:#}", load::<ServerConfig>(&path).unwrap_err());
+        assert!(
+            error.contains("listen-adress") && !error.contains('\n'),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn every_shipped_config_loads() {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../cluster-configs");
+        let mut n_files = 0;
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.extension().is_none_or(|extension| extension != "toml") {
+                continue;
+            }
+            n_files += 1;
+            let name = path.file_name().unwrap().to_string_lossy().into_owned();
+            if name.starts_with("agent") {
+                load::<AgentConfig>(&path).unwrap();
+            } else if name.starts_with("gateway") {
+                load::<GatewayConfig>(&path).unwrap().complete().unwrap();
+            } else {
+                load::<ServerConfig>(&path).unwrap().complete().unwrap();
+            }
+        }
+        assert!(n_files >= 5, "only {n_files} files in cluster-configs");
+    }
+
+    #[test]
+    fn invalid_combinations_are_rejected() {
+        let member = MemberConfig {
+            id: 2,
+            name: "b".into(),
+            peer_endpoint: "h:1".into(),
+            api_endpoint: "h:2".into(),
+        };
+        let config = ServerConfig {
+            replica_id: 1,
+            initial_members: vec![member],
+            ..Default::default()
+        };
+        assert!(config.complete().is_err());
+        for invalid in ["Secrets", "secret", "deployments", "a..b"] {
+            let config = ServerConfig {
+                encryption_resources: vec!["secrets".into(), invalid.into()],
+                ..Default::default()
+            };
+            let error = config.complete().unwrap_err().to_string();
+            assert!(error.contains(&format!("{invalid:?}")), "{error}");
+        }
+        for (pods, services, is_valid) in [
+            ("10.244.0.0/16", "10.96.0.0", false),
+            ("10.244.0.0/16,fd00::/56", "10.96.0.0/16,fd01::/112", true),
+            ("10.244.0.0/16,fd00::/56", "10.96.0.0/16", false),
+            ("10.244.0.0/16,fd00::/72", "10.96.0.0/16,fd01::/112", false),
+            ("fd00::/56", "fd01::/112", false),
+        ] {
+            let config = ServerConfig {
+                cluster_cidr: pods.into(),
+                service_cidr: services.into(),
+                ..Default::default()
+            };
+            assert_eq!(config.complete().is_ok(), is_valid, "{pods} {services}");
+        }
+    }
+}

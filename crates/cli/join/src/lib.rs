@@ -1,0 +1,239 @@
+//! The client side of joining: exchanges a join token for a certificate or, for a replica, for the cluster's keys.
+//!
+//! The server's certificate chain is checked against the digest in the token during the TLS handshake, before the secret is
+//! sent, so a man in the middle learns nothing.
+
+mod pinned;
+mod rejoin;
+pub mod renewal;
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use kontiki_client::grpc::status_error;
+use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
+use kontiki_io::files;
+use kontiki_pki::{Pair, SERVER_FILES, Subject, Token};
+use kontiki_proto::cluster::join_service_client::JoinServiceClient;
+use kontiki_proto::cluster::{
+    JoinGatewayRequest, JoinNodeRequest, JoinServerRequest, JoinServerResponse,
+};
+
+pub use self::rejoin::Rejoin;
+
+/// The file, beside the certificate, with the id of the last token that this machine has used.
+const USED_TOKEN: &str = "join-token-id";
+
+/// Gets a node's certificate unless it has one. Returns the replicas' endpoints if it has joined.
+pub async fn node(config: &AgentConfig, join: &JoinConfig) -> Result<Vec<String>> {
+    let dir = config.data_dir.join("pki");
+    Machine::node(config).join_once(&dir, join).await
+}
+
+/// Gets a gateway's certificate unless it has one.
+pub async fn gateway(config: &GatewayConfig, join: &JoinConfig) -> Result<Vec<String>> {
+    let dir = config.data_dir.join("pki");
+    Machine::Gateway(config.clone()).join_once(&dir, join).await
+}
+
+/// A machine that gets a client certificate by joining.
+enum Machine {
+    Node { name: String },
+    Gateway(GatewayConfig),
+}
+
+/// A replica's refusal of a join.
+#[derive(Debug)]
+struct Rejection(tonic::Status);
+
+impl Rejection {
+    fn code_of(error: &anyhow::Error) -> Option<tonic::Code> {
+        error.downcast_ref::<Self>().map(|it| it.0.code())
+    }
+}
+
+impl std::fmt::Display for Rejection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0.message())
+    }
+}
+
+impl std::error::Error for Rejection {}
+
+impl Machine {
+    fn node(config: &AgentConfig) -> Self {
+        let name = config.node_name.clone();
+        Self::Node { name }
+    }
+
+    /// The role, which is also the name of the certificate's files.
+    const fn role(&self) -> &'static str {
+        match self {
+            Self::Node { .. } => "node",
+            Self::Gateway(_) => "gateway",
+        }
+    }
+
+    fn subject(&self) -> Subject {
+        match self {
+            Self::Node { name } => Subject::node(name),
+            Self::Gateway(config) => {
+                Subject::remote_gateway(&config.name, config.certificate_hosts())
+            }
+        }
+    }
+
+    /// Joins unless there is a certificate with its key. `Rejoin` replaces one that does not work.
+    async fn join_once(&self, dir: &Path, join: &JoinConfig) -> Result<Vec<String>> {
+        match Pair::load(dir, self.role()) {
+            Ok(Some(pair)) if pair.is_consistent() => Ok(Vec::new()),
+            _ => self.join(dir, join, None).await,
+        }
+    }
+
+    /// Gets a certificate for `key_pem` or a new key, and saves it. Returns the endpoints of all replicas.
+    async fn join(
+        &self,
+        dir: &Path,
+        join: &JoinConfig,
+        key_pem: Option<&str>,
+    ) -> Result<Vec<String>> {
+        let text = join.token()?;
+        let token = Token::parse(&text)?;
+        let key_pem = key_pem.map_or_else(kontiki_pki::generate_key, |pem| Ok(pem.to_owned()))?;
+        let csr_pem = kontiki_pki::request_for(&key_pem)?;
+        let mut client = JoinServiceClient::new(pinned::channel(&join.endpoint, &token).await?);
+        let response = match self {
+            Self::Node { name } => {
+                let request = JoinNodeRequest {
+                    token: text,
+                    node_name: name.clone(),
+                    csr_pem,
+                };
+                let response = client.join_node(request).await.map(|it| it.into_inner());
+                response.map(|it| (it.certificate_pem, it.ca_pem, it.server_endpoints))
+            }
+            Self::Gateway(config) => {
+                let request = JoinGatewayRequest {
+                    token: text,
+                    name: config.name.clone(),
+                    hosts: config.certificate_hosts(),
+                    csr_pem,
+                };
+                let response = client.join_gateway(request).await.map(|it| it.into_inner());
+                response.map(|it| (it.certificate_pem, it.ca_pem, it.server_endpoints))
+            }
+        };
+        let (cert_pem, ca_pem, endpoints) = response
+            .map_err(Rejection)
+            .with_context(|| format!("{} rejected this {}", join.endpoint, self.role()))?;
+        check_authority(&ca_pem, &token, &join.endpoint)?;
+        check_issued(&cert_pem)?;
+        files::create_private_dir(dir)?;
+        files::write_private(&dir.join("ca.crt"), ca_pem.as_bytes())?;
+        // The pair is written last, because its existence means that the machine has joined.
+        Pair { cert_pem, key_pem }.save(dir, self.role())?;
+        record_token(dir, &token)?;
+        Ok(endpoints)
+    }
+}
+
+/// Rejects a freshly issued certificate that is not valid by this machine's clock.
+pub(crate) fn check_issued(cert_pem: &str) -> Result<()> {
+    kontiki_pki::check_dates(cert_pem).map_err(|problem| {
+        anyhow::anyhow!(
+            "the new certificate {problem}; correct the clock of this machine or of the replica"
+        )
+    })
+}
+
+fn record_token(dir: &Path, token: &Token) -> Result<()> {
+    files::write_private(&dir.join(USED_TOKEN), token.id.as_bytes())
+}
+
+fn used_token(dir: &Path) -> Option<String> {
+    files::read(&dir.join(USED_TOKEN)).ok()
+}
+
+/// During a rotation, the bundle has two authorities, and the token pins the one that servers present.
+fn check_authority(ca_pem: &str, token: &Token, endpoint: &str) -> Result<()> {
+    let is_pinned =
+        |ca| kontiki_pki::digest_of_pem(ca).is_ok_and(|digest| digest == token.ca_digest);
+    if !kontiki_pki::each_pem(ca_pem).any(is_pinned) {
+        bail!("{endpoint} returned another cluster's certificate authority");
+    }
+    Ok(())
+}
+
+/// Joins as a replica. Writes the cluster's keys; the caller stores the id and the members from the response.
+pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServerResponse> {
+    let text = join.token()?;
+    let token = Token::parse(&text)?;
+    let mut client = JoinServiceClient::new(pinned::channel(&join.endpoint, &token).await?);
+    let request = JoinServerRequest {
+        token: text,
+        name: config.name.clone(),
+        peer_endpoint: config.advertise_peer.clone(),
+        api_endpoint: config.advertise.clone(),
+    };
+    let response = client
+        .join_server(request)
+        .await
+        .map_err(status_error)
+        .with_context(|| format!("{} rejected this replica", join.endpoint))?
+        .into_inner();
+    check_settings(&response.settings, config)?;
+    save_keys(&config.data_dir.join("pki"), &response)?;
+    Ok(response)
+}
+
+/// A replica with different networks would allocate addresses that the rest of the cluster does not route.
+fn check_settings(cluster_value: &HashMap<String, String>, config: &ServerConfig) -> Result<()> {
+    let differences: Vec<String> = config
+        .shared()
+        .iter()
+        .filter_map(|(name, own)| {
+            let cluster_value = cluster_value
+                .get(name)
+                .filter(|cluster_value| *cluster_value != own)?;
+            Some(format!("{name} {cluster_value} instead of {own}"))
+        })
+        .collect();
+    if !differences.is_empty() {
+        bail!(
+            "this replica's settings must match the cluster's: {}",
+            differences.join(", ")
+        );
+    }
+    Ok(())
+}
+
+fn save_keys(dir: &Path, response: &JoinServerResponse) -> Result<()> {
+    files::create_private_dir(dir)?;
+    for name in SERVER_FILES {
+        let Some(content) = response.pki_files.get(name) else {
+            bail!("the cluster did not send {name}");
+        };
+        files::write_private(&dir.join(name), content.as_bytes())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mismatched_settings_error_names_the_clusters_values() {
+        let config = ServerConfig::default();
+        let mut cluster_value: HashMap<_, _> = config.shared().into_iter().collect();
+        check_settings(&cluster_value, &config).unwrap();
+        check_settings(&HashMap::new(), &config).unwrap();
+        cluster_value.insert("cluster-cidr".into(), "10.10.0.0/16".into());
+        let error = check_settings(&cluster_value, &config)
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("cluster-cidr 10.10.0.0/16"), "{error}");
+    }
+}

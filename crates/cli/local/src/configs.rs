@@ -1,0 +1,190 @@
+//! The files of a local cluster: keys, the administrator's kubeconfig, and a configuration file for each process.
+//!
+//! The settings are written last, and nothing is started before. A directory without them contains no complete cluster.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, bail};
+use kontiki_client::kubeconfig;
+use kontiki_config::{AgentConfig, MemberConfig, STORE, ServerConfig};
+use kontiki_io::files;
+use kontiki_pki::{API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Subject};
+
+use super::docker;
+use super::layout::Layout;
+use super::settings::{Settings, loopback};
+
+/// Deletes the files of a start that was interrupted before it wrote the settings. An incomplete key pair would block the next.
+pub fn remove_unfinished(layout: &Layout) -> Result<()> {
+    let data = layout.data("");
+    let mut folders = std::fs::read_dir(&data).into_iter().flatten().flatten();
+    if folders.any(|folder| folder.path().join(STORE).exists()) {
+        bail!(
+            "{} is missing, but the cluster has data; restore the file, or delete the cluster with `kontiki down --purge`",
+            layout.settings().display()
+        );
+    }
+    for folder in [layout.pki(), data, layout.configs()] {
+        if folder.exists() {
+            std::fs::remove_dir_all(&folder)
+                .with_context(|| format!("cannot remove {}", folder.display()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes keys, the kubeconfig, and a configuration file for each process. Existing valid files are kept.
+pub fn write(
+    layout: &Layout,
+    settings: &Settings,
+    pod_listen: Option<SocketAddr>,
+) -> Result<Authority> {
+    let pki = layout.pki();
+    follow_rotation(layout, settings)?;
+    let api = Authority::load_or_generate(&pki, "api-ca", API_CA_NAME)?;
+    let peers = Authority::load_or_generate(&pki, "peer-ca", PEER_CA_NAME)?;
+    let front_proxy = Authority::load_or_generate(&pki, "front-proxy-ca", FRONT_PROXY_CA_NAME)?;
+    let token_key = kontiki_pki::token_key(&pki)?;
+    let admin = api.ensure(&pki, "admin", &Subject::admin())?;
+    let server = format!("https://{}", loopback(settings.port));
+    kubeconfig::write(&layout.kubeconfig(), &server, api.cert_pem(), &admin)?;
+    if !layout.admin_token().exists() {
+        files::write_private(
+            &layout.admin_token(),
+            kontiki_pki::random_hex(16).as_bytes(),
+        )?;
+    }
+    let token = files::read(&layout.admin_token())?;
+    let tokens = layout.pki().join("tokens.csv");
+    files::write_private(
+        &tokens,
+        format!("{token},admin,,system:masters\n").as_bytes(),
+    )?;
+    files::create_private_dir(&layout.configs())?;
+    for idx in 1..=settings.servers {
+        let config = ServerConfig {
+            pod_listen,
+            ..server_config(layout, settings, idx, tokens.clone())
+        };
+        let pki = config.data_dir.join("pki");
+        // A replica that already has keys maintains them itself.
+        if !pki.join(kontiki_pki::TOKEN_KEY).exists() {
+            api.pair().save(&pki, "api-ca")?;
+            peers.pair().save(&pki, "peer-ca")?;
+            front_proxy.pair().save(&pki, "front-proxy-ca")?;
+            kontiki_pki::save_token_key(&pki, &token_key)?;
+        }
+        kontiki_config::save(&layout.config(&config.name), &config)?;
+    }
+    for idx in 1..=settings.nodes {
+        let config = agent_config(layout, settings, idx);
+        let pki = config.data_dir.join("pki");
+        api.ensure(&pki, "node", &Subject::node(&config.node_name))?;
+        files::write_private(&pki.join("ca.crt"), api.cert_pem().as_bytes())?;
+        kontiki_config::save(&layout.config(&config.node_name), &config)?;
+    }
+    kontiki_config::save(&layout.settings(), settings)?;
+    Ok(api)
+}
+
+/// Copies the authorities from a replica, because they may have been rotated since the last start.
+fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
+    let folders =
+        (1..=settings.servers).map(|idx| layout.data(&Settings::server_name(idx)).join("pki"));
+    let mut folders = folders.filter(|pki| pki.join(kontiki_pki::TOKEN_KEY).exists());
+    let Some(replica_pki) = folders.next() else {
+        return Ok(());
+    };
+    for name in kontiki_pki::SERVER_FILES {
+        let content = files::read(&replica_pki.join(name))?;
+        files::write_private(&layout.pki().join(name), content.as_bytes())?;
+    }
+    // After a revocation of the administrator, only a replica can issue a certificate that works.
+    let revision = |pair: &kontiki_pki::Pair| {
+        kontiki_pki::issued_revision(&kontiki_pki::first_der(&pair.cert_pem).ok()?)
+    };
+    let admin = |dir: &std::path::Path| kontiki_pki::Pair::load(dir, "admin").ok().flatten();
+    let own = admin(&layout.pki()).and_then(|own| revision(&own));
+    match admin(&replica_pki) {
+        Some(replica_admin) if revision(&replica_admin).unwrap_or(0) > own.unwrap_or(0) => {
+            replica_admin.save(&layout.pki(), "admin")
+        }
+        _ => Ok(()),
+    }
+}
+
+fn server_config(layout: &Layout, settings: &Settings, idx: u32, tokens: PathBuf) -> ServerConfig {
+    let (api_port, peer_port) = settings.server_ports[idx as usize - 1];
+    let name = Settings::server_name(idx);
+    let members = (1u64..)
+        .zip(&settings.server_ports)
+        .map(|(id, (api, peer))| MemberConfig {
+            id,
+            name: Settings::server_name(id as u32),
+            peer_endpoint: loopback(*peer).to_string(),
+            api_endpoint: loopback(*api).to_string(),
+        });
+    ServerConfig {
+        replica_id: u64::from(idx),
+        data_dir: layout.data(&name),
+        listen: loopback(api_port),
+        shared_listen: Some(loopback(settings.port)),
+        peer_listen: loopback(peer_port),
+        cluster_id: settings.cluster_id.clone(),
+        initial_members: members.collect(),
+        token_auth_file: Some(tokens),
+        cluster_cidr: settings.cluster_cidr.clone(),
+        service_cidr: settings.service_cidr.clone(),
+        // Webhooks under development usually run on the same machine.
+        allow_loopback_extensions: true,
+        name,
+        ..ServerConfig::default()
+    }
+}
+
+fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
+    let node_name = Settings::node_name(idx);
+    let servers = settings
+        .server_ports
+        .iter()
+        .map(|(api, _)| loopback(*api).to_string());
+    AgentConfig {
+        servers: servers.collect(),
+        data_dir: layout.data(&node_name),
+        docker_host: docker::host(),
+        node_address: Some(kontiki_config::primary_address()),
+        // Users of a local cluster expect its ports on localhost.
+        localhost_ports: true,
+        ingress_http_port: settings.ingress_ports.0,
+        ingress_https_port: settings.ingress_ports.1,
+        node_name,
+        ..AgentConfig::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_start_is_cleaned_up_unless_there_is_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let settings = Settings::choose("c".into(), 1, 0, 0).unwrap();
+        write(&layout, &settings, None).unwrap();
+        // Simulate a crash between writing a key and its certificate.
+        std::fs::remove_file(layout.settings()).unwrap();
+        std::fs::remove_dir_all(layout.data("")).unwrap();
+        std::fs::remove_file(layout.pki().join("peer-ca.crt")).unwrap();
+        assert!(layout.has_cluster_files() && write(&layout, &settings, None).is_err());
+        remove_unfinished(&layout).unwrap();
+        write(&layout, &settings, None).unwrap();
+
+        std::fs::remove_file(layout.settings()).unwrap();
+        std::fs::create_dir(layout.data("server-1").join(STORE)).unwrap();
+        let error = remove_unfinished(&layout).unwrap_err().to_string();
+        assert!(error.contains("cluster.toml is missing"), "{error}");
+        assert!(layout.data("server-1").join(STORE).exists());
+    }
+}

@@ -1,0 +1,95 @@
+//! Checks whether a Docker Engine is available before anything is started, so that the user gets one clear message if not.
+//!
+//! It makes only two requests, so it does not use the runtime's Docker client.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use kontiki_runtime::docker::DEFAULT_HOST;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+
+/// `DOCKER_HOST`, or the default socket.
+pub fn host() -> String {
+    std::env::var("DOCKER_HOST")
+        .ok()
+        .filter(|host| !host.is_empty())
+        .unwrap_or_else(|| DEFAULT_HOST.into())
+}
+
+/// Fails with advice when no Docker Engine answers at `host`.
+pub async fn check(host: &str) -> Result<()> {
+    if host.contains("://") && !host.starts_with("unix://") {
+        bail!("the Docker Engine at {host} is not supported: only a local socket (unix://...) is");
+    }
+    let advice = || {
+        format!(
+            "no Docker Engine responds at {host}: install it (Debian: apt-get install docker.io), start it, \
+             or run scripts/up, which does both"
+        )
+    };
+    let response = match get(host, "/_ping").await {
+        Err(error) if is_denied(&error) => {
+            return Err(error.context(format!(
+                "permission denied for the Docker Engine at {host}: run this as root, or as a member of the socket's group"
+            )));
+        }
+        response => response.with_context(advice)?,
+    };
+    if !response.contains("200 OK") {
+        bail!(advice());
+    }
+    Ok(())
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    let error = error.downcast_ref::<std::io::Error>();
+    error.is_some_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
+/// This machine's address on Docker's default bridge: other machines do not route to it, pods of this one reach it.
+/// `None` where that bridge is switched off or is in another network namespace (rootless engines).
+pub async fn bridge_address(host: &str) -> Option<Ipv4Addr> {
+    let response = get(host, "/networks/bridge").await.ok()?;
+    let (_, body) = response.split_once("\r\n\r\n")?;
+    let network: serde_json::Value = serde_json::from_str(body).ok()?;
+    let bridge = network["Options"]["com.docker.network.bridge.name"].as_str()?;
+    nix::ifaddrs::getifaddrs()
+        .ok()?
+        .filter(|interface| interface.interface_name == bridge)
+        .find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
+}
+
+/// Returns the response with its headers. With HTTP/1.0, the body ends when the connection does.
+async fn get(host: &str, path: &str) -> Result<String> {
+    let request = async {
+        let mut stream = UnixStream::connect(host.trim_start_matches("unix://")).await?;
+        let request = format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        let mut response = Vec::new();
+        stream
+            .take(MAX_RESPONSE_BYTES)
+            .read_to_end(&mut response)
+            .await?;
+        anyhow::Ok(String::from_utf8_lossy(&response).into_owned())
+    };
+    tokio::time::timeout(TIMEOUT, request).await?
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn missing_engine_error_says_how_to_install_it() {
+        let error = super::check("unix:///nonexistent.sock").await.unwrap_err();
+        assert!(
+            error.to_string().contains("apt-get install docker.io"),
+            "{error}"
+        );
+        let error = super::check("tcp://127.0.0.1:1").await.unwrap_err();
+        assert!(error.to_string().contains("is not supported"), "{error}");
+    }
+}

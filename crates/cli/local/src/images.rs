@@ -1,0 +1,152 @@
+//! Copies images from the local Docker Engine, or from archives, to a cluster's nodes without a registry.
+
+use anyhow::{Context, Result, bail};
+use futures::stream::LocalBoxStream;
+use futures::{StreamExt as _, stream};
+use kontiki_client::api::ApiClient;
+use kontiki_runtime::docker::Docker;
+use kontiki_runtime::{Archive, Runtime as _};
+use serde_json::Value;
+use tokio::io::AsyncReadExt as _;
+
+use crate::docker;
+
+const CONCURRENT_UPLOADS: usize = 4;
+const CHUNK_BYTES: usize = 256 * 1024;
+
+/// Connects to the local Docker Engine.
+pub async fn engine() -> Result<Docker> {
+    let host = docker::host();
+    docker::check(&host).await?;
+    Ok(Docker::new(&host))
+}
+
+/// Copies a file or an image to nodes, several at a time, and returns the result for each.
+pub fn copy_to_nodes<'a>(
+    client: &'a ApiClient,
+    nodes: &'a [String],
+    source: &'a str,
+    image: Option<&'a LocalImage>,
+) -> LocalBoxStream<'a, Result<String>> {
+    stream::iter(nodes)
+        .map(move |node| async move {
+            let loaded = send(client, node, source, image).await;
+            loaded.with_context(|| format!("{source} cannot be loaded into {node}"))
+        })
+        .buffered(CONCURRENT_UPLOADS)
+        .boxed_local()
+}
+
+pub async fn node_names(client: &ApiClient) -> Result<Vec<String>> {
+    let list = client.get("/api/v1/nodes").await?.json()?;
+    let names: Vec<String> = list["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|node| node["metadata"]["name"].as_str())
+        .map(str::to_owned)
+        .collect();
+    if names.is_empty() {
+        bail!("the cluster has no nodes");
+    }
+    Ok(names)
+}
+
+/// An image in the local Docker Engine.
+pub struct LocalImage {
+    engine: Docker,
+    pub id: String,
+}
+
+impl LocalImage {
+    pub async fn find(reference: &str) -> Result<Self> {
+        let no_file = || format!("{reference} is not a file, and local images cannot be looked up");
+        let engine = engine().await.with_context(no_file)?;
+        let neither =
+            || format!("{reference} is neither a file nor an image of the local Docker Engine");
+        let found = engine.image(reference).await.with_context(neither)?;
+        let found = found.with_context(neither)?;
+        let id = found.id;
+        Ok(Self { engine, id })
+    }
+}
+
+/// Uploads an archive or an image to a node, unless the node already has that image. Returns a line for the user.
+async fn send(
+    client: &ApiClient,
+    node: &str,
+    source: &str,
+    image: Option<&LocalImage>,
+) -> Result<String> {
+    let path = format!("/api/v1/nodes/{node}/proxy/images");
+    let archive = match image {
+        None => stream_file(source).await?,
+        Some(image) => {
+            if has_image(&client.get(&path).await?.json()?, source, &image.id) {
+                return Ok(format!("{node}: {source} is there already"));
+            }
+            image.engine.save(&[source.to_owned()]).await?
+        }
+    };
+    let response = client.upload(&path, archive).await?;
+    if response.code >= 300 {
+        let text = String::from_utf8_lossy(&response.body);
+        let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        bail!("{}", status["message"].as_str().unwrap_or(text.trim()));
+    }
+    let response = response.json()?;
+    let loaded = response["loaded"].as_array().into_iter().flatten();
+    let loaded: Vec<&str> = loaded.filter_map(Value::as_str).collect();
+    if loaded.is_empty() {
+        bail!("the archive contains no image")
+    } else {
+        Ok(format!("{node}: loaded {}", loaded.join(", ")))
+    }
+}
+
+/// Whether a node's image list has this image id under this name.
+fn has_image(list: &Value, reference: &str, id: &str) -> bool {
+    let with_tag = if reference
+        .rsplit('/')
+        .next()
+        .unwrap_or(reference)
+        .contains(':')
+    {
+        reference.to_owned()
+    } else {
+        format!("{reference}:latest")
+    };
+    let images = list["images"].as_array().into_iter().flatten();
+    images.filter(|image| image["id"] == id).any(|image| {
+        let mut tags = image["tags"].as_array().into_iter().flatten();
+        tags.any(|tag| *tag == *with_tag)
+    })
+}
+
+/// Streams a file.
+async fn stream_file(path: &str) -> Result<Archive> {
+    let file = tokio::fs::File::open(path).await?;
+    let content = stream::try_unfold(file, |mut file| async move {
+        let mut chunk = bytes::BytesMut::with_capacity(CHUNK_BYTES);
+        let n_bytes = file.read_buf(&mut chunk).await?;
+        Ok((n_bytes > 0).then(|| (chunk.freeze(), file)))
+    });
+    Ok(content.boxed())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::has_image;
+
+    #[test]
+    fn image_is_present_only_if_name_and_id_match() {
+        let list =
+            json!({"images": [{"id": "sha256:1", "tags": ["reg:5000/web:latest", "web:v1"]}]});
+        assert!(
+            has_image(&list, "web:v1", "sha256:1") && has_image(&list, "reg:5000/web", "sha256:1")
+        );
+        assert!(!has_image(&list, "web:v1", "sha256:2") && !has_image(&list, "web:v2", "sha256:1"));
+    }
+}

@@ -1,0 +1,159 @@
+//! The paths of a local cluster's files below its data directory.
+
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use kontiki_io::files;
+
+/// Paths of a local cluster.
+#[derive(Debug, Clone)]
+pub struct Layout {
+    dir: PathBuf,
+}
+
+impl Layout {
+    /// Makes `dir` absolute, so that it means the same to every process.
+    pub fn new(dir: &Path) -> Self {
+        Self {
+            dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()),
+        }
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    pub fn has_cluster(&self) -> Result<bool> {
+        let found = self.settings().try_exists();
+        found.with_context(|| self.access_error())
+    }
+
+    fn access_error(&self) -> String {
+        let dir = self.dir.display();
+        format!("cannot access {dir}; run this as the user who started the cluster")
+    }
+
+    /// Creates the directory and locks it until the returned file is dropped. Concurrent starts would each mistake the other's
+    /// files for the leftovers of an interrupted start. If the file system does not support locks, nothing is locked.
+    pub fn lock(&self) -> Result<File> {
+        files::create_private_dir(&self.dir)?;
+        let dir = File::open(&self.dir).with_context(|| self.access_error())?;
+        if let Err(TryLockError::WouldBlock) = dir.try_lock() {
+            bail!(
+                "another `kontiki up` is starting the cluster in {}; wait for it, or choose another --data-dir",
+                self.dir.display()
+            );
+        }
+        Ok(dir)
+    }
+
+    /// Whether the directory contains the (possibly incomplete) keys of a local cluster and no other files. The directory of a
+    /// replica or a node that was set up manually contains keys too, but also other files.
+    pub fn has_cluster_files(&self) -> bool {
+        let all = [
+            self.admin_token(),
+            self.configs(),
+            self.data(""),
+            self.kubeconfig(),
+            self.logs(),
+            self.pki(),
+            self.run(),
+            self.settings(),
+        ];
+        let names: Vec<&str> = all
+            .iter()
+            .filter_map(|path| path.file_name()?.to_str())
+            .collect();
+        let mut entries = std::fs::read_dir(&self.dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.file_name().to_string_lossy().into_owned());
+        // A file that is still being written has the suffix `.new`.
+        self.pki().exists()
+            && entries.all(|entry| names.contains(&entry.strip_suffix(".new").unwrap_or(&entry)))
+    }
+
+    /// The administrator's kubeconfig.
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.dir.join("kubeconfig")
+    }
+
+    /// `~/.kube/config`, if this is the cluster in the default directory. Other clusters are not added to that file.
+    pub fn shared_kubeconfig(&self) -> Option<PathBuf> {
+        let path = (self.dir == files::default_data_dir()).then(files::default_kubectl_config)?;
+        // The file is replaced by a rename, so a symbolic link has to be resolved first.
+        Some(path.canonicalize().unwrap_or(path))
+    }
+
+    /// A bearer token with the administrator's rights, for scripts.
+    pub fn admin_token(&self) -> PathBuf {
+        self.dir.join("admin-token")
+    }
+
+    /// The settings that the cluster was created with.
+    pub fn settings(&self) -> PathBuf {
+        self.dir.join("cluster.toml")
+    }
+
+    /// Authorities and the administrator's certificate.
+    pub fn pki(&self) -> PathBuf {
+        self.dir.join("pki")
+    }
+
+    /// The directory of pid files.
+    pub fn run(&self) -> PathBuf {
+        self.dir.join("run")
+    }
+
+    /// The directory of logs, one per process.
+    pub fn logs(&self) -> PathBuf {
+        self.dir.join("logs")
+    }
+
+    /// Data of a process (`server-1`, `node-1`).
+    pub fn data(&self, name: &str) -> PathBuf {
+        self.dir.join("data").join(name)
+    }
+
+    /// The directory of config files, one per process.
+    pub fn configs(&self) -> PathBuf {
+        self.dir.join("config")
+    }
+
+    pub fn config(&self, name: &str) -> PathBuf {
+        self.configs().join(format!("{name}.toml"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn lock_excludes_concurrent_starts() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(&dir.path().join("new"));
+        let first = layout.lock().unwrap();
+        let error = layout.lock().unwrap_err().to_string();
+        assert!(error.contains("another `kontiki up`"), "{error}");
+        assert!(!layout.has_cluster_files(), "no file of a cluster");
+        drop(first);
+        layout.lock().unwrap();
+    }
+
+    #[test]
+    fn replica_data_dir_is_not_a_local_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        assert!(!layout.has_cluster_files());
+        fs::create_dir(layout.pki()).unwrap();
+        fs::write(dir.path().join("cluster.toml.new"), "").unwrap();
+        assert!(layout.has_cluster_files() && !layout.has_cluster().unwrap());
+        fs::create_dir(dir.path().join("store")).unwrap();
+        assert!(!layout.has_cluster_files());
+    }
+}

@@ -1,0 +1,260 @@
+//! The processes of a local cluster: they are started in the background, found again by their pid files, and stopped by their
+//! ids.
+
+use std::fs::{self, OpenOptions};
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use kontiki_io::files;
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::layout::Layout;
+
+/// The process name in `/proc/PID/stat`.
+const PROGRAM: &str = "kontiki";
+
+/// Environment variable that tells a server or agent to leave its parent's session.
+pub const DETACHED: &str = "KONTIKI_DETACHED";
+/// The time that a process has to shut down before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A process of the cluster, by name.
+#[derive(Debug, Clone)]
+pub struct Process {
+    /// Such as `server-1` or `node-1`.
+    pub name: String,
+    pid_file: PathBuf,
+    config: PathBuf,
+    log: PathBuf,
+}
+
+impl Process {
+    /// The process called `name`, running or not.
+    pub fn new(layout: &Layout, name: &str) -> Self {
+        Self {
+            name: name.into(),
+            pid_file: layout.run().join(format!("{name}.pid")),
+            config: layout.config(name),
+            log: layout.logs().join(format!("{name}.log")),
+        }
+    }
+
+    /// All processes that have a pid file, agents first.
+    pub fn all(layout: &Layout) -> Vec<Self> {
+        let mut names: Vec<String> = fs::read_dir(layout.run())
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|entry| {
+                entry
+                    .file_name()
+                    .to_str()?
+                    .strip_suffix(".pid")
+                    .map(ToOwned::to_owned)
+            })
+            .collect();
+        names.sort();
+        names.iter().map(|name| Self::new(layout, name)).collect()
+    }
+
+    /// Writes the missing pid files of processes whose `kontiki up` was killed before it could.
+    pub fn adopt_orphans(layout: &Layout) -> Result<()> {
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        for entry in processes {
+            let command = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+            let command = String::from_utf8_lossy(&command);
+            let words: Vec<&str> = command.split('\0').collect();
+            let [_, "server" | "agent", "--config", config, ..] = &words[..] else {
+                continue;
+            };
+            let config = Path::new(config);
+            let name = config.file_stem().unwrap_or_default().to_string_lossy();
+            let process = Self::new(layout, &name);
+            let pid = entry.file_name().to_string_lossy().into_owned();
+            // In a container, the same path is a different file.
+            let is_in_container =
+                file(&pid, "root").is_some_and(|root| Some(root) != file("self", "root"));
+            if process.config == config && !is_in_container && process.pid().is_none() {
+                files::create_private_dir(&layout.run())?;
+                process.write_pid_file(&pid)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_pid_file(&self, pid: &str) -> Result<()> {
+        files::write_private(&self.pid_file, format!("{pid}\n").as_bytes())
+    }
+
+    /// The pid, if the process is running and the pid has not been reused by another program. An exiting process has no command
+    /// line but may still hold its ports, so it counts as running until its last thread is gone.
+    pub fn pid(&self) -> Option<Pid> {
+        let pid: i32 = fs::read_to_string(&self.pid_file)
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
+        let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let config = self.config.to_string_lossy();
+        let command = String::from_utf8_lossy(&command);
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let (name, rest) = stat.rsplit_once(") ")?;
+        let is_ours = if command.is_empty() {
+            name.ends_with(&format!("({PROGRAM}"))
+        } else {
+            command.contains(&*config)
+        };
+        let n_threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+        let has_ended = rest.starts_with('Z') && n_threads <= 1;
+        (is_ours && !has_ended).then(|| Pid::from_raw(pid))
+    }
+
+    /// Whether it runs a different binary than this process, for example after a rebuild.
+    pub fn runs_other_binary(&self) -> bool {
+        let binary = self.pid().and_then(|pid| file(&pid.to_string(), "exe"));
+        binary.is_some() && binary != file("self", "exe")
+    }
+
+    /// Starts the process unless it is running. Returns whether it was started.
+    pub fn ensure(&self, subcommand: &str) -> Result<bool> {
+        if self.pid().is_some() {
+            return Ok(false);
+        }
+        self.start(subcommand).map(|()| true)
+    }
+
+    /// Starts `kontiki SUBCOMMAND --config FILE`, its output going to the log.
+    fn start(&self, subcommand: &str) -> Result<()> {
+        for folder in [&self.pid_file, &self.log] {
+            files::create_private_dir(folder.parent().unwrap_or(Path::new("/")))?;
+        }
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log)
+            .with_context(|| format!("cannot write {}", self.log.display()))?;
+        let child = Command::new(std::env::current_exe()?)
+            .arg(subcommand)
+            .arg("--config")
+            .arg(&self.config)
+            .env(DETACHED, "1")
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .with_context(|| format!("cannot start {}", self.name))?;
+        self.write_pid_file(&child.id().to_string())
+    }
+
+    /// Fails with the last line of its log if it is no longer running.
+    pub fn check_running(&self) -> Result<()> {
+        if self.pid().is_some() {
+            return Ok(());
+        }
+        bail!(
+            "{} exited: {} (full log: {})",
+            self.name,
+            self.last_line(),
+            self.log.display()
+        )
+    }
+
+    fn last_line(&self) -> String {
+        const TAIL_BYTES: u64 = 4096;
+        let tail = || -> std::io::Result<String> {
+            let mut file = fs::File::open(&self.log)?;
+            let length = file.metadata()?.len();
+            file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
+            let mut bytes = Vec::new();
+            file.read_to_end(&mut bytes)?;
+            Ok(String::from_utf8_lossy(&bytes).trim_end().to_owned())
+        };
+        let text = tail().unwrap_or_default();
+        text.lines().last().unwrap_or("no log output").to_owned()
+    }
+
+    /// Sends SIGTERM, and SIGKILL if the process is still running after `STOP_TIMEOUT`.
+    pub async fn stop(&self) -> Result<()> {
+        if let Some(pid) = self.pid() {
+            if kill(pid, Signal::SIGTERM) == Err(Errno::EPERM) {
+                bail!(
+                    "{} (process {pid}) belongs to another user; run this as the user who started it",
+                    self.name
+                );
+            }
+            if !self.wait_for_exit(STOP_TIMEOUT).await {
+                let _ = kill(pid, Signal::SIGKILL);
+                if !self.wait_for_exit(STOP_TIMEOUT).await {
+                    bail!(
+                        "{} (process {pid}) is still running after SIGKILL",
+                        self.name
+                    );
+                }
+            }
+        }
+        let _ = fs::remove_file(&self.pid_file);
+        Ok(())
+    }
+
+    async fn wait_for_exit(&self, timeout: Duration) -> bool {
+        let deadline = tokio::time::Instant::now() + timeout;
+        while self.pid().is_some() {
+            if tokio::time::Instant::now() > deadline {
+                return false;
+            }
+            reap();
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        true
+    }
+}
+
+/// Device and inode of `/proc/PROCESS/NAME`.
+fn file(process: &str, name: &str) -> Option<(u64, u64)> {
+    let file = fs::metadata(format!("/proc/{process}/{name}")).ok()?;
+    Some((file.dev(), file.ino()))
+}
+
+/// Reaps exited children, so that they do not linger as zombies.
+pub fn reap() {
+    use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+    while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+        if status == WaitStatus::StillAlive {
+            break;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn process_without_pid_file_is_adopted_and_stopped() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        // A shell that runs a script named `server` has the command line of a replica.
+        fs::write(dir.path().join("server"), "read -r line").unwrap();
+        let mut child = Command::new("sh")
+            .current_dir(dir.path())
+            .args(["server", "--config"])
+            .arg(layout.config("server-1"))
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let process = Process::new(&layout, "server-1");
+        assert_eq!(process.pid(), None);
+        Process::adopt_orphans(&layout).unwrap();
+        assert_eq!(process.pid(), Some(Pid::from_raw(child.id() as i32)));
+        process.stop().await.unwrap();
+        assert!(process.pid().is_none() && Process::all(&layout).is_empty());
+        let _ = child.wait();
+    }
+}

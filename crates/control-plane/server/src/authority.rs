@@ -1,0 +1,273 @@
+//! A replica's view of the cluster's certificate authorities, and the certificates that it issues to itself.
+
+mod joins;
+mod rotation;
+mod upkeep;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use anyhow::{Context as _, Result};
+pub use joins::JoinService;
+use kontiki_apiserver::TokenIssuer;
+use kontiki_client::kubeconfig;
+use kontiki_config::{PKI, ServerConfig};
+use kontiki_io::files;
+use kontiki_pki::rotation::Rotation;
+use kontiki_pki::{
+    API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Pair, SERVER_FILES, Subject,
+};
+use kontiki_rest::tls::ClientCerts;
+use kontiki_state::command::CONFIGURATION;
+use kontiki_state::{Interest, Revision, Snapshot, Store, Subscription};
+
+use super::directory::Addresses;
+
+/// The authorities of the cluster.
+pub struct Authorities {
+    /// Verifies client certificates, including those that a gateway forwards.
+    pub clients: ClientCerts,
+    dir: PathBuf,
+    kubeconfig: PathBuf,
+    addresses: Mutex<Addresses>,
+    current: Mutex<Arc<Signers>>,
+    /// The revision of the last rotation step that was adopted.
+    followed: Mutex<Revision>,
+    /// See `digest_in_use`.
+    in_use: Mutex<String>,
+    /// See `follow_token_keys`.
+    token_keys: OnceLock<Subscription>,
+}
+
+/// The current authorities. A rotation replaces them.
+pub struct Signers {
+    /// Signs the certificates of API servers, gateways, users and nodes.
+    pub api: Arc<Authority>,
+    /// Signs the certificates of replicas for the peer port.
+    pub peers: Authority,
+    /// Signs the client certificates of replicas for aggregated API servers.
+    pub front_proxy: Authority,
+    /// The private key that signs ServiceAccount tokens, in PEM.
+    pub token_key_pem: String,
+}
+
+impl Authorities {
+    /// Reads them from the data directory. At a cluster's first start, generates them and an administrator's kubeconfig.
+    pub fn load(config: &ServerConfig) -> Result<Self> {
+        let dir = config.data_dir.join(PKI);
+        let signers = Signers::load(&dir)?;
+        let authorities = Self {
+            clients: ClientCerts::under(signers.api.cert_pem())?,
+            dir,
+            kubeconfig: config.data_dir.join("kubeconfig"),
+            addresses: Mutex::new(Addresses::configured(config)),
+            in_use: Mutex::new(kontiki_pki::bundle_digest(signers.api.cert_pem())),
+            current: Mutex::new(Arc::new(signers)),
+            followed: Mutex::default(),
+            token_keys: OnceLock::new(),
+        };
+        // An existing kubeconfig lists the members, which are unknown until the state is loaded.
+        if !authorities.kubeconfig.exists() {
+            authorities.write_kubeconfig()?;
+        }
+        Ok(authorities)
+    }
+
+    /// Sets the addresses for the next kubeconfig and server certificate.
+    pub fn set_addresses(&self, addresses: Addresses) {
+        *self
+            .addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = addresses;
+    }
+
+    fn addresses(&self) -> Addresses {
+        let addresses = self.addresses.lock();
+        addresses.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn current(&self) -> Arc<Signers> {
+        self.current
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// The digest of the CA bundle that this replica's listeners use. It briefly lags behind `current` after a rotation step.
+    pub fn digest_in_use(&self) -> String {
+        let in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        in_use.clone()
+    }
+
+    /// Records that the listeners now present certificates that are valid under these authorities.
+    pub fn mark_in_use(&self, signers: &Signers) {
+        let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        *in_use = kontiki_pki::bundle_digest(signers.api.cert_pem());
+    }
+
+    /// Updates the key directory to the latest step of a rotation, and applies it. This is cheap if nothing has changed, so
+    /// callers that need the authorities for a given state call it first.
+    pub fn follow(&self, snapshot: &Snapshot) -> Result<()> {
+        let revision = Rotation::revision(snapshot);
+        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        if *followed != revision
+            && let Some(rotation) = Rotation::from_snapshot(snapshot)
+        {
+            self.adopt(&rotation)?;
+            *followed = revision;
+        }
+        Ok(())
+    }
+
+    /// Keeps the keys of ServiceAccount tokens in line with the rotation. They change while the step is applied, because nodes
+    /// request new tokens as soon as they hear of it.
+    pub fn follow_token_keys(&self, store: &Store, issuer: Arc<TokenIssuer>) {
+        let (followed_store, followed) = (store.clone(), Mutex::new(0));
+        let update = Arc::new(move || {
+            let mut followed = followed.lock().unwrap_or_else(PoisonError::into_inner);
+            let snapshot = followed_store.snapshot();
+            let revision = Rotation::revision(&snapshot);
+            if std::mem::replace(&mut *followed, revision) != revision
+                && let Some(rotation) = Rotation::from_snapshot(&snapshot)
+                && let Some((signing, others)) = rotation.token_keys()
+                && let Err(error) = issuer.set_keys(signing, &others)
+            {
+                tracing::error!(%error, "failed to load the keys of ServiceAccount tokens");
+            }
+        });
+        let interest = Interest::resource(CONFIGURATION);
+        self.token_keys
+            .get_or_init(|| store.subscribe(&interest, update.clone()));
+        update();
+    }
+
+    fn adopt(&self, rotation: &Rotation) -> Result<()> {
+        let mut changed = false;
+        for (name, content) in &rotation.files {
+            let path = self.dir.join(name);
+            // File names from the state are used as paths, so only the known ones are accepted.
+            if SERVER_FILES.contains(&name.as_str())
+                && files::read(&path).ok().as_ref() != Some(content)
+            {
+                files::write_private(&path, content.as_bytes())?;
+                changed = true;
+            }
+        }
+        if changed {
+            let signers = Signers::load(&self.dir)?;
+            self.clients.renew(signers.api.cert_pem())?;
+            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(signers);
+            tracing::info!(
+                step = rotation.step.as_str(),
+                "the cluster's authorities have changed"
+            );
+        }
+        Ok(())
+    }
+
+    /// Writes the administrator's kubeconfig to the data directory, with a valid certificate.
+    pub fn write_kubeconfig(&self) -> Result<()> {
+        let api = self.current().api.clone();
+        let admin = api.ensure(&self.dir, "admin", &Subject::admin())?;
+        let Addresses {
+            endpoint, replicas, ..
+        } = self.addresses();
+        let server = format!("https://{endpoint}");
+        kubeconfig::write_with_replicas(
+            &self.kubeconfig,
+            &server,
+            &replicas,
+            api.cert_pem(),
+            &admin,
+        )
+    }
+
+    /// The contents of `SERVER_FILES`, by name.
+    pub fn files(&self) -> BTreeMap<String, String> {
+        let current = self.current();
+        let (api, peers, front_proxy) = (
+            current.api.pair(),
+            current.peers.pair(),
+            current.front_proxy.pair(),
+        );
+        let contents = [
+            &api.cert_pem,
+            &api.key_pem,
+            &peers.cert_pem,
+            &peers.key_pem,
+            &front_proxy.cert_pem,
+            &front_proxy.key_pem,
+            &current.token_key_pem,
+        ];
+        let named = SERVER_FILES.into_iter().zip(contents);
+        named
+            .map(|(name, content)| (name.to_owned(), content.clone()))
+            .collect()
+    }
+
+    /// The API's server certificate, renewed if necessary. During a rotation, the old one is used until its authority is
+    /// removed, because pods and kubeconfigs don't trust the new one yet.
+    pub fn server_pair(&self, config: &ServerConfig) -> Result<Pair> {
+        let hosts = [config.certificate_hosts(), self.addresses().hosts].concat();
+        let subject = Subject::gateway(&hosts);
+        self.current()
+            .api
+            .ensure_served(&self.dir, "gateway", &subject)
+    }
+
+    /// The digest of the authority that signed this replica's server certificate, which a joining machine has to pin.
+    pub fn pinned_digest(&self) -> Result<String> {
+        let server_cert = files::read(&self.dir.join("gateway.crt"))?;
+        let server_cert = kontiki_pki::first_der(&server_cert)?;
+        let current = self.current();
+        let mut all = kontiki_pki::each_pem(current.api.cert_pem());
+        let signer = all.find(|ca| kontiki_pki::is_signed_by(&server_cert, ca).unwrap_or(false));
+        kontiki_pki::digest_of_pem(
+            signer.context("gateway.crt is not signed by an authority of this cluster")?,
+        )
+    }
+
+    /// The client certificate for aggregated API servers, renewed if necessary.
+    pub fn front_proxy_pair(&self) -> Result<Pair> {
+        let subject = Subject::front_proxy();
+        let current = self.current();
+        current
+            .front_proxy
+            .ensure(&self.dir, "front-proxy-client", &subject)
+    }
+
+    /// The certificate of the peer port, renewed if necessary.
+    pub fn peer_pair(&self, replica_id: u64) -> Result<Pair> {
+        let subject = Subject::peer(replica_id);
+        self.current().peers.ensure(&self.dir, "peer", &subject)
+    }
+
+    /// The expiry of each certificate of this replica, in seconds since the Unix epoch.
+    pub fn expiries(&self) -> impl Iterator<Item = (&'static str, i64)> {
+        const NAMES: [&str; 7] = [
+            "api-ca",
+            "peer-ca",
+            "front-proxy-ca",
+            "gateway",
+            "peer",
+            "front-proxy-client",
+            "admin",
+        ];
+        NAMES.into_iter().filter_map(|name| {
+            let pem = files::read(&self.dir.join(format!("{name}.crt"))).ok()?;
+            Some((name, kontiki_pki::expires_unix_s(&pem).ok()?))
+        })
+    }
+}
+
+impl Signers {
+    fn load(dir: &std::path::Path) -> Result<Self> {
+        Ok(Self {
+            api: Arc::new(Authority::load_or_generate(dir, "api-ca", API_CA_NAME)?),
+            peers: Authority::load_or_generate(dir, "peer-ca", PEER_CA_NAME)?,
+            front_proxy: Authority::load_or_generate(dir, "front-proxy-ca", FRONT_PROXY_CA_NAME)?,
+            token_key_pem: kontiki_pki::token_key(dir)?,
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! Renews the certificates of nodes, gateways and administrators, who authenticate with their current one.
+
+use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apiserver::authn::PeerCert;
+use kontiki_apiserver::relay::{GATEWAY_PREFIX, GATEWAYS};
+use kontiki_apiserver::revocation::{NODE_PREFIX, voiding_record};
+use kontiki_apiserver::{PatchType, Target, WriteOptions};
+use kontiki_base::resources::NODES;
+use kontiki_base::status::{Reason, Status};
+use kontiki_grpc::{ClientIdentity, JoinAuthority as _, Renew};
+use kontiki_pki::{ADMIN_GROUP, NODE_GROUP, Subject};
+use serde_json::json;
+
+use super::{GatewayPoll, JoinService, bad_request, check_host, context, target};
+
+/// The groups whose certificates are renewed.
+const RENEWABLE: [&str; 3] = [NODE_GROUP, GATEWAYS, ADMIN_GROUP];
+
+impl JoinService {
+    /// The connection's certificate was verified when it was opened, which may be long ago.
+    pub(super) async fn renew_client(&self, request: Renew) -> Result<ClientIdentity, Status> {
+        if !self.is_client(&request.cert_der) {
+            let reason = "the certificate was not issued by this cluster, or has expired";
+            return Err(Status::new(Reason::Unauthorized, reason));
+        }
+        let subject = Subject::of_client(&request.cert_der).map_err(bad_request)?;
+        if !subject.groups.iter().any(|it| RENEWABLE.contains(&&**it)) {
+            let reason = "users must renew their certificates with a CertificateSigningRequest";
+            return Err(Status::new(Reason::Forbidden, reason));
+        }
+        let ca_pem = self.authorities.current().api.cert_pem().to_owned();
+        let is_current =
+            kontiki_pki::is_signed_by(&request.cert_der, &ca_pem).map_err(bad_request)?;
+        if !request.csr_pem.is_empty() {
+            let is_admin = subject.groups.iter().any(|group| group == ADMIN_GROUP);
+            let identity = self.reissue(&request, subject.clone())?;
+            if is_admin && !is_current {
+                let (user, peer) = (&subject.name, request.peer);
+                tracing::info!(
+                    user,
+                    ?peer,
+                    "an administrator has moved to the new authority"
+                );
+            }
+            return Ok(identity);
+        }
+        let is_up_to_date = is_current && request.ca_digest == kontiki_pki::bundle_digest(&ca_pem);
+        if let Some(name) = subject.name.strip_prefix(GATEWAY_PREFIX) {
+            let unix_ms = self.api.options().clock.unix_ms();
+            let followed = is_up_to_date.then_some(request.ca_digest);
+            let mut gateways = self.gateways();
+            gateways.retain(|_, poll| poll.is_recent(unix_ms));
+            gateways.insert(name.to_owned(), GatewayPoll { unix_ms, followed });
+        } else if let Some(name) = subject.name.strip_prefix(NODE_PREFIX)
+            && is_up_to_date
+        {
+            self.annotate_node(name, &request.ca_digest).await?;
+        }
+        Ok(self.identity(String::new()))
+    }
+
+    fn reissue(&self, request: &Renew, mut subject: Subject) -> Result<ClientIdentity, Status> {
+        // The new certificate gets the revision at which the old one was checked. So a revocation that this replica has not
+        // applied yet voids both.
+        let snapshot = self.consensus.store().snapshot();
+        let PeerCert(cert) = PeerCert::new(request.cert_der.clone().into());
+        if let Some(record) = voiding_record(&snapshot, &cert) {
+            return Err(Status::new(Reason::Unauthorized, record.explain()));
+        }
+        if subject.server {
+            let mut requested = kontiki_pki::Request::parse(&request.csr_pem)
+                .map_err(bad_request)?
+                .hosts;
+            let source = request.peer.map(|it| it.ip().to_canonical().to_string());
+            let source = source.filter(|it| check_host(it, &self.service_ip).is_ok());
+            // A gateway whose machine got a new address proves that it has it by connecting from there.
+            requested.retain(|host| subject.hosts.contains(host) || source.as_ref() == Some(host));
+            requested.sort();
+            requested.dedup();
+            if !requested.is_empty() {
+                subject.hosts = requested;
+            }
+        }
+        // A replica that lags must not date the certificate back before the record that admitted it.
+        let issued = kontiki_pki::issued_revision(&request.cert_der).unwrap_or(0);
+        let subject = subject.issued_at(snapshot.revision().max(issued));
+        self.signed(&request.csr_pem, &subject)
+    }
+
+    /// Records a node's CA bundle as an annotation of its Node, so that every replica can read it.
+    async fn annotate_node(&self, name: &str, ca_digest: &str) -> Result<(), Status> {
+        let target = Target {
+            namespace: String::new(),
+            ..target(NODES, name)?
+        };
+        let patch = json!({ "metadata": { "annotations": { AUTHORITIES: ca_digest } } });
+        let options = WriteOptions::default();
+        let (context, patch) = (context(), patch.into());
+        let patched = self
+            .api
+            .patch(&context, &target, PatchType::Merge, patch, &options);
+        patched.await.map(|_| ())
+    }
+}

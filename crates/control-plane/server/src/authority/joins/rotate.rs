@@ -1,0 +1,89 @@
+//! Takes a step of a rotation, and replaces the credentials that are stored as Secrets: ServiceAccount tokens and join tokens.
+
+use kontiki_apiserver::{PatchType, Target, WriteOptions};
+use kontiki_base::resources::SECRETS;
+use kontiki_base::status::{Reason, Status};
+use kontiki_pki::rotation::{Rotation, Step};
+
+use super::super::rotation;
+use super::{JoinService, context, target};
+
+impl JoinService {
+    pub(super) async fn advance_rotation(&self) -> Result<Step, Status> {
+        let last = Rotation::from_snapshot(&self.consensus.store().snapshot()).map(|it| it.step);
+        let mut replaces_token_key = true;
+        match last {
+            // The next step retires the old keys. This comes first, so that repeating a step that failed completes it.
+            Some(Step::Sign) => {
+                self.refresh_token_secrets().await?;
+                self.delete_join_tokens().await?;
+            }
+            Some(Step::Trust) => {}
+            None | Some(Step::Retire) => {
+                replaces_token_key = !kontiki_grpc::has_outdated_replica(&self.consensus).await;
+            }
+        }
+        let files = self.authorities.files();
+        let step = rotation::advance(&self.consensus, &files, replaces_token_key).await?;
+        if let Err(status) = self.refresh_token_secrets().await {
+            tracing::warn!(%status, "failed to update the Secrets of ServiceAccount tokens");
+        }
+        Ok(step)
+    }
+
+    /// Gives each Secret of a ServiceAccount token the current authorities, and a token of the key that signs now.
+    async fn refresh_token_secrets(&self) -> Result<(), Status> {
+        let snapshot = self.consensus.store().snapshot();
+        let followed = self.authorities.follow(&snapshot);
+        followed.map_err(|error| Status::internal(format!("{error:#}")))?;
+        let signers = self.authorities.current();
+        let patches: Vec<_> = snapshot
+            .list(SECRETS, None, None)
+            .filter_map(|secret| {
+                let patch = self
+                    .api
+                    .token_secret_patch(&secret, signers.api.cert_pem())?;
+                Some((secret.key.clone(), patch))
+            })
+            .collect();
+        let (context, options) = (context(), WriteOptions::default());
+        for (key, patch) in patches {
+            let target = Target {
+                namespace: key.namespace.to_string(),
+                ..target(SECRETS, &key.name)?
+            };
+            let patched =
+                self.api
+                    .patch(&context, &target, PatchType::Merge, patch.into(), &options);
+            match patched.await {
+                Ok(_) => {}
+                Err(status) if status.reason == Reason::NotFound => {}
+                // An immutable Secret, or a policy, must not keep a leaked key in force.
+                Err(status)
+                    if matches!(
+                        status.reason,
+                        Reason::Invalid | Reason::Forbidden | Reason::BadRequest
+                    ) =>
+                {
+                    tracing::warn!(
+                        secret = %key, %status,
+                        "this token stops working when the old keys are retired; delete the Secret and create it again"
+                    );
+                }
+                Err(status) => return Err(status),
+            }
+        }
+        Ok(())
+    }
+
+    /// Join tokens pin the old authority, but only the joining machine checks that.
+    async fn delete_join_tokens(&self) -> Result<(), Status> {
+        for token in self.tokens().await? {
+            match self.remove_token(&token.id).await {
+                Err(status) if status.reason != Reason::NotFound => return Err(status),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,96 @@
+//! Validates the `[backup]` table of a replica's config file.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_config::BackupConfig;
+
+use super::encryption::Recipients;
+use super::s3;
+use super::store::Store;
+
+const MAX_INTERVAL: Duration = Duration::from_secs(366 * 86_400);
+
+/// A validated [`BackupConfig`].
+pub(super) struct Policy {
+    pub(super) store: Store,
+    pub(super) interval: Duration,
+    pub(super) keep: usize,
+    pub(super) recipients: Recipients,
+}
+
+impl Policy {
+    /// Validates the table and the files that it names. It does not contact the destination, which may be down.
+    pub(super) fn new(config: &BackupConfig) -> Result<Self> {
+        let is_s3 = config.to.starts_with(s3::SCHEME);
+        ensure!(
+            is_s3 || Path::new(&config.to).is_absolute(),
+            "backup.to: expected the absolute path of a folder, or s3://BUCKET/PREFIX"
+        );
+        ensure!(
+            is_s3 || config.s3.is_none(),
+            "backup.s3: has no effect, because backup.to is a folder"
+        );
+        let s3 = config.s3.clone().unwrap_or_default();
+        Ok(Self {
+            interval: parse_interval(&config.interval).context("backup.interval")?,
+            keep: config.keep,
+            recipients: Recipients::parse(&config.recipients).context("backup.recipients")?,
+            store: Store::open(Path::new(&config.to), &s3).context("backup.s3")?,
+        })
+    }
+}
+
+/// Parses numbers with units, as in `1h30m`.
+fn parse_interval(text: &str) -> Result<Duration> {
+    let mut seconds = 0_u64;
+    for part in text.split_inclusive(char::is_alphabetic) {
+        let units = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)];
+        let parsed = units.into_iter().find_map(|(unit, unit_s)| {
+            let number: u32 = part.strip_suffix(unit)?.parse().ok()?;
+            Some(u64::from(number) * unit_s)
+        });
+        let Some(part_s) = parsed else {
+            bail!(
+                "invalid duration {text:?}: expected whole numbers with s, m, h or d, as in 1h30m"
+            );
+        };
+        seconds = seconds.saturating_add(part_s);
+    }
+    let interval = Duration::from_secs(seconds);
+    ensure!(
+        !interval.is_zero() && interval <= MAX_INTERVAL,
+        "must be between a second and a year"
+    );
+    Ok(interval)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_settings_are_refused_by_key() {
+        let policy = |text: &str| Policy::new(&toml::from_str(text).unwrap());
+        let valid = policy("to = '/backups'\ninterval = '1d1h30m'").unwrap();
+        assert_eq!(valid.interval.as_secs(), 91_800);
+        for (text, named) in [
+            ("", "backup.to"),
+            ("to = 'gs://bucket'", "backup.to"),
+            ("to = '/b'\ninterval = '60'", "backup.interval"),
+            ("to = '/b'\ninterval = '0s'", "backup.interval"),
+            ("to = '/b'\ninterval = '1ü'", "backup.interval"),
+            ("to = '/b'\nrecipients = ['canary']", "backup.recipients"),
+            ("to = '/b'\n[s3]", "backup.s3"),
+            ("to = 's3://'", "bucket"),
+            ("to = 's3://b/../c'", "`..`"),
+            ("to = 's3://b'\n[s3]\nendpoint = 'host:9000'", "endpoint"),
+            ("to = 's3://b'\n[s3]\ncredentials-file = '/none'", "/none"),
+        ] {
+            let error = format!("{:#}", policy(text).err().unwrap());
+            assert!(error.contains(named), "{text}: {error}");
+            assert!(!error.contains("canary"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The replicated record of backups: which replica is taking one, the last one, and the last failure.
+
+use anyhow::Result;
+use kontiki_base::clock::SystemClock;
+use kontiki_consensus::Consensus;
+use kontiki_pki::random_hex;
+use kontiki_proto::cluster as proto;
+use kontiki_replication::Lane;
+use kontiki_state::command::CONFIGURATION;
+use kontiki_state::{Header, OpResult, Revision};
+use serde::{Deserialize, Serialize};
+
+/// The name of the cluster setting that holds the record.
+const NAME: &str = "backup";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Record {
+    /// The revision at which this record was read, if one is stored.
+    #[serde(skip)]
+    pub(super) revision: Option<Revision>,
+    /// A restored cluster has another id, and does not take over the record that it finds in the snapshot.
+    pub(super) cluster_id: String,
+    /// Part of the names of this cluster's backups; empty before the first attempt.
+    pub(super) series: String,
+    /// The number of the last attempt.
+    pub(super) number: u64,
+    pub(super) interval_s: u64,
+    /// The process that is taking a backup now.
+    pub(super) holder: Option<String>,
+    /// Increased by the holder, to show that it is alive.
+    pub(super) heartbeat: u64,
+    pub(super) last: Option<Completed>,
+    pub(super) failure: Option<Failure>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Completed {
+    pub(super) unix_ms: u64,
+    pub(super) replica: String,
+    pub(super) location: String,
+    pub(super) size_bytes: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Failure {
+    pub(super) unix_ms: u64,
+    pub(super) replica: String,
+    pub(super) message: String,
+}
+
+impl Record {
+    /// The record in this replica's state, which may lag.
+    pub(super) fn read(consensus: &Consensus) -> Self {
+        let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
+        let record = stored
+            .as_ref()
+            .and_then(|stored| {
+                serde_json::from_slice::<Self>(&stored.bytes())
+                    .inspect_err(
+                        |error| tracing::error!(%error, "failed to decode the backup record"),
+                    )
+                    .ok()
+            })
+            .filter(|record| record.cluster_id == consensus.cluster_id());
+        Self {
+            revision: stored.map(|stored| stored.revision),
+            cluster_id: consensus.cluster_id().to_owned(),
+            ..record.unwrap_or_default()
+        }
+    }
+
+    /// Stores the record, unless it has changed since it was read. Returns whether it was stored.
+    pub(super) async fn write(&self, consensus: &Consensus) -> Result<bool> {
+        // With equal uids, the store would take a second replica's creation for a retry of the first one's.
+        let uid = match consensus.store().snapshot().find(CONFIGURATION, "", NAME) {
+            Some(stored) if self.revision.is_some() => stored.header.uid.clone(),
+            _ => random_hex(16).into(),
+        };
+        let header = Header {
+            uid,
+            ..Header::default()
+        };
+        let proposal = crate::setting::proposal(NAME, self.revision, header, self);
+        let results = consensus.propose(proposal, Lane::System);
+        Ok(results.await?.iter().all(OpResult::is_done))
+    }
+}
+
+/// The response of `GetBackupStatus`.
+pub fn status_of(consensus: &Consensus) -> proto::GetBackupStatusResponse {
+    let record = Record::read(consensus);
+    proto::GetBackupStatusResponse {
+        interval_s: record.interval_s,
+        last: record.last.map(|last| proto::CompletedBackup {
+            unix_ms: last.unix_ms,
+            replica: last.replica,
+            location: last.location,
+            size_bytes: last.size_bytes,
+        }),
+        failure: record.failure.map(|failure| proto::BackupFailure {
+            unix_ms: failure.unix_ms,
+            replica: failure.replica,
+            message: failure.message,
+        }),
+        now_unix_ms: SystemClock::shared().unix_ms(),
+    }
+}

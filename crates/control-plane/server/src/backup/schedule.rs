@@ -1,0 +1,248 @@
+//! Takes the scheduled backups. Every replica with a `[backup]` table runs this loop. When a backup is due, they race to claim
+//! it by a conditional write of the record, so the cluster takes one per period, whichever replica leads.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use kontiki_base::clock::{SharedClock, SystemClock};
+use kontiki_base::metrics::METRICS;
+use kontiki_config::BackupConfig;
+use kontiki_consensus::Consensus;
+use kontiki_pki::random_hex;
+use kontiki_replication::CallStream;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::encryption::Recipients;
+use super::name::BackupName;
+use super::policy::Policy;
+use super::record::{Completed, Failure, Record};
+use super::store::Content;
+use super::timer::{HOLDER_TIMEOUT, Timer};
+
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(HOLDER_TIMEOUT.as_secs() / 4);
+/// The delay after a failed write of the record. With `WRITE_ATTEMPTS`, it is long enough to outlast an election.
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(2);
+const WRITE_ATTEMPTS: usize = 15;
+/// How many chunks, of at most 1 MiB each, are buffered between reading the snapshot and storing it.
+const QUEUED_CHUNKS: usize = 4;
+/// The longest error message that is recorded, in characters.
+const MESSAGE_CHARS: usize = 1000;
+
+/// The backup loop of one replica.
+pub struct Schedule {
+    policy: Policy,
+    /// The replica's name.
+    replica: String,
+    /// Identifies this process in the record.
+    holder: String,
+    clock: SharedClock,
+}
+
+impl Schedule {
+    /// Validates the configuration.
+    pub fn new(config: &BackupConfig, replica: &str) -> Result<Self> {
+        Ok(Self {
+            policy: Policy::new(config)?,
+            replica: replica.to_owned(),
+            holder: random_hex(8),
+            clock: SystemClock::shared(),
+        })
+    }
+
+    /// Takes backups until aborted. `keys` returns the current key files, which snapshots contain.
+    pub async fn run(self, consensus: Consensus, keys: impl Fn() -> BTreeMap<String, String>) {
+        let interval = self.policy.interval;
+        METRICS.backup_interval_seconds.set(interval.as_secs());
+        // The timer would take an entry that is replayed after a restart for a backup that has just been made.
+        while consensus.read_barrier().await.is_err() {
+            read_and_export(&consensus);
+            sleep(WRITE_RETRY_DELAY).await;
+        }
+        let (replica, holder) = (self.replica.clone(), self.holder.clone());
+        let mut timer = Timer::new(
+            interval,
+            replica,
+            holder,
+            read_and_export(&consensus),
+            &*self.clock,
+        );
+        let mut could_claim = true;
+        loop {
+            let record = read_and_export(&consensus);
+            if timer.is_due(&record, &*self.clock) {
+                let claimed = self.claim(record, &consensus).await;
+                match &claimed {
+                    Ok(Some(name)) => {
+                        timer.observe(&Record::read(&consensus), &*self.clock);
+                        self.back_up(name, &consensus, keys()).await;
+                    }
+                    Ok(None) => {}
+                    Err(error) => {
+                        if could_claim {
+                            tracing::warn!("a backup is due but cannot start: {error:#}");
+                        }
+                        sleep(WRITE_RETRY_DELAY).await;
+                    }
+                }
+                could_claim = claimed.is_ok();
+            }
+            sleep(POLL_PERIOD).await;
+        }
+    }
+
+    /// Returns the name of the backup to take, or `None` if another replica was faster.
+    async fn claim(&self, mut record: Record, consensus: &Consensus) -> Result<Option<BackupName>> {
+        if record.series.is_empty() {
+            record.series = random_hex(6);
+        }
+        record.number += 1;
+        record.holder = Some(self.holder.clone());
+        record.interval_s = self.policy.interval.as_secs();
+        let is_claimed = record.write(consensus).await?;
+        Ok(is_claimed.then(|| BackupName {
+            series: record.series,
+            number: record.number,
+            unix_s: (self.clock.unix_ms() / 1000).cast_signed(),
+            is_encrypted: !self.policy.recipients.is_empty(),
+        }))
+    }
+
+    async fn back_up(
+        &self,
+        name: &BackupName,
+        consensus: &Consensus,
+        keys: BTreeMap<String, String>,
+    ) {
+        let mut completed = None;
+        let work = async {
+            completed = Some(self.save(name, consensus, keys).await?);
+            self.prune(name).await
+        };
+        let outcome = tokio::select! {
+            outcome = work => outcome,
+            never = self.keep_claim(consensus) => match never {},
+        };
+        let failure = outcome.err().map(|error| {
+            METRICS.backup_failures_total.inc();
+            tracing::error!("backup failed: {error:#}");
+            Failure {
+                unix_ms: self.clock.unix_ms(),
+                replica: self.replica.clone(),
+                message: format!("{error:#}").chars().take(MESSAGE_CHARS).collect(),
+            }
+        });
+        if let Err(error) = self.finish(consensus, completed, failure).await {
+            tracing::warn!("cannot record the outcome of a backup: {error:#}");
+        }
+    }
+
+    async fn save(
+        &self,
+        name: &BackupName,
+        consensus: &Consensus,
+        keys: BTreeMap<String, String>,
+    ) -> Result<Completed> {
+        let unix_ms = self.clock.unix_ms();
+        let snapshot = consensus.save_snapshot(unix_ms, keys).await;
+        let snapshot = snapshot.context("cannot take a snapshot")?;
+        let content = encode(snapshot, self.policy.recipients.clone());
+        let size_bytes = self.policy.store.put(name, content).await?;
+        let location = self.policy.store.location(name);
+        tracing::info!(location, size_bytes, "saved a backup");
+        Ok(Completed {
+            unix_ms,
+            replica: self.replica.clone(),
+            location,
+            size_bytes,
+        })
+    }
+
+    async fn prune(&self, newest: &BackupName) -> Result<()> {
+        let Policy { store, keep, .. } = &self.policy;
+        // Keeping everything needs no right to list or delete.
+        if *keep > 0 {
+            for name in newest.superseded(store.list().await?, *keep) {
+                store.delete(&name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends heartbeats. If they do not get through, the only harm is that another replica takes a second backup.
+    async fn keep_claim(&self, consensus: &Consensus) -> Infallible {
+        loop {
+            sleep(HEARTBEAT_PERIOD).await;
+            let mut record = Record::read(consensus);
+            if record.holder.as_ref() == Some(&self.holder) {
+                record.heartbeat += 1;
+                let _ = record.write(consensus).await;
+            }
+        }
+    }
+
+    /// Records the outcome and releases the claim.
+    async fn finish(
+        &self,
+        consensus: &Consensus,
+        completed: Option<Completed>,
+        failure: Option<Failure>,
+    ) -> Result<()> {
+        for _ in 0..WRITE_ATTEMPTS {
+            let mut record = Record::read(consensus);
+            // Either an earlier attempt was committed after all, or another replica has taken over.
+            if record.holder.as_ref() != Some(&self.holder) {
+                return Ok(());
+            }
+            record.holder = None;
+            record.last = completed.clone().or(record.last);
+            record.failure = failure.clone();
+            if record.write(consensus).await.unwrap_or(false) {
+                return Ok(());
+            }
+            sleep(WRITE_RETRY_DELAY).await;
+        }
+        bail!("the cluster accepts no writes")
+    }
+}
+
+/// Reads the record, and updates the last-success metric from it.
+fn read_and_export(consensus: &Consensus) -> Record {
+    let record = Record::read(consensus);
+    let taken_s = record.last.as_ref().map_or(0, |last| last.unix_ms / 1000);
+    METRICS.backup_last_success_seconds.set(taken_s);
+    record
+}
+
+/// Reads and encrypts a snapshot on a thread of its own, because both block.
+fn encode(snapshot: CallStream, recipients: Recipients) -> Content {
+    let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS);
+    let encoding = tokio::task::spawn_blocking(move || {
+        let chunks = futures::executor::block_on_stream(snapshot).map(|chunk| Ok(chunk?));
+        recipients.write(chunks, ChannelWriter(sender))
+    });
+    let chunks = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
+    // The channel also closes after a failure, so the end only counts together with the thread's result.
+    let end = stream::once(async move { encoding.await?.map(|()| Bytes::new()) });
+    chunks.chain(end).boxed()
+}
+
+struct ChannelWriter(mpsc::Sender<Bytes>);
+
+impl Write for ChannelWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
+        sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

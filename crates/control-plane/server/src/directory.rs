@@ -1,0 +1,274 @@
+//! The directory of replicas: which of them serve, at which addresses, and which one holds the virtual IP.
+//!
+//! ```text
+//! every replica ──report──▶ leader ──writes──▶ directory ─┬─▶ endpoints of the Service `kubernetes`
+//! (`reporter`)              (`coordinator`)               ├─▶ the list that agents, gateways and commands follow
+//!                                                         ├─▶ kubeconfigs and server certificates
+//!                                                         └─▶ the holder renews the virtual IP (`virtual_ip`)
+//! ```
+//! It is a setting in the replicated state, and only written when something changes.
+
+mod clients;
+mod coordinator;
+mod reporter;
+mod virtual_ip;
+
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_config::ServerConfig;
+use kontiki_consensus::{Consensus, Contact, lineage};
+use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasResponse};
+use kontiki_replication::ReplicaId;
+use kontiki_rest::OpenConnections;
+use kontiki_state::command::CONFIGURATION;
+use kontiki_state::{Interest, Subscription};
+use reporter::Reporter;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use virtual_ip::Holder;
+
+use super::identity::generation;
+
+/// The name of the setting.
+const NAME: &str = "replicas";
+/// How often the leader asks for reports, and the holder renews the virtual IP.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The stored directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Directory {
+    /// The full id. A restored copy must not take the addresses of its original, so it ignores the directory in its snapshot.
+    cluster_id: String,
+    replicas: Vec<Entry>,
+    shared: SharedAddress,
+    /// The replica whose config `shared` comes from.
+    configured_by: Option<ReplicaId>,
+    virtual_ip_holder: Option<ReplicaId>,
+}
+
+/// One member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Entry {
+    id: ReplicaId,
+    /// As advertised. It is stored so that a change of it wakes everybody who watches the directory.
+    endpoint: String,
+    /// Where pods reach it; none if it only listens on loopback.
+    address: Option<SocketAddrV4>,
+    serving: bool,
+}
+
+/// The addresses that stand for all replicas.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct SharedAddress {
+    virtual_ip: Option<SocketAddrV4>,
+    /// `control-plane-endpoint`, as `host:port`.
+    endpoint: Option<String>,
+}
+
+impl SharedAddress {
+    fn configured(config: &ServerConfig) -> Self {
+        let with_port = |ip| SocketAddrV4::new(ip, config.listen.port());
+        Self {
+            virtual_ip: config.virtual_ip.map(with_port),
+            endpoint: config.control_plane_endpoint.clone(),
+        }
+    }
+
+    /// Each address as `host:port`; the first is the one for kubeconfigs.
+    fn endpoints(&self) -> impl Iterator<Item = String> {
+        let virtual_ip = self.virtual_ip.map(|address| address.to_string());
+        self.endpoint.clone().into_iter().chain(virtual_ip)
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Directory {
+    /// The directory in this replica's state; empty before a leader has written one.
+    fn read(consensus: &Consensus) -> Arc<Self> {
+        let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
+        let decoded = stored.and_then(|stored| {
+            let decoded = stored.project(|it| serde_json::from_slice::<Self>(&it.bytes()));
+            let report =
+                |error: &_| tracing::error!(%error, "failed to decode the list of replicas");
+            decoded.inspect_err(report).ok()
+        });
+        let own = decoded.filter(|directory| directory.cluster_id == consensus.cluster_id());
+        own.unwrap_or_default()
+    }
+
+    fn entry(&self, id: ReplicaId) -> Option<&Entry> {
+        self.replicas.iter().find(|entry| entry.id == id)
+    }
+}
+
+/// The endpoints of the Service `default/kubernetes`.
+pub fn api_endpoints(consensus: &Consensus, pod_listen: Option<SocketAddr>) -> Vec<(String, u16)> {
+    let directory = Directory::read(consensus);
+    let serving = directory.replicas.iter().filter(|entry| entry.serving);
+    let mut endpoints: Vec<(String, u16)> = serving
+        .filter_map(|entry| entry.address.map(SocketAddr::V4))
+        .chain(pod_listen)
+        .map(|address| (address.ip().to_string(), address.port()))
+        .collect();
+    endpoints.sort();
+    endpoints
+}
+
+/// The addresses that a replica's kubeconfig and server certificate carry.
+#[derive(Debug, Clone, Default)]
+pub struct Addresses {
+    /// `host:port` for the kubeconfig's default context.
+    pub endpoint: String,
+    /// Name and `host:port` of each member.
+    pub replicas: Vec<(String, String)>,
+    /// Hosts for the certificate that the config may lack: the shared ones, and the one that the membership has for this replica.
+    pub hosts: Vec<String>,
+}
+
+impl Addresses {
+    /// The addresses by the config alone, for the time before the state is loaded.
+    pub fn configured(config: &ServerConfig) -> Self {
+        Self::new(config, &SharedAddress::configured(config), Vec::new())
+    }
+
+    /// The addresses as the cluster has them now.
+    pub fn current(config: &ServerConfig, consensus: &Consensus) -> Self {
+        let shared = Some(Directory::read(consensus).shared.clone()).filter(|it| !it.is_empty());
+        let shared = shared.unwrap_or_else(|| SharedAddress::configured(config));
+        let members = consensus.members();
+        let own = members.iter().find(|member| member.id == consensus.id());
+        let own = own.and_then(|member| host_of(member.api_endpoint.clone()));
+        let replicas = members.into_iter().map(|it| (it.name, it.api_endpoint));
+        let mut addresses = Self::new(config, &shared, replicas.collect());
+        addresses.hosts.extend(own);
+        addresses
+    }
+
+    fn new(config: &ServerConfig, shared: &SharedAddress, replicas: Vec<(String, String)>) -> Self {
+        let endpoint = shared.endpoints().next();
+        Self {
+            endpoint: endpoint.unwrap_or_else(|| config.advertise.clone()),
+            replicas,
+            hosts: shared.endpoints().filter_map(host_of).collect(),
+        }
+    }
+}
+
+fn host_of(endpoint: String) -> Option<String> {
+    let (host, _) = endpoint.rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']']).to_owned())
+}
+
+/// The background tasks that maintain the directory on one replica.
+pub struct Tasks {
+    reporter: Arc<Reporter>,
+    /// The list for clients.
+    pub list: watch::Receiver<WatchReplicasResponse>,
+    virtual_ip: (oneshot::Sender<()>, JoinHandle<()>),
+    others: [JoinHandle<()>; 3],
+}
+
+impl Tasks {
+    /// The replica reports that it is not serving until `set_listening(true)`.
+    pub fn start(
+        config: &ServerConfig,
+        consensus: &Consensus,
+        contact: watch::Receiver<Contact>,
+        connections: OpenConnections,
+    ) -> Self {
+        let reporter = Reporter::register(config, consensus, contact);
+        let (sender, list) = watch::channel(client_list(consensus));
+        let kind = TaskKind::Housekeeping;
+        let holder = Holder::new(consensus, reporter.clone(), config.listen, connections);
+        let (stop, stopped) = oneshot::channel();
+        Self {
+            list,
+            virtual_ip: (stop, spawn(kind, holder.run(stopped))),
+            others: [
+                spawn(kind, coordinator::run(consensus.clone())),
+                spawn(kind, reporter.clone().resolve_address(config.clone())),
+                spawn(kind, publish(consensus.clone(), sender)),
+            ],
+            reporter,
+        }
+    }
+
+    /// Records whether the replica's ports accept connections.
+    pub fn set_listening(&self, is_listening: bool) {
+        self.reporter.state().is_listening = is_listening;
+    }
+
+    /// Stops the tasks, and releases the virtual IP.
+    pub async fn stop(self) {
+        self.others.iter().for_each(JoinHandle::abort);
+        let (stop, holding) = self.virtual_ip;
+        drop(stop);
+        let _ = holding.await;
+    }
+}
+
+/// Wakes a task when a setting changes, and at the latest after a period.
+struct Ticker {
+    changed: Arc<Notify>,
+    _subscription: Subscription,
+}
+
+impl Ticker {
+    fn new(consensus: &Consensus) -> Self {
+        let changed = Arc::new(Notify::new());
+        let waker = changed.clone();
+        let waker = Arc::new(move || waker.notify_one());
+        let interest = Interest::resource(CONFIGURATION);
+        Self {
+            changed,
+            _subscription: consensus.store().subscribe(&interest, waker),
+        }
+    }
+
+    async fn tick(&self) {
+        let _ = timeout(PERIOD, self.changed.notified()).await;
+    }
+}
+
+/// Keeps the list for clients up to date.
+async fn publish(consensus: Consensus, list: watch::Sender<WatchReplicasResponse>) {
+    let ticker = Ticker::new(&consensus);
+    loop {
+        let new = client_list(&consensus);
+        if *list.borrow() != new {
+            list.send_replace(new);
+        }
+        ticker.tick().await;
+    }
+}
+
+fn client_list(consensus: &Consensus) -> WatchReplicasResponse {
+    let directory = Directory::read(consensus);
+    let members = consensus.members().into_iter();
+    let replicas = members.map(|member| ReplicaEndpoint {
+        id: member.id,
+        name: member.name,
+        api_endpoint: member.api_endpoint,
+        serving: directory.entry(member.id).is_none_or(|entry| entry.serving),
+        holds_virtual_ip: directory.virtual_ip_holder == Some(member.id),
+    });
+    let virtual_ip = directory.shared.virtual_ip;
+    WatchReplicasResponse {
+        cluster_id: lineage(consensus.cluster_id()).to_owned(),
+        generation: generation(consensus.cluster_id()),
+        replicas: replicas.collect(),
+        virtual_ip: virtual_ip.map_or_else(String::new, |it| it.ip().to_string()),
+        interval_ms: 0,
+    }
+}

@@ -1,0 +1,276 @@
+//! The leader's loop: asks every replica for its report, and writes the directory when that changes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use kontiki_consensus::Consensus;
+use kontiki_replication::{CallError, Lane, Member, ReplicaId};
+use kontiki_state::command::CONFIGURATION;
+use kontiki_state::{Header, Term};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::reporter::{METHOD, Report, for_pods};
+use super::{Directory, Entry, NAME, PERIOD, SharedAddress};
+
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Requests in a row that a replica may miss before it counts as not serving. One lost connection must not move its clients.
+const TOLERATED_MISSES: u32 = 1;
+/// The pause after a round that has changed something, or that a replica has missed for the first time.
+const SHORT_PERIOD: Duration = Duration::from_millis(200);
+
+/// The result of polling one member.
+#[derive(Debug, Clone)]
+enum PollResult {
+    Reported(Report),
+    /// No response, but still within `TOLERATED_MISSES`.
+    Missed,
+    Unreachable,
+}
+
+/// Maintains the directory while this replica is the leader.
+pub async fn run(consensus: Consensus) {
+    let mut leadership = consensus.leadership();
+    loop {
+        let leading = leadership.wait_for(|now| now.is_leader).await;
+        let Ok(term) = leading.map(|now| now.term) else {
+            return;
+        };
+        tokio::select! {
+            () = lead(&consensus, term) => {}
+            _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => {}
+        }
+    }
+}
+
+async fn lead(consensus: &Consensus, term: Term) {
+    let mut n_misses = BTreeMap::new();
+    loop {
+        let started = Instant::now();
+        let members = consensus.members();
+        let reports = join_all(members.iter().map(|it| poll_report(consensus, it))).await;
+        let current = Directory::read(consensus);
+        let mut results = Vec::new();
+        for (member, report) in members.into_iter().zip(reports) {
+            let n_misses: &mut u32 = n_misses.entry(member.id).or_default();
+            *n_misses = report.as_ref().map_or(n_misses.saturating_add(1), |_| 0);
+            let result = match report {
+                Some(report) => PollResult::Reported(report),
+                None if *n_misses <= TOLERATED_MISSES => PollResult::Missed,
+                None => PollResult::Unreachable,
+            };
+            results.push((member, result));
+        }
+        let next = current.next(consensus.cluster_id(), &results);
+        let has_changed = next != *current && write(consensus, term, &current, &next).await;
+        let is_missed = |(_, result): &(Member, PollResult)| matches!(result, PollResult::Missed);
+        let is_unsettled = has_changed || results.iter().any(is_missed);
+        let soon = Instant::now() + SHORT_PERIOD;
+        sleep_until(if is_unsettled { soon } else { started + PERIOD }).await;
+    }
+}
+
+async fn poll_report(consensus: &Consensus, member: &Member) -> Option<Report> {
+    let request = async {
+        match consensus.call(member.id, METHOD, Bytes::new()).await {
+            Ok(mut responses) => serde_json::from_slice(&responses.next().await?.ok()?).ok(),
+            // An older version without this call. It is running, so assume that it serves.
+            Err(CallError::UnknownMethod(_)) => Some(Report {
+                serving: true,
+                ..Report::default()
+            }),
+            Err(_) => None,
+        }
+    };
+    timeout(REPORT_TIMEOUT, request).await.ok()?
+}
+
+/// Stores the directory, and logs what has changed. Returns whether that has succeeded; if not, the next round tries again.
+async fn write(consensus: &Consensus, term: Term, current: &Directory, next: &Directory) -> bool {
+    let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
+    let proposal = crate::setting::proposal(
+        NAME,
+        stored.map(|stored| stored.revision),
+        Header::default(),
+        next,
+    )
+    .fenced(term);
+    if let Err(error) = consensus.propose(proposal, Lane::System).await {
+        tracing::debug!(%error, "failed to store the list of serving replicas");
+        return false;
+    }
+    let serving = |directory: &Directory| -> Vec<ReplicaId> {
+        let serving = directory.replicas.iter().filter(|entry| entry.serving);
+        serving.map(|entry| entry.id).collect()
+    };
+    if serving(current) != serving(next) {
+        tracing::info!(serving = ?serving(next), "the set of serving replicas has changed");
+    }
+    true
+}
+
+impl Directory {
+    /// The directory that follows from this one and a round's findings.
+    fn next(&self, cluster_id: &str, results: &[(Member, PollResult)]) -> Self {
+        let entry = |(member, result): &(Member, PollResult)| {
+            let previous = self.entry(member.id).cloned().unwrap_or_default();
+            let (address, serving) = match result {
+                PollResult::Reported(report) => (report.address, report.serving),
+                PollResult::Missed => (previous.address, previous.serving),
+                PollResult::Unreachable => (previous.address, false),
+            };
+            Entry {
+                id: member.id,
+                endpoint: member.api_endpoint.clone(),
+                // The membership tracks address changes at run time, while the report has the address from startup.
+                address: member.api_endpoint.parse().map_or(address, for_pods),
+                serving,
+            }
+        };
+        let (shared, configured_by) = self.next_shared_address(results);
+        let mut next = Self {
+            cluster_id: cluster_id.to_owned(),
+            replicas: results.iter().map(entry).collect(),
+            shared,
+            configured_by,
+            virtual_ip_holder: None,
+        };
+        next.virtual_ip_holder = next.choose_holder(self.virtual_ip_holder, results);
+        next
+    }
+
+    /// One replica's config sets the shared address for all. The address stays when that replica is away or removed, and goes
+    /// when the replica no longer has it in its config.
+    fn next_shared_address(
+        &self,
+        results: &[(Member, PollResult)],
+    ) -> (SharedAddress, Option<ReplicaId>) {
+        let is_source = |member: &Member| self.configured_by == Some(member.id);
+        let source = results.iter().find(|(member, _)| is_source(member));
+        let configured = results.iter().filter_map(|(member, result)| match result {
+            PollResult::Reported(report) if !report.shared.is_empty() => Some((member, report)),
+            _ => None,
+        });
+        let configured = configured.min_by_key(|(member, _)| !is_source(member));
+        match (source, configured) {
+            (Some((_, PollResult::Missed | PollResult::Unreachable)), _) | (None, None) => {
+                (self.shared.clone(), self.configured_by)
+            }
+            (_, Some((member, report))) => (report.shared.clone(), Some(member.id)),
+            (Some((_, PollResult::Reported(_))), None) => (SharedAddress::default(), None),
+        }
+    }
+
+    /// The holder keeps the virtual IP for as long as it can, because a move ends all connections to it.
+    fn choose_holder(
+        &self,
+        holder: Option<ReplicaId>,
+        results: &[(Member, PollResult)],
+    ) -> Option<ReplicaId> {
+        let virtual_ip = self.shared.virtual_ip?;
+        let mut addresses = self.replicas.iter().filter_map(|entry| entry.address);
+        if addresses.any(|address| address.ip() == virtual_ip.ip()) {
+            return None;
+        }
+        let candidates = results.iter().filter(|(member, result)| match result {
+            PollResult::Reported(report) => report.serving && report.can_hold == Some(virtual_ip),
+            PollResult::Missed => holder == Some(member.id),
+            PollResult::Unreachable => false,
+        });
+        let candidates = candidates.map(|(member, _)| member.id);
+        candidates.min_by_key(|id| holder != Some(*id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddrV4;
+
+    use super::*;
+
+    fn virtual_ip() -> Option<SocketAddrV4> {
+        "10.0.0.100:6443".parse().ok()
+    }
+
+    fn serving() -> PollResult {
+        PollResult::Reported(Report {
+            serving: true,
+            can_hold: virtual_ip(),
+            ..Report::default()
+        })
+    }
+
+    /// A serving replica with the virtual IP in its config.
+    fn configured() -> PollResult {
+        PollResult::Reported(Report {
+            serving: true,
+            can_hold: virtual_ip(),
+            shared: SharedAddress {
+                virtual_ip: virtual_ip(),
+                endpoint: None,
+            },
+            ..Report::default()
+        })
+    }
+
+    fn after<const N: usize>(
+        directory: &Directory,
+        results: [(ReplicaId, PollResult); N],
+    ) -> Directory {
+        let member = |id| Member {
+            id,
+            name: format!("server-{id}"),
+            peer_endpoint: format!("10.0.0.{id}:6444"),
+            api_endpoint: format!("10.0.0.{id}:6443"),
+            voter: true,
+            leader: false,
+            matched_index: None,
+        };
+        directory.next("cluster", &results.map(|(id, result)| (member(id), result)))
+    }
+
+    #[test]
+    fn the_virtual_ip_moves_only_when_its_holder_stops_serving() {
+        let first = after(&Directory::default(), [(1, configured()), (2, serving())]);
+        assert_eq!(first.virtual_ip_holder, Some(1));
+        assert_eq!(
+            after(&first, [(1, PollResult::Missed), (2, serving())]),
+            first
+        );
+        for gone in [
+            PollResult::Unreachable,
+            PollResult::Reported(Report::default()),
+        ] {
+            let moved = after(&first, [(1, gone), (2, configured())]);
+            assert_eq!(moved.virtual_ip_holder, Some(2));
+            assert!(!moved.entry(1).unwrap().serving);
+            let back = after(&moved, [(1, configured()), (2, configured())]);
+            assert_eq!(back.virtual_ip_holder, Some(2));
+        }
+    }
+
+    #[test]
+    fn the_virtual_ip_outlives_the_replica_that_configured_it() {
+        let first = after(&Directory::default(), [(1, configured()), (2, serving())]);
+        let away = after(&first, [(1, PollResult::Unreachable), (2, serving())]);
+        let removed = after(&away, [(2, serving()), (3, serving())]);
+        for directory in [&away, &removed] {
+            assert_eq!(directory.shared.virtual_ip, virtual_ip());
+            assert_eq!(directory.virtual_ip_holder, Some(2));
+        }
+        let taken_over = after(&removed, [(2, serving()), (3, configured())]);
+        let unset = after(&taken_over, [(2, serving()), (3, serving())]);
+        assert_eq!(
+            (unset.shared.virtual_ip, unset.virtual_ip_holder),
+            (None, None)
+        );
+    }
+
+    #[test]
+    fn virtual_ip_is_not_held_if_a_member_has_it() {
+        let directory = after(&Directory::default(), [(1, configured()), (100, serving())]);
+        assert_eq!(directory.virtual_ip_holder, None);
+    }
+}

@@ -1,0 +1,184 @@
+//! Holds the virtual IP while the directory says so.
+//!
+//! Each renewal needs a linearizable read of the directory. So a replica without a quorum, or one that wakes from a pause, does
+//! not renew the address, and the kernel removes it.
+
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_consensus::Consensus;
+use kontiki_network::linux::reset;
+use kontiki_network::linux::virtual_ip::VirtualIp;
+use kontiki_rest::OpenConnections;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::clients::{HolderClients, announce};
+use super::reporter::{Reporter, for_pods};
+use super::{Directory, SharedAddress, Ticker};
+
+/// The time after which the kernel removes the address. It outlasts an election, and the time that a replica needs to notice a
+/// partition, because the replica needs the address to close its clients' connections.
+const LIFETIME: Duration = Duration::from_secs(5);
+/// After failing to add the address, a replica does not volunteer for this long.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
+/// How often a new holder provokes the reset of its predecessor's connections, in case a packet is lost.
+const RESET_ROUNDS: u32 = 3;
+
+/// Acquires, renews and releases the virtual IP on this replica.
+pub struct Holder {
+    consensus: Consensus,
+    reporter: Arc<Reporter>,
+    listen: SocketAddr,
+    connections: OpenConnections,
+    predecessors_clients: Arc<HolderClients>,
+    held: Option<Held>,
+    /// What was logged last, so that a lasting problem is logged once.
+    problem: Option<String>,
+}
+
+/// The address while this replica holds it.
+struct Held {
+    address: SocketAddrV4,
+    virtual_ip: VirtualIp,
+    /// The predecessor's clients, and how often they are still to be reset.
+    stale_clients: Vec<SocketAddr>,
+    n_resets_left: u32,
+    announcing: JoinHandle<()>,
+}
+
+fn warn_of_conflict(directory: &Directory, own: &SharedAddress) {
+    if !own.is_empty() && !directory.shared.is_empty() && *own != directory.shared {
+        tracing::warn!(
+            replica = directory.configured_by,
+            addresses = ?directory.shared.endpoints().collect::<Vec<_>>(),
+            "another replica's virtual-ip and control-plane-endpoint apply; set the same values on all replicas that have them"
+        );
+    }
+}
+
+impl Holder {
+    pub fn new(
+        consensus: &Consensus,
+        reporter: Arc<Reporter>,
+        listen: SocketAddr,
+        connections: OpenConnections,
+    ) -> Self {
+        Self {
+            consensus: consensus.clone(),
+            reporter,
+            listen,
+            connections,
+            predecessors_clients: HolderClients::register(consensus),
+            held: None,
+            problem: None,
+        }
+    }
+
+    /// Follows the directory until `stop` is sent or dropped, and then gives up the address.
+    pub async fn run(mut self, stop: oneshot::Receiver<()>) {
+        tokio::select! {
+            () = self.follow() => {}
+            _ = stop => {}
+        }
+        self.release().await;
+    }
+
+    async fn follow(&mut self) {
+        let ticker = Ticker::new(&self.consensus);
+        let mut shared = SharedAddress::default();
+        loop {
+            let directory = Directory::read(&self.consensus);
+            if directory.shared != shared {
+                shared = directory.shared.clone();
+                warn_of_conflict(&directory, &self.reporter.shared);
+            }
+            self.step(&directory).await;
+            ticker.tick().await;
+        }
+    }
+
+    async fn step(&mut self, directory: &Directory) {
+        let located = directory.shared.virtual_ip.and_then(|address| {
+            let located = self.locate(address);
+            let problem = located.as_ref().err().map(ToString::to_string);
+            if let Some(problem) = problem.as_ref().filter(|_| problem != self.problem) {
+                tracing::warn!("this replica cannot hold the virtual IP: {problem}");
+            }
+            self.problem = problem;
+            Some((address, located.ok()?))
+        });
+        self.reporter.state().can_hold = located.map(|(address, _)| address);
+        let held = self.held.as_ref().map(|held| held.address);
+        match located {
+            Some((address, virtual_ip))
+                if held.is_none_or(|held| held == address)
+                    && self.is_confirmed(directory).await =>
+            {
+                self.hold(address, virtual_ip).await;
+            }
+            _ => self.release().await,
+        }
+    }
+
+    fn locate(&self, address: SocketAddrV4) -> Result<VirtualIp> {
+        let port = address.port();
+        ensure!(
+            self.listen.ip().is_unspecified() && self.listen.port() == port,
+            "it needs listen = \"0.0.0.0:{port}\""
+        );
+        Ok(VirtualIp::locate(*address.ip())?)
+    }
+
+    /// Whether a quorum confirms that this replica is the holder.
+    async fn is_confirmed(&self, directory: &Directory) -> bool {
+        let own = Some(self.consensus.id());
+        directory.virtual_ip_holder == own
+            && self.consensus.read_barrier().await.is_ok()
+            && Directory::read(&self.consensus).virtual_ip_holder == own
+    }
+
+    async fn hold(&mut self, address: SocketAddrV4, virtual_ip: VirtualIp) {
+        if let Err(error) = virtual_ip.hold(LIFETIME).await {
+            tracing::error!(%error, "failed to hold the virtual IP, which needs CAP_NET_ADMIN and CAP_NET_RAW");
+            self.reporter.state().can_hold = None;
+            self.release().await;
+            return sleep(FAILURE_BACKOFF).await;
+        }
+        let held = self.held.get_or_insert_with(|| {
+            tracing::info!(ip = %address.ip(), "holding the virtual IP");
+            let announcing = announce(self.consensus.clone(), self.connections.clone(), address);
+            Held {
+                address,
+                virtual_ip,
+                stale_clients: self.predecessors_clients.take(),
+                n_resets_left: RESET_ROUNDS,
+                announcing: spawn(TaskKind::Housekeeping, announcing),
+            }
+        });
+        if held.n_resets_left > 0 {
+            held.n_resets_left -= 1;
+            let clients = held.stale_clients.iter().copied().filter_map(for_pods);
+            if let Err(error) = reset::provoke(clients.map(|client| (address, client))) {
+                tracing::warn!(%error, "failed to reset the previous holder's connections");
+            }
+        }
+    }
+
+    async fn release(&mut self) {
+        let Some(held) = self.held.take() else {
+            return;
+        };
+        held.announcing.abort();
+        match held.virtual_ip.release().await {
+            Ok(()) => tracing::info!(ip = %held.address.ip(), "released the virtual IP"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to release the virtual IP; it will expire")
+            }
+        }
+    }
+}

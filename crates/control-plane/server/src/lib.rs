@@ -1,0 +1,413 @@
+//! Runs a replica: assembles storage, consensus, API server, dispatcher, controllers and the REST and gRPC servers, and shuts
+//! them down in order. Also runs a standalone gateway (`gateway`).
+
+mod address;
+mod admission;
+mod audit;
+mod authentication;
+pub mod authority;
+pub mod backup;
+mod components;
+mod directory;
+pub mod gateway;
+mod identity;
+mod listen;
+mod local_requests;
+mod manifests;
+pub mod process;
+mod promotion;
+mod readiness;
+mod renew;
+mod runtime;
+mod setting;
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use audit::AuditLog;
+use authentication::Authentication;
+use authority::Authorities;
+use axum::Router;
+use directory::Addresses;
+pub use identity::{IDENTITY, Identity, next_cluster_id};
+use kontiki_apiserver::outbound::OutboundOptions;
+use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
+use kontiki_base::clock::SystemClock;
+use kontiki_base::random::SystemRandom;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_config::{PKI, STORE, ServerConfig, parse_cidrs};
+pub use kontiki_consensus::KEYRING;
+use kontiki_consensus::{Config, Consensus, Contact, PeerTls, Sealing};
+use kontiki_dispatcher::Dispatcher;
+use kontiki_io::files;
+use kontiki_rest::{Build, Faces, GatewayOptions, ListenerState, OpenConnections, tls};
+use runtime::DedicatedRuntime;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::process::{connection_limits, shutdown_signal};
+
+/// Runs a replica until SIGTERM or SIGINT. `build` is what it reports at `/version`.
+pub async fn run(config: ServerConfig, build: Build) -> Result<()> {
+    // Bind first, so that a port conflict fails before anything is changed.
+    let ports = listen::bind(&config)?;
+    let authentication = Authentication::load(&config)?;
+    let schedule = |table| backup::Schedule::new(table, &config.name);
+    let backups = config.backup.as_ref().map(schedule).transpose()?;
+    files::create_private_dir(&config.data_dir)?;
+    let identity = Identity::find(&config).await?;
+    let authorities = Arc::new(Authorities::load(&config)?);
+    let raft = DedicatedRuntime::start("kontiki-raft")?;
+    let starting = Consensus::start(consensus_config(&config, &identity, &authorities)?);
+    let consensus = raft
+        .run(|| spawn(TaskKind::Peer, starting))
+        .await?
+        .with_context(|| format!("failed to start replica {}", identity.replica_id))?;
+    Identity::mark_store_created(&config.data_dir)?;
+    identity.bootstrap(&config, &consensus).await?;
+    // On Raft's threads, so that busy request handlers do not look like a lost leader.
+    let contact = raft.run(|| consensus.monitor_contact());
+    let listeners = ports.into_iter().map(listen::Port::listen);
+    let listeners = listeners.collect::<Result<_>>()?;
+    let replica = Replica::start(
+        config,
+        build,
+        identity,
+        authorities,
+        consensus,
+        contact,
+        listeners,
+        authentication,
+        backups,
+    )?;
+    shutdown_signal()?.await;
+    tracing::info!("stopping");
+    replica.shutdown().await;
+    Ok(())
+}
+
+/// The running components of a replica.
+struct Replica {
+    /// Controllers and scheduler.
+    manager: JoinHandle<()>,
+    _control: DedicatedRuntime,
+    dispatcher: Arc<Dispatcher>,
+    /// Tells the listeners to shut down.
+    stop: watch::Sender<bool>,
+    serving: Vec<JoinHandle<()>>,
+    directory: directory::Tasks,
+    housekeeping: Vec<JoinHandle<()>>,
+    consensus: Consensus,
+    audit_log: Option<AuditLog>,
+}
+
+impl Replica {
+    /// Assembles the components on top of a running consensus, and starts serving.
+    fn start(
+        config: ServerConfig,
+        build: Build,
+        identity: Identity,
+        authorities: Arc<Authorities>,
+        consensus: Consensus,
+        contact: watch::Receiver<Contact>,
+        listeners: Vec<TcpListener>,
+        authentication: Authentication,
+        backups: Option<backup::Schedule>,
+    ) -> Result<Self> {
+        let connections = OpenConnections::default();
+        let directory =
+            directory::Tasks::start(&config, &consensus, contact.clone(), connections.clone());
+        authorities.set_addresses(Addresses::current(&config, &consensus));
+        authorities.write_kubeconfig()?;
+        let dispatcher = dispatcher(&config, &consensus);
+        let audit_log = AuditLog::start(&config)?;
+        let api = ApiServer::new(
+            consensus.clone(),
+            kontiki_apiserver::Options {
+                components: Arc::new(components::ReplicaHealth::new(&consensus)),
+                auditor: audit_log.as_ref().map(|log| log.auditor.clone()),
+                ..api_options(&config, &authorities, &authentication, &dispatcher)?
+            },
+        );
+        renew::set_front_proxy_identity(&authorities, &api)?;
+        authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
+        let rest = rest(&config, build, &consensus, &contact, &api);
+        let control = DedicatedRuntime::start("kontiki-control")?;
+        let manager = control.run(|| {
+            let options =
+                manager_options(&config, &consensus, &dispatcher, &api, &rest, &authorities);
+            options.map(|options| kontiki_controller_manager::start(consensus.clone(), options))
+        })?;
+        let joins = authority::JoinService::new(&config, &consensus, &api, authorities.clone());
+        let routers = all_routers(
+            rest,
+            &consensus,
+            &contact,
+            &directory,
+            &dispatcher,
+            &api,
+            joins,
+        );
+        let routers = routers.tracking(authorities.clients.connections());
+
+        let server_pair = authorities.server_pair(&config)?;
+        let cert = tls::ServerCert::from_pem(&server_pair.cert_pem, &server_pair.key_pem)?;
+        let tls = tls::server_config(cert.clone(), authorities.clients.clone())?;
+        let stop = watch::Sender::new(false);
+        let state = ListenerState {
+            places: connection_limits()?,
+            connections,
+            unavailable: readiness::unavailable(contact),
+        };
+        let serving = serve(listeners, &Arc::new(tls), &routers, &state, &stop);
+        directory.set_listening(true);
+        tracing::info!(name = config.name, replica = identity.replica_id, api = %config.listen, "serving");
+
+        let leadership = consensus.leadership();
+        let is_leader = move || leadership.borrow().is_leader;
+        let extensions = api.clone().watch_extensions(is_leader);
+        let promoting = promotion::run(config.clone(), identity, consensus.clone());
+        let tracking = address::run(config.clone(), consensus.clone());
+        let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
+        let backups = backups.map(|schedule| {
+            let authorities = authorities.clone();
+            schedule.run(consensus.clone(), move || authorities.files())
+        });
+        let renewal = renew::run(config, authorities, cert, consensus.clone(), api);
+        let mut housekeeping = vec![
+            spawn(TaskKind::Housekeeping, extensions),
+            spawn(TaskKind::Housekeeping, promoting),
+            spawn(TaskKind::Housekeeping, tracking),
+            spawn(TaskKind::Housekeeping, applying),
+            spawn(TaskKind::Housekeeping, renewal),
+            spawn(TaskKind::Housekeeping, authentication.follow()),
+        ];
+        housekeeping.extend(backups.map(|backups| spawn(TaskKind::Housekeeping, backups)));
+        Ok(Self {
+            manager,
+            _control: control,
+            dispatcher,
+            stop,
+            serving,
+            directory,
+            housekeeping,
+            consensus,
+            audit_log,
+        })
+    }
+
+    /// Finishes in-flight requests first, so that the audit log records them all.
+    async fn shutdown(self) {
+        self.directory.set_listening(false);
+        self.manager.abort();
+        self.dispatcher.shutdown();
+        self.stop.send_replace(true);
+        for served in self.serving {
+            let _ = served.await;
+        }
+        self.directory.stop().await;
+        for task in self.housekeeping {
+            task.abort();
+        }
+        self.consensus.shutdown().await;
+        if let Some(log) = self.audit_log {
+            log.close().await;
+        }
+    }
+}
+
+fn rest(
+    config: &ServerConfig,
+    build: Build,
+    consensus: &Consensus,
+    contact: &watch::Receiver<Contact>,
+    api: &ApiServer,
+) -> Router {
+    let options = GatewayOptions {
+        build,
+        advertise: config.advertise.clone(),
+        checks: readiness::checks(consensus, contact.clone()),
+    };
+    kontiki_rest::router(api.clone(), options)
+}
+
+/// The REST and gRPC routers, which share one port.
+fn all_routers(
+    rest: Router,
+    consensus: &Consensus,
+    contact: &watch::Receiver<Contact>,
+    directory: &directory::Tasks,
+    dispatcher: &Arc<Dispatcher>,
+    api: &ApiServer,
+    joins: authority::JoinService,
+) -> Faces {
+    let joins = Arc::new(joins);
+    let gateways = kontiki_grpc::gateway_service(api.clone(), rest.clone(), joins.clone());
+    let replica = consensus.clone();
+    let backups = kontiki_grpc::backup_service(api.clone(), move || backup::status_of(&replica));
+    let grpc = kontiki_grpc::routes(api.clone(), consensus.clone(), contact.clone(), joins)
+        .add_service(kontiki_grpc::replica_service(directory.list.clone()))
+        .add_service(dispatcher.service(api.clone()))
+        .add_service(backups)
+        .add_service(gateways);
+    let grpc = kontiki_grpc::only_with_leader(grpc.into_axum_router(), contact.clone());
+    let grpc = kontiki_grpc::guarded(grpc, api.clone());
+    Faces::with_grpc(rest, kontiki_grpc::refined(grpc))
+}
+
+/// Serves on each address until the shutdown.
+fn serve(
+    listeners: Vec<TcpListener>,
+    tls: &Arc<rustls::ServerConfig>,
+    routers: &Faces,
+    state: &ListenerState,
+    stop: &watch::Sender<bool>,
+) -> Vec<JoinHandle<()>> {
+    let serve_on = |listener| {
+        let mut stopping = stop.subscribe();
+        let shutdown = async move {
+            let _ = stopping.wait_for(|stop| *stop).await;
+        };
+        let (tls, routers, state) = (tls.clone(), routers.clone(), state.clone());
+        let serving = kontiki_rest::serve(listener, tls, routers, state, Box::pin(shutdown));
+        spawn(TaskKind::Listener, serving)
+    };
+    listeners.into_iter().map(serve_on).collect()
+}
+
+fn consensus_config(
+    config: &ServerConfig,
+    identity: &Identity,
+    authorities: &Authorities,
+) -> Result<Config> {
+    let peer = authorities.peer_pair(identity.replica_id)?;
+    Ok(Config {
+        cluster_id: identity.cluster_id.clone(),
+        replica_id: identity.replica_id,
+        name: config.name.clone(),
+        founders: if identity.joined {
+            Vec::new()
+        } else {
+            identity::founders(config, identity.replica_id)
+        },
+        data_dir: config.data_dir.join(STORE),
+        peer_listen: config.peer_listen,
+        advertise_peer: config.advertise_peer.clone(),
+        advertise_api: config.advertise.clone(),
+        peer_tls: PeerTls {
+            ca_pem: authorities.current().peers.cert_pem().to_owned(),
+            cert_pem: peer.cert_pem,
+            key_pem: peer.key_pem,
+        },
+        timing: kontiki_consensus::Timing::default(),
+        retention: kontiki_consensus::Retention::default(),
+        sealing: encryption_config(config)?,
+    })
+}
+
+/// Which resources a replica encrypts on its disk, and with which keyring.
+pub fn encryption_config(config: &ServerConfig) -> Result<Sealing> {
+    let default = || config.data_dir.join(PKI).join(KEYRING);
+    Ok(Sealing {
+        keyring: config
+            .encryption_keyring_file
+            .clone()
+            .unwrap_or_else(default),
+        resources: config.encrypted_resources()?,
+    })
+}
+
+fn api_options(
+    config: &ServerConfig,
+    authorities: &Authorities,
+    authentication: &Authentication,
+    dispatcher: &Arc<Dispatcher>,
+) -> Result<kontiki_apiserver::Options> {
+    let (service_cidr, second_service_cidr) = parse_cidrs(&config.service_cidr)?;
+    Ok(kontiki_apiserver::Options {
+        tokens: authentication.tokens.clone(),
+        oidc: authentication.oidc.clone(),
+        issuer: Arc::new(
+            TokenIssuer::from_pem(&authorities.current().token_key_pem)
+                .with_context(|| format!("failed to load {}", kontiki_pki::TOKEN_KEY))?,
+        ),
+        node_tunnel: dispatcher.clone(),
+        liveness: dispatcher.clone(),
+        outbound: OutboundOptions {
+            allow_loopback: config.allow_loopback_extensions,
+            ..OutboundOptions::default()
+        },
+        service_cidr,
+        second_service_cidr,
+        node_ports: config.node_port_first..=config.node_port_last,
+        allow_service_external_ips: config.allow_service_external_ips,
+        ..kontiki_apiserver::Options::default()
+    })
+}
+
+fn dispatcher(config: &ServerConfig, consensus: &Consensus) -> Arc<Dispatcher> {
+    Dispatcher::new(
+        consensus.clone(),
+        kontiki_dispatcher::Options {
+            clock: SystemClock::shared(),
+            cluster_cidr: config.cluster_cidr.clone(),
+            service_cidr: config.service_cidr.clone(),
+            cluster_dns: config.dns_service_ip(),
+            ..kontiki_dispatcher::Options::default()
+        },
+    )
+}
+
+fn manager_options(
+    config: &ServerConfig,
+    consensus: &Consensus,
+    dispatcher: &Arc<Dispatcher>,
+    api: &ApiServer,
+    rest: &Router,
+    authorities: &Arc<Authorities>,
+) -> Result<kontiki_controller_manager::Options> {
+    let (consensus, dispatcher) = (consensus.clone(), dispatcher.clone());
+    let authorities = authorities.clone();
+    let pod_listen = config.pod_listen;
+    let settings = kontiki_controllers::Settings {
+        cluster_cidr: config.cluster_cidr.clone(),
+        service_cidr: config.service_cidr.clone(),
+        kubernetes_service_ip: config.kubernetes_service_ip(),
+        cluster_dns_ip: config.dns_service_ip(),
+        ..kontiki_controllers::Settings::default()
+    };
+    let profiles = config.scheduler_profiles.iter();
+    Ok(kontiki_controller_manager::Options {
+        clock: SystemClock::shared(),
+        random: Arc::new(SystemRandom),
+        settings: Arc::new(move || {
+            let snapshot = consensus.store().snapshot();
+            if let Err(error) = authorities.follow(&snapshot) {
+                tracing::error!("failed to adopt the cluster's certificate authorities: {error:#}");
+            }
+            let signers = authorities.current();
+            let root_ca_pem = signers.api.cert_pem().to_owned();
+            kontiki_controllers::Settings {
+                rotated_ca_digest: match kontiki_pki::rotation::Rotation::revision(&snapshot) {
+                    0 => String::new(),
+                    _ => kontiki_pki::bundle_digest(&root_ca_pem),
+                },
+                api_endpoints: directory::api_endpoints(&consensus, pod_listen),
+                root_ca_pem,
+                front_proxy_ca_pem: signers.front_proxy.cert_pem().to_owned(),
+                signer: Some(Arc::new(kontiki_pki::RevisionSigner {
+                    authority: signers.api.clone(),
+                    store: consensus.store().clone(),
+                })),
+                ..settings.clone()
+            }
+        }),
+        heartbeats: Arc::new(move |node| dispatcher.last_heartbeat_unix_ms(node)),
+        admission: Arc::new(admission::ByApiServer(api.clone())),
+        profiles: profiles.map(|it| it.profile()).collect::<Result<_>>()?,
+        ask: local_requests::handler(rest.clone()),
+        only: None,
+    })
+}
+

@@ -1,0 +1,86 @@
+//! Listening sockets: one port of the replica's own, and one that all replicas of this machine share.
+//!
+//! A port is bound at the start, so that a conflict is found at once, but it takes connections only when they can be served. A
+//! replica needs seconds to load a large state. Meanwhile, its clients should be refused and go elsewhere, and it should get no
+//! share of the common port.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result};
+use kontiki_config::ServerConfig;
+use tokio::net::{TcpListener, TcpSocket};
+
+const BACKLOG: u32 = 1024;
+
+/// A bound socket that does not accept connections yet.
+pub struct Port {
+    socket: TcpSocket,
+    address: SocketAddr,
+}
+
+/// Binds every address that the replica serves.
+pub fn bind(config: &ServerConfig) -> Result<Vec<Port>> {
+    let mut ports = vec![Port::bind(config.listen, false)?];
+    for shared in [config.shared_listen, config.pod_listen]
+        .into_iter()
+        .flatten()
+    {
+        ports.push(Port::bind(shared, true)?);
+    }
+    Ok(ports)
+}
+
+impl Port {
+    /// Binds one address; `shared` lets other processes of this machine bind it too.
+    pub fn bind(address: SocketAddr, shared: bool) -> Result<Self> {
+        let open = || -> std::io::Result<TcpSocket> {
+            let socket = if address.is_ipv4() {
+                TcpSocket::new_v4()?
+            } else {
+                TcpSocket::new_v6()?
+            };
+            socket.set_reuseaddr(true)?;
+            socket.set_reuseport(shared)?;
+            socket.bind(address)?;
+            Ok(socket)
+        };
+        let socket = open().map_err(|error| {
+            let advice = match error.kind() {
+                ErrorKind::AddrNotAvailable => format!(
+                    "cannot listen on {address}, which is not an address of this machine; correct `listen` in the config"
+                ),
+                _ => taken(address),
+            };
+            anyhow::Error::new(error).context(advice)
+        })?;
+        Ok(Self { socket, address })
+    }
+
+    /// Starts accepting connections. Fails if another process has started listening here since the address was bound.
+    pub fn listen(self) -> Result<TcpListener> {
+        let listener = self.socket.listen(BACKLOG);
+        listener.with_context(|| taken(self.address))
+    }
+}
+
+fn taken(address: SocketAddr) -> String {
+    format!("cannot listen on {address}; stop the process that uses it, or choose another address")
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_refuses_connections_until_it_listens_and_then_is_taken() {
+        let port = Port::bind(([127, 0, 0, 1], 0).into(), false).unwrap();
+        let address = port.socket.local_addr().unwrap();
+        assert!(TcpStream::connect(address).await.is_err());
+        let _listener = port.listen().unwrap();
+        assert!(TcpStream::connect(address).await.is_ok());
+        assert!(Port::bind(address, false).is_err());
+    }
+}

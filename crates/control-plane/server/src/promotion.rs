@@ -1,0 +1,155 @@
+//! Asks the cluster to add a replica that has joined: first as a learner and, once it is up to date, as a voter.
+//!
+//! The replica checks each step itself before it requests the next. So its own log says what is wrong, and a cluster that would
+//! promote it unchecked does not lose its quorum to an unreachable voter.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use kontiki_base::backoff::Backoff;
+use kontiki_base::random::SystemRandom;
+use kontiki_client::grpc::Cluster;
+use kontiki_client::{grpc, kubeconfig};
+use kontiki_config::ServerConfig;
+use kontiki_consensus::Consensus;
+use kontiki_consensus::transport::Peer;
+use kontiki_failover::ReplicaPicker;
+use kontiki_io::files;
+use kontiki_proto::cluster::{AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest};
+use tokio::time::timeout;
+
+use super::identity::Identity;
+use crate::process::replica_picker;
+
+/// A marker in the data directory: this replica has been a voter.
+const HAD_VOTE: &str = "had-vote";
+/// Time-out for the status of one replica.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time-out of a whole attempt. It is longer than the server's own limit for a call.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+
+/// Saves the members from the join response, in case the replica that sent it goes down.
+pub fn save_endpoints(config: &ServerConfig, members: &[Member]) {
+    let endpoints: Vec<String> = members.iter().map(|it| it.api_endpoint.clone()).collect();
+    picker(config).learn(&endpoints);
+}
+
+fn picker(config: &ServerConfig) -> Arc<ReplicaPicker> {
+    let configured: Vec<String> = config.join.iter().map(|it| it.endpoint.clone()).collect();
+    replica_picker(&configured, &config.data_dir)
+}
+
+/// Retries until this replica is a voter.
+pub async fn run(config: ServerConfig, identity: Identity, consensus: Consensus) {
+    if !needs_vote(&config, &identity) {
+        return;
+    }
+    let (picker, mut backoff) = (picker(&config), RETRY);
+    loop {
+        let attempt = timeout(ATTEMPT_TIMEOUT, become_voter(&config, &consensus, &picker)).await;
+        match attempt.unwrap_or_else(|_| Err(anyhow!("the attempt timed out"))) {
+            Ok(()) => break,
+            Err(error) => tracing::warn!("this replica is not a voter yet: {error:#}"),
+        }
+        tokio::time::sleep(backoff.next_delay(&SystemRandom)).await;
+    }
+    if let Err(error) = files::write_private(&config.data_dir.join(HAD_VOTE), b"") {
+        tracing::warn!("{error:#}");
+    }
+    tracing::info!(replica = identity.replica_id, "this replica is now a voter");
+}
+
+/// A founder is a voter from the start, and a former voter that was removed must stay out.
+fn needs_vote(config: &ServerConfig, identity: &Identity) -> bool {
+    identity.joined && !config.data_dir.join(HAD_VOTE).exists()
+}
+
+async fn become_voter(
+    config: &ServerConfig,
+    consensus: &Consensus,
+    picker: &ReplicaPicker,
+) -> Result<()> {
+    let id = consensus.id();
+    let (mut cluster, members) = connect(config, picker).await?;
+    let listed = members.iter().find(|member| member.id == id);
+    if listed.is_some_and(|member| member.voter) {
+        return Ok(());
+    }
+    let this_replica = Peer {
+        id,
+        endpoint: config.advertise_peer.clone(),
+    };
+    let voters = kontiki_grpc::running_voters(&members);
+    consensus.check_connections(&this_replica, &voters).await?;
+    if listed.is_none_or(|member| member.peer_endpoint != this_replica.endpoint) {
+        let request = AddMemberRequest {
+            id,
+            name: config.name.clone(),
+            peer_endpoint: config.advertise_peer.clone(),
+            api_endpoint: config.advertise.clone(),
+            learner_only: true,
+        };
+        cluster
+            .add_member(request)
+            .await
+            .map_err(grpc::status_error)?;
+    }
+    // A linearizable read proves that replication and calls to the leader both work, and waits until the log is applied.
+    if consensus.read_barrier().await.is_err() {
+        bail!(
+            "it has not caught up with the leader. If this lasts, check that the other replicas reach it at {} \
+             (advertise-peer), and that firewalls allow this port",
+            this_replica.endpoint
+        );
+    }
+    let promoted = cluster.promote_member(PromoteMemberRequest { id }).await;
+    promoted.map(|_| ()).map_err(grpc::status_error)
+}
+
+/// Connects to a replica that has a leader, and returns the members that it lists.
+async fn connect(config: &ServerConfig, picker: &ReplicaPicker) -> Result<(Cluster, Vec<Member>)> {
+    let client_config = kubeconfig::read(&config.data_dir.join("kubeconfig"))?;
+    let dial = |endpoint: String| grpc::channel_to(&client_config, endpoint);
+    let connection = picker.connect(dial).await?;
+    let mut cluster = Cluster::with_origin(
+        grpc::authorize(connection.channel, &client_config)?,
+        client_config.server.parse()?,
+    );
+    let status = timeout(STATUS_TIMEOUT, cluster.get_status(GetStatusRequest {})).await;
+    let members = status
+        .ok()
+        .and_then(Result::ok)
+        .map(|it| it.into_inner().members);
+    // Older versions accept connections even without a leader.
+    match members.filter(|all| all.iter().any(|member| member.leader && !member.away)) {
+        Some(members) => Ok((cluster, members)),
+        None => {
+            picker.report_failure(&connection.endpoint);
+            bail!("the replica at {} has no leader", connection.endpoint)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn former_voter_does_not_request_promotion() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = ServerConfig {
+            data_dir: dir.path().to_owned(),
+            ..ServerConfig::default()
+        };
+        let identity = Identity {
+            cluster_id: "c".into(),
+            replica_id: 4,
+            joined: true,
+        };
+        assert!(needs_vote(&config, &identity));
+        std::fs::write(dir.path().join(HAD_VOTE), "").unwrap();
+        assert!(!needs_vote(&config, &identity));
+    }
+}

@@ -1,0 +1,97 @@
+//! Renews certificates and follows the rotation of the cluster's authorities, without a restart.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use kontiki_apiserver::ApiServer;
+use kontiki_apiserver::outbound::Identity;
+use kontiki_base::metrics::METRICS;
+use kontiki_config::ServerConfig;
+use kontiki_consensus::{Consensus, PeerTls};
+use kontiki_pki::ClockSteps;
+use kontiki_rest::tls::ServerCert;
+use kontiki_state::Interest;
+use kontiki_state::command::CONFIGURATION;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::authority::Authorities;
+use super::directory::Addresses;
+
+const PERIOD: Duration = Duration::from_secs(6 * 3600);
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Keeps this replica's certificates up to date until the task is aborted.
+pub async fn run(
+    config: ServerConfig,
+    authorities: Arc<Authorities>,
+    cert: Arc<ServerCert>,
+    consensus: Consensus,
+    api: ApiServer,
+) {
+    let changed = Arc::new(Notify::new());
+    let waker = changed.clone();
+    let _subscription = consensus.store().subscribe(
+        &Interest::resource(CONFIGURATION),
+        Arc::new(move || waker.notify_one()),
+    );
+    let mut clock_steps = ClockSteps::start();
+    let renewing = async {
+        loop {
+            // Renew right at startup too: a rotation step may have been interrupted, or taken while this replica was down.
+            let renewed = renew(&config, &authorities, &cert, &consensus, &api);
+            if let Err(error) = renewed {
+                tracing::error!("failed to renew the certificates: {error:#}");
+                sleep(RETRY).await;
+                continue;
+            }
+            tokio::select! {
+                _ = timeout(PERIOD, changed.notified()) => {}
+                () = clock_steps.next() => {}
+            }
+        }
+    };
+    // In one task, because both write the kubeconfig.
+    tokio::select! {
+        () = renewing => {}
+        () = authorities.maintain(&consensus) => {}
+    }
+}
+
+fn renew(
+    config: &ServerConfig,
+    authorities: &Authorities,
+    cert: &ServerCert,
+    consensus: &Consensus,
+    api: &ApiServer,
+) -> Result<()> {
+    authorities.follow(&consensus.store().snapshot())?;
+    authorities.set_addresses(Addresses::current(config, consensus));
+    let signers = authorities.current();
+    let gateway = authorities.server_pair(config)?;
+    cert.renew(&gateway.cert_pem, &gateway.key_pem)?;
+    let peer = authorities.peer_pair(consensus.id())?;
+    consensus.renew_peer_tls(&PeerTls {
+        ca_pem: authorities.current().peers.cert_pem().to_owned(),
+        cert_pem: peer.cert_pem,
+        key_pem: peer.key_pem,
+    })?;
+    authorities.write_kubeconfig()?;
+    set_front_proxy_identity(authorities, api)?;
+    authorities.mark_in_use(&signers);
+    let earliest = authorities.expiries().map(|(_, unix_s)| unix_s).min();
+    METRICS
+        .certificate_expires_seconds
+        .set(earliest.unwrap_or(0).unsigned_abs());
+    Ok(())
+}
+
+/// Sets the client certificate that the API server presents to aggregated API servers.
+pub fn set_front_proxy_identity(authorities: &Authorities, api: &ApiServer) -> Result<()> {
+    let pair = authorities.front_proxy_pair()?;
+    let identity = Identity::from_pem(pair.cert_pem.as_bytes(), pair.key_pem.as_bytes())
+        .map_err(anyhow::Error::msg)?;
+    api.aggregation().set_identity(identity);
+    Ok(())
+}

@@ -1,0 +1,27 @@
+//! Cluster settings: JSON values in the replicated state that the API does not expose.
+
+use bytes::Bytes;
+use kontiki_state::command::CONFIGURATION;
+use kontiki_state::{Header, Key, Op, Precondition, Proposal, Revision};
+use serde::Serialize;
+
+/// A compare-and-swap of a setting. It creates the setting if `read_at` is `None`, and otherwise updates it if it is still at
+/// that revision.
+pub(crate) fn proposal(
+    name: &str,
+    read_at: Option<Revision>,
+    header: Header,
+    value: &impl Serialize,
+) -> Proposal {
+    let key = Key::new(CONFIGURATION, "", name);
+    let bytes = Bytes::from(serde_json::to_vec(value).expect("settings serialize to JSON"));
+    Proposal::batch(vec![match read_at {
+        None => Op::Create { key, header, bytes },
+        Some(revision) => Op::Update {
+            key,
+            pre: Precondition::revision(revision),
+            header,
+            bytes,
+        },
+    }])
+}
