@@ -12,6 +12,7 @@ mod failover;
 mod first_steps;
 mod foresight;
 mod full_disk;
+mod kubeconfig;
 mod membership;
 mod oidc;
 mod operations;
