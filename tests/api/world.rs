@@ -228,6 +228,7 @@ fn caller(
         ca_pem: authority.cert_pem().to_owned(),
         identity: subject.map(|subject| authority.issue(subject).unwrap()),
         token,
+        options: Default::default(),
     })
 }
 

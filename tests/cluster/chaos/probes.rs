@@ -225,6 +225,7 @@ async fn pod(world: &World) -> Option<(Access, File)> {
         ca_pem: read("ca.crt")?,
         identity: None,
         token: Some(read("token")?),
+        options: Default::default(),
     };
     Some((access, File::open(process.join("ns/net")).ok()?))
 }
