@@ -221,6 +221,7 @@ fn client(
         ca_pem: authority.cert_pem().to_owned(),
         identity: subject.map(|subject| authority.issue(subject).unwrap()),
         token,
+        options: Default::default(),
     })
 }
 

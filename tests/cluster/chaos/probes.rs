@@ -231,6 +231,7 @@ async fn pod(testbed: &Testbed) -> Option<(Access, File)> {
         ca_pem: read("ca.crt")?,
         identity: None,
         token: Some(read("token")?),
+        options: Default::default(),
     };
     Some((access, File::open(process.join("ns/net")).ok()?))
 }
