@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki::config::{self, ServerConfig};
-use kontiki::kubeconfig::Access;
-use kontiki::pki::{API_CA_NAME, Authority, Subject};
+use kontiki_client::config::Access;
+use kontiki_config::ServerConfig;
+use kontiki_pki::{API_CA_NAME, Authority, Subject};
 use kontiki_tests::{eventually, kontiki_binary};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -69,7 +69,7 @@ impl TestServer {
         let pki = config.data_dir.join("pki");
         let authority = Authority::load_or_generate(&pki, "api-ca", API_CA_NAME).unwrap();
         let path = dir.path().join("server.toml");
-        config::save(&path, &config).unwrap();
+        kontiki_config::save(&path, &config).unwrap();
         let log = File::create(dir.path().join("server.log")).unwrap();
         // With this limit a memory blow-up kills the server and fails the case, instead of exhausting the machine.
         let process = Command::new("prlimit")

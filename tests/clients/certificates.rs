@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki::kubeconfig;
-use kontiki::pki::Pair;
+use kontiki_client::kubeconfig;
+use kontiki_pki::Pair;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kontiki::https::{Client, Lines};
-use kontiki::kubeconfig::Access;
-use kontiki::pki::Pair;
+use kontiki_client::config::Access;
+use kontiki_client::https::{Client, Lines};
+use kontiki_pki::Pair;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::forward_request::Content;
 use kontiki_proto::api::gateway_service_client::GatewayServiceClient;
@@ -155,9 +155,9 @@ async fn forward(
 async fn forged_gateway_identity_is_rejected() {
     let cluster = LocalCluster::up(1, 1);
     let gateway = Gateway::join(&cluster).await;
-    let access = kontiki::kubeconfig::read(&cluster.kubeconfig()).unwrap();
+    let access = kontiki_client::kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let admin = access.identity.clone().unwrap();
-    let admin_der = kontiki::pki::first_der(&admin.cert_pem).unwrap();
+    let admin_der = kontiki_pki::first_der(&admin.cert_pem).unwrap();
     let node = Pair::load(&cluster.layout.data("node-1").join("pki"), "node");
     let node = node.unwrap().unwrap();
 
@@ -179,9 +179,9 @@ async fn forged_gateway_identity_is_rejected() {
     let own = gateway.identity();
     let mut client = connect(&access, Some(&own)).await;
     assert_eq!(forward(&mut client, admin_der).await, Ok(()));
-    let forged = kontiki::pki::Authority::generate("kontiki-ca").unwrap();
-    let forged = forged.issue(&kontiki::pki::Subject::admin()).unwrap();
-    let forged = kontiki::pki::first_der(&forged.cert_pem).unwrap();
+    let forged = kontiki_pki::Authority::generate("kontiki-ca").unwrap();
+    let forged = forged.issue(&kontiki_pki::Subject::admin()).unwrap();
+    let forged = kontiki_pki::first_der(&forged.cert_pem).unwrap();
     let rejected = forward(&mut client, forged).await;
     assert_eq!(rejected, Err(Code::Unauthenticated));
     // The gateway's own certificate grants no API permissions.
@@ -200,7 +200,7 @@ async fn forged_gateway_identity_is_rejected() {
         );
     }
     // A renewed certificate keeps its name and hosts.
-    let (_, csr_pem) = kontiki::pki::certificate_request().unwrap();
+    let (_, csr_pem) = kontiki_pki::certificate_request().unwrap();
     let renewed = client
         .renew_certificate(proto::RenewCertificateRequest {
             csr_pem,
@@ -210,8 +210,8 @@ async fn forged_gateway_identity_is_rejected() {
         .unwrap()
         .into_inner();
     let subject = |pem: &str| {
-        let der = kontiki::pki::first_der(pem).unwrap();
-        kontiki::pki::Subject::of_client(&der).unwrap()
+        let der = kontiki_pki::first_der(pem).unwrap();
+        kontiki_pki::Subject::of_client(&der).unwrap()
     };
     let (old, new) = (
         subject(&gateway.identity().cert_pem),

@@ -13,7 +13,7 @@ mod objects;
 
 /// The API endpoint, and the CA and admin token files that `kontiki up` writes.
 fn access(cluster: &LocalCluster) -> (String, PathBuf, PathBuf) {
-    let access = kontiki::kubeconfig::read(&cluster.kubeconfig()).unwrap();
+    let access = kontiki_client::kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let dir = cluster.layout.dir();
     let (ca, token) = (dir.join("pki/api-ca.crt"), cluster.layout.admin_token());
     (access.endpoint().to_owned(), ca, token)

@@ -5,7 +5,7 @@
 
 use std::process::Command;
 
-use kontiki::kubeconfig;
+use kontiki_client::kubeconfig;
 use kontiki_tests::LocalCluster;
 use serde_json::Value;
 

@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki::config::{BackupConfig, S3Config};
-use kontiki::https::Client;
-use kontiki::kubeconfig;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
+use kontiki_config::{BackupConfig, S3Config};
 use kontiki_tests::{CONFIG_MAPS, KillOnDrop, LocalCluster, eventually, free_address};
 use serde_json::{Value, json};
 

@@ -3,10 +3,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use kontiki::https::Client;
-use kontiki::kubeconfig;
-use kontiki::pki::{API_CA_NAME, Authority, Subject};
 use kontiki_base::clock::SystemClock;
+use kontiki_client::https::Client;
+use kontiki_client::{config, kubeconfig};
+use kontiki_pki::{API_CA_NAME, Authority, Subject};
 use kontiki_proto::cluster::GetStatusRequest;
 use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use nix::sys::signal::Signal;
@@ -144,7 +144,7 @@ async fn invalid_credentials_are_rejected() {
     let cluster = LocalCluster::up(1, 0);
     let mut access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let admin = access.identity.take().unwrap();
-    let list_pods = async |access: &kubeconfig::Access| {
+    let list_pods = async |access: &config::Access| {
         let client = Client::new(access.clone()).unwrap();
         client.get("/api/v1/pods").await
     };
@@ -156,7 +156,7 @@ async fn invalid_credentials_are_rejected() {
     let token = std::fs::read_to_string(cluster.layout.admin_token()).unwrap();
     access.token = Some(token);
     assert_eq!(list_pods(&access).await.unwrap().code, 200);
-    let mut service = kontiki::client::cluster(&access).await.unwrap();
+    let mut service = kontiki_client::grpc::cluster(&access).await.unwrap();
     service.get_status(GetStatusRequest {}).await.unwrap();
     access.token = None;
 
@@ -207,7 +207,7 @@ async fn agent_reports_invalid_join_tokens() {
         .to_owned();
     let dir = cluster.scratch().join("agent");
     let foreign = format!("K1.{}.abcdef.{}", "0".repeat(64), "0".repeat(32));
-    let digest = kontiki::pki::digest_of_pem(
+    let digest = kontiki_pki::digest_of_pem(
         &std::fs::read_to_string(cluster.layout.pki().join("api-ca.crt")).unwrap(),
     );
     let unknown = format!("K1.{}.abcdef.{}", digest.unwrap(), "0".repeat(32));

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kontiki::https::Client;
-use kontiki::kubeconfig;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
 use kontiki_tests::{
     KillOnDrop, LocalCluster, eventually, eventually_within, free_address, kontiki_binary,
 };
@@ -294,7 +294,7 @@ async fn restored_snapshot_decrypts_secrets_only_with_its_keyring() {
     ]);
     assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
 
-    let keyring = restored.join("pki").join(kontiki::server::KEYRING);
+    let keyring = restored.join("pki").join(kontiki_server::KEYRING);
     let aside = cluster.scratch().join("keyring-aside");
     std::fs::rename(&keyring, &aside).unwrap();
     let (listen, peer) = (free_address(), free_address());

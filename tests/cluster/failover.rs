@@ -1,8 +1,8 @@
 //! Failover: the control plane survives the loss of its leader, and clients find a replica that serves.
 
 use bytes::Bytes;
-use kontiki::https::Client;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::https::Client;
 use kontiki_tests::{CONFIG_MAPS, Gateway, Kubectl, LocalCluster, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use kontiki::https::{Answer, Client};
+use kontiki_client::https::{Answer, Client};
 use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kontiki::https::Client;
+use kontiki_client::https::Client;
 use kontiki_tests::{Gateway, KillOnDrop, LocalCluster, eventually, free_address, run_checked};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

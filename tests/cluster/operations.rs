@@ -7,7 +7,7 @@ mod recovery;
 mod restore;
 mod upgrade;
 
-use kontiki::https::Client;
+use kontiki_client::https::Client;
 use kontiki_tests::CONFIG_MAPS;
 
 /// The revision of the whole store.

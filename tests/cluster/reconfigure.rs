@@ -1,8 +1,8 @@
 //! Helpers for tests of settings that `kontiki up` has no flags for.
 
-use kontiki::config::{self, ServerConfig};
-use kontiki::https::Client;
-use kontiki::kubeconfig::Access;
+use kontiki_client::config::Access;
+use kontiki_client::https::Client;
+use kontiki_config::ServerConfig;
 use kontiki_tests::{LocalCluster, eventually, wait_for_readyz};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 pub async fn restart_with(cluster: &LocalCluster, server: u32, change: impl Fn(&mut ServerConfig)) {
     let name = format!("server-{server}");
     let path = cluster.layout.config(&name);
-    let mut settings = config::load(&path).unwrap();
+    let mut settings = kontiki_config::load(&path).unwrap();
     change(&mut settings);
-    config::save(&path, &settings).unwrap();
+    kontiki_config::save(&path, &settings).unwrap();
     cluster.signal(&name, Signal::SIGKILL).await;
     cluster.start_server(&name);
     wait_for_readyz(&cluster.client_for(server)).await;

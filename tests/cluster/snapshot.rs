@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use kontiki::join::SERVER_FILES;
-use kontiki::server::KEYRING;
+use kontiki_pki::SERVER_FILES;
+use kontiki_server::KEYRING;
 use kontiki_tests::LocalCluster;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,9 +8,9 @@ use axum::routing::post;
 use axum::{Json, Router};
 use bytes::Bytes;
 use http::header::HeaderName;
-use kontiki::https::Client;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::trace;
+use kontiki_client::https::Client;
 use kontiki_proto::api::object_service_client::ObjectServiceClient;
 use kontiki_proto::api::{CreateRequest, ObjectRef};
 use kontiki_tests::{Gateway, KillOnDrop, LocalCluster, eventually, kontiki_binary};
@@ -102,7 +102,9 @@ async fn create_by_rest(client: &Client, name: &str, context: &'static str) {
 }
 
 async fn create_by_grpc(client: &Client, name: &str, context: &'static str) {
-    let channel = kontiki::client::channel(client.access()).await.unwrap();
+    let channel = kontiki_client::grpc::channel(client.access())
+        .await
+        .unwrap();
     let pods = ObjectRef {
         version: "v1".into(),
         resource: "pods".into(),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kontiki::https::Client;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::https::Client;
 use kontiki_tests::{CONFIG_MAPS, LocalCluster};
 use nix::sys::signal::Signal;
 use serde_json::json;

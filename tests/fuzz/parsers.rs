@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use kontiki::join::Token;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::selector::{FieldSelector, LabelSelector};
 use kontiki_apimachinery::{protobuf, time};
 use kontiki_apiserver::Body;
 use kontiki_cel::{Environment, Program, Type};
 use kontiki_kinds::batch::cron::Schedule;
+use kontiki_pki::Token;
 use serde_json::Value;
 
 use crate::driver::{Verdict, fuzz};

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
-use kontiki::https::Client;
 use kontiki_base::random::{Random as _, SeededRandom};
+use kontiki_client::https::Client;
 use kontiki_tests::{LocalCluster, env_or, eventually_within};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

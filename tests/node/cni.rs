@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kontiki::config::{self, AgentConfig};
+use kontiki_config::AgentConfig;
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::json;
 
@@ -91,10 +91,10 @@ async fn use_plugins(cluster: &LocalCluster) {
     std::fs::create_dir(&dir).unwrap();
     std::fs::write(dir.join("10-test.conflist"), list.to_string()).unwrap();
     let path = cluster.layout.config("node-1");
-    let mut node: AgentConfig = config::load(&path).unwrap();
+    let mut node: AgentConfig = kontiki_config::load(&path).unwrap();
     node.cni_config_dir = Some(dir);
     node.cni_bin_dir = PLUGIN_DIR.into();
-    config::save(&path, &node).unwrap();
+    kontiki_config::save(&path, &node).unwrap();
     cluster.process("node-1").stop().await.unwrap();
     // Remove the built-in network, which uses the same addresses.
     cluster.run_ok(&["agent", "--cleanup", "--config", path.to_str().unwrap()]);

@@ -131,7 +131,7 @@ fn trusting(certificates: &[&CertificateDer<'static>]) -> TlsConnector {
 
 /// Starts a server that accepts any upgrade and then echoes its input.
 async fn echo() -> SocketAddr {
-    let listener = TcpListener::bind((kontiki::config::primary_address(), 0))
+    let listener = TcpListener::bind((kontiki_config::primary_address(), 0))
         .await
         .unwrap();
     let address = listener.local_addr().unwrap();
@@ -177,7 +177,7 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     let cluster = LocalCluster::up(3, 2);
     let kubectl = cluster.kubectl();
     let (http, https) = cluster.settings().ingress_ports;
-    let address = |port| SocketAddr::from((kontiki::config::primary_address(), port));
+    let address = |port| SocketAddr::from((kontiki_config::primary_address(), port));
     let (http, https) = (address(http), address(https));
     let (old, secret) = certificate();
     for manifest in [secret, manifest("web", 4, 31090), ingress(echo().await)] {

@@ -81,7 +81,7 @@ pub async fn pods(kubectl: &Kubectl, app: &str) -> Vec<Value> {
 
 /// The address at which other machines reach a NodePort.
 pub fn node_port(port: u16) -> String {
-    format!("{}:{port}", kontiki::config::primary_address())
+    format!("{}:{port}", kontiki_config::primary_address())
 }
 
 /// Sends one GET on a new connection, and returns the body of a 200 response.

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use kontiki::https::Client;
-use kontiki::kubeconfig;
-use kontiki::local::layout::Layout;
-use kontiki::local::process::{DETACHED, Process};
-use kontiki::local::settings::{Settings, loopback};
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
+use kontiki_local::layout::Layout;
+use kontiki_local::process::{DETACHED, Process};
+use kontiki_local::settings::{Settings, loopback};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -169,7 +169,7 @@ impl LocalCluster {
     }
 
     pub fn settings(&self) -> Settings {
-        kontiki::config::load(&self.layout.settings()).unwrap()
+        kontiki_config::load(&self.layout.settings()).unwrap()
     }
 
     /// A client for the port that all replicas share.

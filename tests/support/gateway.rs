@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kontiki::https::Client;
-use kontiki::kubeconfig::{self, Access};
-use kontiki::local::settings::loopback;
-use kontiki::pki::Pair;
+use kontiki_client::config::Access;
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
+use kontiki_local::settings::loopback;
+use kontiki_pki::Pair;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki::https::Client;
+use kontiki_client::https::Client;
 use tokio::time::Instant;
 
 /// Long enough for a loaded machine; a test that meets its condition never waits this long.

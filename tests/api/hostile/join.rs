@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
-use kontiki::join::Token;
-use kontiki::pki::{Authority, Subject, digest_of_pem};
+use kontiki_pki::{Authority, Subject, Token, digest_of_pem};
 use kontiki_proto::cluster::{
     CreateTokenRequest, CreateTokenResponse, JoinNodeRequest, JoinServerRequest,
 };

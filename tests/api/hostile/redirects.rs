@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures::StreamExt as _;
 use futures::channel::mpsc::unbounded;
-use kontiki::client;
-use kontiki::pki::Subject;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::grpc;
+use kontiki_pki::Subject;
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{
     Hello, SessionRequest, TunnelHello, TunnelReady, TunnelRequest, session_request,
@@ -36,7 +36,7 @@ async fn redirected(server: &TestServer) -> Result<()> {
     );
     let pair = server.authority().issue(&Subject::node(NODE))?;
     let (endpoint, ca) = (server.admin().endpoint(), server.authority().cert_pem());
-    let channel = client::replica(endpoint, ca, &pair).await?;
+    let channel = grpc::replica(endpoint, ca, &pair).await?;
     let agent = spawn(TaskKind::Command, async move {
         drop(serve(NodeServiceClient::new(channel), page).await);
     });

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki::https::{Client, Connection};
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::https::{Client, Connection};
 use kontiki_tests::{CONFIG_MAPS, eventually};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;

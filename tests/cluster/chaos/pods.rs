@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki::https::Connection;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_client::https::Connection;
 use kontiki_tests::{eventually, eventually_within};
 use serde_json::{Value, json};
 use tokio::time::timeout;

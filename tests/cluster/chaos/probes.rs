@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kontiki::https::{Client, Connection};
-use kontiki::kubeconfig::{self, Access};
+use kontiki_client::config::Access;
+use kontiki_client::https::{Client, Connection};
+use kontiki_client::kubeconfig;
 use kontiki_tests::{eventually, eventually_within};
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};

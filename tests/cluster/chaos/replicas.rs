@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use kontiki::https::Client;
-use kontiki::kubeconfig;
-use kontiki::server::STORE;
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
+use kontiki_config::STORE;
 use kontiki_tests::{eventually, kontiki_binary};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::{Signal, kill};

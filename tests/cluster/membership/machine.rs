@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use kontiki::config::{self, JoinConfig, ServerConfig};
-use kontiki::https::Client;
-use kontiki::kubeconfig;
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
+use kontiki_config::{JoinConfig, ServerConfig};
 use kontiki_tests::{CONFIG_MAPS, KillOnDrop, eventually, free_address, kontiki_binary};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -73,7 +73,7 @@ impl Machine {
     pub fn start(&mut self) {
         self.kill();
         let path = self.config_file();
-        config::save(&path, &self.config).unwrap();
+        kontiki_config::save(&path, &self.config).unwrap();
         let args = ["--config", path.to_str().unwrap()];
         self.process = Some(KillOnDrop::server(&args, &self.dir.path().join("log")));
     }

@@ -5,8 +5,9 @@ mod machines;
 mod revocation;
 mod tokens;
 
-use kontiki::https::Client;
-use kontiki::kubeconfig::{self, Access};
+use kontiki_client::config::Access;
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
 use kontiki_tests::{CONFIG_MAPS, Gateway, LocalCluster, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

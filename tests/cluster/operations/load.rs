@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki::https::Client;
-use kontiki::kubeconfig;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
 use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use serde_json::json;
 

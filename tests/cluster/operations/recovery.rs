@@ -1,7 +1,7 @@
 //! Disaster recovery: losing one replica of three for good, then two, and a single replica with a damaged log.
 
-use kontiki::config::{self, JoinConfig, ServerConfig};
-use kontiki::local::settings::loopback;
+use kontiki_config::{JoinConfig, ServerConfig};
+use kontiki_local::settings::loopback;
 use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -86,7 +86,7 @@ async fn replace_third_replica(cluster: &LocalCluster) {
         }),
         ..config::load(&path).unwrap()
     };
-    config::save(&path, &config).unwrap();
+    kontiki_config::save(&path, &config).unwrap();
     cluster.start_server(name);
     let highest = ids.max().unwrap();
     eventually("the new replica is a voter with a new id", || async {

@@ -1,8 +1,9 @@
 //! Saving a snapshot under write load, and restoring a cluster from it.
 
 use bytes::Bytes;
-use kontiki::https::Client;
-use kontiki::kubeconfig::{self, Access};
+use kontiki_client::config::Access;
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
 use kontiki_tests::{KillOnDrop, LocalCluster, eventually, free_address, wait_for_readyz};
 use serde_json::{Value, json};
 

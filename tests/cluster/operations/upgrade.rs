@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kontiki::server::STORE;
+use kontiki_config::STORE;
 use kontiki_tests::{LocalCluster, kontiki_binary, previous_binary, wait_for_readyz};
 
 use super::load::Load;

@@ -2,7 +2,7 @@
 //! typical Deployment pods.
 
 use anyhow::Result;
-use kontiki_scheduler::cases::CASES;
+use kontiki_scheduler::benchmark::CASES;
 use tokio::time::Instant;
 
 use super::params::InProcess;

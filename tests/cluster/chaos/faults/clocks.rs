@@ -1,8 +1,8 @@
 //! Wall clocks that jump, and differ from one another.
 
-use kontiki::https::Client;
 use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
+use kontiki_client::https::Client;
 use kontiki_tests::eventually;
 use serde_json::json;
 

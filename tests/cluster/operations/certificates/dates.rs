@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kontiki::kubeconfig;
-use kontiki::pki::{self, API_CA_NAME, Authority, Pair, Subject};
 use kontiki_base::clock::SystemClock;
+use kontiki_client::kubeconfig;
+use kontiki_pki::{API_CA_NAME, Authority, Pair, Subject};
 use kontiki_tests::{LocalCluster, eventually};
 
 use super::machines::{GatewayMachine, admin, is_accepted};
@@ -41,7 +41,8 @@ async fn replica_reissues_ca_and_certificates_that_are_not_yet_valid() {
     .unwrap();
     for name in ["admin", "gateway"] {
         let old = Pair::load(&pki, name).unwrap().unwrap();
-        let mut subject = Subject::of_client(&pki::first_der(&old.cert_pem).unwrap()).unwrap();
+        let mut subject =
+            Subject::of_client(&kontiki_pki::first_der(&old.cert_pem).unwrap()).unwrap();
         subject.server = name == "gateway";
         let future = authority(&pki).issue_between(&subject, start, start + 90 * DAY);
         future.unwrap().save(&pki, name).unwrap();
@@ -53,7 +54,7 @@ async fn replica_reissues_ca_and_certificates_that_are_not_yet_valid() {
     eventually("the replica's kubeconfig has the reissued CA", || async {
         let access = kubeconfig::read(&data.join("kubeconfig")).ok()?;
         (access.ca_pem == authority(&pki).cert_pem()).then_some(())?;
-        pki::check_dates(&access.ca_pem).ok()?;
+        kontiki_pki::check_dates(&access.ca_pem).ok()?;
         kubectl.run(&["get", "namespace", "default"]).await.ok()
     })
     .await;
@@ -80,7 +81,7 @@ async fn gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     gateway.wait_for_log("api.example.com").await;
     gateway.write_new_token(&cluster);
     eventually("the certificate has the new name", || async {
-        let der = pki::first_der(&Pair::load(&pki, "gateway").ok()??.cert_pem).ok()?;
+        let der = kontiki_pki::first_der(&Pair::load(&pki, "gateway").ok()??.cert_pem).ok()?;
         let hosts = Subject::of_client(&der).ok()?.hosts;
         hosts.contains(&"api.example.com".into()).then_some(())
     })

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use kontiki::config::{AgentConfig, JoinConfig};
-use kontiki::https::Client;
-use kontiki::kubeconfig::{self, Access};
-use kontiki::pki::Pair;
+use kontiki_client::config::Access;
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
+use kontiki_config::{AgentConfig, JoinConfig};
+use kontiki_pki::Pair;
 use kontiki_tests::{KillOnDrop, LocalCluster, eventually, free_address, kontiki_binary};
 
 /// The administrator's credentials from the cluster's current kubeconfig.
@@ -51,7 +52,7 @@ pub async fn join_node(cluster: &LocalCluster, name: &str, token: &str) -> anyho
         token: token.into(),
         token_file: None,
     };
-    kontiki::join::node(&config, &join).await?;
+    kontiki_join::node(&config, &join).await?;
     let identity = Pair::load(&dir.path().join("pki"), "node")?;
     Ok(Access { identity, ..admin })
 }
@@ -86,7 +87,7 @@ impl GatewayMachine {
 
     pub fn write_new_token(&self, cluster: &LocalCluster) {
         let token = cluster.join_token("gateway");
-        kontiki::files::write_private(&self.dir.join("token"), token.as_bytes()).unwrap();
+        kontiki_io::files::write_private(&self.dir.join("token"), token.as_bytes()).unwrap();
     }
 
     pub fn stop(&mut self) {

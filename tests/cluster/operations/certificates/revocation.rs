@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kontiki::https::{Client, Lines};
-use kontiki::kubeconfig::{self, Access};
-use kontiki::local::settings::loopback;
-use kontiki::{client, pki};
+use kontiki_client::config::Access;
+use kontiki_client::https::{Client, Lines};
+use kontiki_client::{grpc, kubeconfig};
+use kontiki_local::settings::loopback;
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
 use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
 use kontiki_proto::cluster::{RenewCertificateRequest, RevokeRequest};
@@ -42,7 +42,7 @@ async fn session(access: &Access) -> Result<Streaming<SessionResponse>, tonic::S
             ..Hello::default()
         })),
     };
-    let mut client = NodeServiceClient::new(client::channel(access).await.unwrap());
+    let mut client = NodeServiceClient::new(grpc::channel(access).await.unwrap());
     let requests = stream::iter([hello]).chain(stream::pending());
     let mut responses = client.session(requests).await?.into_inner();
     responses.message().await?;
@@ -72,7 +72,7 @@ async fn revoked_user_is_rejected_by_every_replica_and_gateway() {
     );
     let watches = futures::future::join_all(copies.iter().map(watch)).await;
 
-    let mut revocations = RevocationServiceClient::new(client::channel(&leaked).await.unwrap());
+    let mut revocations = RevocationServiceClient::new(grpc::channel(&leaked).await.unwrap());
     let revoke_self = RevokeRequest {
         name: "kubernetes-admin".into(),
         keep_own_key: false,
@@ -89,10 +89,10 @@ async fn revoked_user_is_rejected_by_every_replica_and_gateway() {
         assert_unauthorized(copy, "was revoked").await;
     }
     let renewal = RenewCertificateRequest {
-        csr_pem: pki::certificate_request().unwrap().1,
+        csr_pem: kontiki_pki::certificate_request().unwrap().1,
         ca_digest: String::new(),
     };
-    let mut joins = JoinServiceClient::new(client::channel(&leaked).await.unwrap());
+    let mut joins = JoinServiceClient::new(grpc::channel(&leaked).await.unwrap());
     let error = joins.renew_certificate(renewal).await.unwrap_err();
     assert_eq!(error.code(), Code::Unauthenticated);
 

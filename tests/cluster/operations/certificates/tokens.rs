@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki::https::Client;
-use kontiki::kubeconfig::Access;
+use kontiki_client::config::Access;
+use kontiki_client::https::Client;
 use kontiki_tests::LocalCluster;
 use serde_json::{Value, json};
 

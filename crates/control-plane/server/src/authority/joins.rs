@@ -15,7 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kontiki_apimachinery::meta::names::dns1123_subdomain;
+use kontiki_apimachinery::names::dns1123_subdomain;
 use kontiki_apiserver::revocation::{OpenConnections, Record};
 use kontiki_apiserver::{
     Answer, ApiServer, Context, DeleteOptions, GetOptions, ListOptions, Target, User, WriteOptions,

@@ -1,7 +1,7 @@
 //! `kontiki certificates revoke` and `kontiki certificates revocations`.
 
 use anyhow::{Context as _, Result, bail};
-use kontiki_apimachinery::meta::names;
+use kontiki_apimachinery::names;
 use kontiki_apiserver::relay::GATEWAY_PREFIX;
 use kontiki_apiserver::revocation::NODE_PREFIX;
 use kontiki_client::grpc;

@@ -9,7 +9,7 @@ use anyhow::Result;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_apimachinery::selector::typed;
+use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS};
 use kontiki_client::objects::ObjectClient;
 use kontiki_policy::quota::{Change as QuotaChange, Owned, charge};
@@ -321,7 +321,7 @@ async fn remove_replaced_pods(
     placement::list(objects, PODS, |other| {
         let labels = serde_json::from_value(other["metadata"]["labels"].clone()).ok();
         if other["metadata"]["namespace"] == *namespace
-            && typed::matches(&selector, labels.as_ref())
+            && label_selector::matches(&selector, labels.as_ref())
         {
             let uid = other["metadata"]["uid"].as_str().unwrap_or_default();
             scheduler.pod_removed(uid, 0);
