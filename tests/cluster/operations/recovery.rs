@@ -84,7 +84,7 @@ async fn replace_third_replica(cluster: &LocalCluster) {
             token: cluster.join_token("server"),
             token_file: None,
         }),
-        ..config::load(&path).unwrap()
+        ..kontiki_config::load(&path).unwrap()
     };
     kontiki_config::save(&path, &config).unwrap();
     cluster.start_server(name);
