@@ -1,75 +1,34 @@
-//! Tidiness: what ARCHITECTURE.md promises about the tree, checked as an ordinary test.
+//! Checks the rules that ARCHITECTURE.md sets for the source tree.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "clippy only allows `unwrap` in the tests themselves"
+)]
 
 #[path = "tidy/dependencies.rs"]
 mod dependencies;
 #[path = "tidy/monitoring.rs"]
 mod monitoring;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
 
-/// Floors of the crates; imports go strictly down.
-const FLOORS: &[(&str, u8)] = &[
-    ("base2histogram", 0),
-    ("kontiki-base", 0),
-    ("kontiki-api", 0),
-    ("kontiki-proto", 0),
-    ("kontiki-routes", 0),
-    ("kontiki-sample", 0),
-    ("kontiki-state", 1),
-    ("kontiki-scheduler", 1),
-    ("kontiki-controllers", 1),
-    ("kontiki-storage", 2),
-    ("kontiki-runtime", 2),
-    ("kontiki-network", 2),
-    ("kontiki-ingress", 2),
-    ("kontiki-failover", 2),
-    ("kontiki-consensus", 3),
-    ("kontiki-apiserver", 4),
-    ("kontiki-dispatcher", 4),
-    ("kontiki-controller-manager", 4),
-    ("kontiki-agent", 4),
-    ("kontiki-rest", 5),
-    ("kontiki-grpc", 5),
-    ("kontiki", 6),
-    ("kontiki-sim", 7),
-    ("kontiki-tests", 7),
-];
-
-/// Edges within a floor, each with its reason.
-const ALLOWED_EDGES: &[(&str, &str, &str)] = &[
-    (
-        "kontiki-api",
-        "kontiki-base",
-        "errors and limits are below kinds",
-    ),
-    (
-        "kontiki-controllers",
-        "kontiki-state",
-        "controllers read snapshots",
-    ),
-    (
-        "kontiki-dispatcher",
-        "kontiki-apiserver",
-        "the dispatcher serves the tunnel that logs go through",
-    ),
-];
-
-/// Each of these is named by one crate only.
-const OWNED: &[(&str, &str)] = &[
+/// Each of these libraries is a direct dependency of one crate only.
+const ENGINE_OWNERS: &[(&str, &str)] = &[
     ("rocksdb", "kontiki-storage"),
     ("openraft", "kontiki-consensus"),
     ("bollard", "kontiki-runtime"),
 ];
 
-/// Longest file, in lines.
-const FILE_LINES: usize = 600;
+/// Files outside `store/` and `registry` that name create or update operations: they keep internal records, which are no API
+/// objects, or only read operations.
+const INTERNAL_WRITERS: &[&str] = &[];
+
+const MAX_FILE_LINES: usize = 600;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -83,7 +42,7 @@ fn packages() -> Vec<Value> {
     metadata["packages"].as_array().unwrap().clone()
 }
 
-/// What `cargo metadata` tells with those flags.
+/// The output of `cargo metadata` with these flags.
 fn metadata(flags: &[&str]) -> Value {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1"])
@@ -91,19 +50,25 @@ fn metadata(flags: &[&str]) -> Value {
         .current_dir(root())
         .output()
         .unwrap();
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{complaint}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-fn dependencies(package: &Value) -> impl Iterator<Item = &str> {
-    let all = package["dependencies"].as_array().unwrap();
-    all.iter()
-        .filter(|dep| dep["kind"] != "dev")
-        .map(|dep| dep["name"].as_str().unwrap())
+fn dependencies(package: &Value, with_dev: bool) -> impl Iterator<Item = &str> {
+    package["dependencies"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(move |dependency| with_dev || dependency["kind"] != "dev")
+        .map(|dependency| dependency["name"].as_str().unwrap())
 }
 
-/// All Rust files below a folder, build output aside.
+fn architecture_page() -> String {
+    fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap()
+}
+
+/// All Rust files below a folder, except for build output.
 fn sources(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap().flatten() {
@@ -130,41 +95,105 @@ fn project_sources() -> Vec<(PathBuf, String)> {
 }
 
 #[test]
-fn imports_go_down() {
-    let floors: BTreeMap<_, _> = FLOORS.iter().copied().collect();
-    for package in packages() {
-        let name = package["name"].as_str().unwrap();
-        let floor = floors
-            .get(name)
-            .unwrap_or_else(|| panic!("{name} has no floor"));
-        for dependency in dependencies(&package).filter(|name| name.starts_with("kontiki")) {
-            let allowed = ALLOWED_EDGES
+fn dependencies_follow_the_code_map() {
+    let (page, crates, packages) = (architecture_page(), root().join("crates"), packages());
+    let mut rows = BTreeMap::new();
+    for package in &packages {
+        let folder = Path::new(package["manifest_path"].as_str().unwrap())
+            .parent()
+            .unwrap();
+        if let Ok(folder) = folder.strip_prefix(&crates) {
+            let row = page.find(&format!("\n| `{}` |", folder.display()));
+            let row =
+                row.unwrap_or_else(|| panic!("the code map has no row for {}", folder.display()));
+            rows.insert(package["name"].as_str().unwrap(), (row, package));
+        }
+    }
+    assert!(rows.len() > 20, "only {} crates found", rows.len());
+    for (name, (row, package)) in &rows {
+        for dependency in dependencies(package, false).filter(|name| name.starts_with("kontiki")) {
+            assert!(
+                rows[dependency].0 < *row,
+                "{name} may not depend on {dependency}"
+            );
+        }
+    }
+}
+
+#[test]
+fn control_plane_builds_without_rocksdb() {
+    let packages = packages();
+    let links = |name: &str, library: &str| {
+        let mut pending = vec![(name, true)];
+        let mut seen = BTreeSet::new();
+        while let Some((name, with_dev)) = pending.pop() {
+            let package = packages.iter().find(|package| package["name"] == name);
+            let new = package
+                .into_iter()
+                .flat_map(|package| dependencies(package, with_dev))
+                .filter(|name| seen.insert(*name));
+            pending.extend(new.map(|name| (name, false)));
+        }
+        seen.contains(library)
+    };
+    assert!(links("kontiki-server", "rocksdb"));
+    for name in [
+        "apiserver",
+        "rest",
+        "controllers",
+        "controller-manager",
+        "dispatcher",
+        "agent",
+    ] {
+        assert!(
+            !links(&format!("kontiki-{name}"), "rocksdb"),
+            "{name} needs RocksDB"
+        );
+    }
+    assert!(!links("kontiki-agent", "kontiki-state"));
+}
+
+#[test]
+fn only_the_registry_builds_operations_for_objects() {
+    let crates = root().join("crates");
+    let mut writers = Vec::new();
+    for path in sources(&crates) {
+        let text = fs::read_to_string(&path).unwrap();
+        let code = text.split("\nmod tests {").next().unwrap();
+        let path = path.strip_prefix(&crates).unwrap().to_str().unwrap();
+        let is_exempt = ["store/", "control-plane/registry/"]
+            .iter()
+            .any(|folder| path.starts_with(folder))
+            || path.contains("/test")
+            || path.contains("/fake");
+        if !is_exempt
+            && ["Op::Create {", "Op::Update {", "registry::testing"]
                 .iter()
-                .any(|(from, to, _)| (*from, *to) == (name, dependency));
-            assert!(
-                floors[dependency] < *floor || allowed,
-                "{name} (floor {floor}) may not import {dependency} (floor {})",
-                floors[dependency]
-            );
+                .any(|name| code.contains(name))
+        {
+            writers.push(path.to_owned());
         }
     }
+    writers.sort();
+    assert_eq!(writers, INTERNAL_WRITERS);
 }
 
 #[test]
-fn engines_are_named_by_their_owner_only() {
+fn each_engine_has_one_owner() {
     for package in packages() {
         let name = package["name"].as_str().unwrap();
-        for (engine, owner) in OWNED {
+        for (engine, owner) in ENGINE_OWNERS {
             assert!(
-                name == *owner || dependencies(&package).all(|dependency| dependency != *engine),
-                "{name} names {engine}, which belongs to {owner}"
+                name == *owner
+                    || dependencies(&package, false).all(|dependency| dependency != *engine),
+                "{name} depends on {engine}, which belongs to {owner}"
             );
         }
     }
 }
 
 #[test]
-fn pure_crates_stay_pure() {
+fn pure_crates_use_no_runtime_or_clock() {
     const IMPURE: &[&str] = &[
         "tokio::",
         "tonic::",
@@ -172,8 +201,13 @@ fn pure_crates_stay_pure() {
         "SystemTime::now",
         "Instant::now",
     ];
-    for krate in ["state", "scheduler", "controllers"] {
-        for path in sources(&root().join("crates").join(krate).join("src")) {
+    for folder in [
+        "store/state",
+        "control-plane/registry",
+        "control-plane/scheduler",
+        "control-plane/controllers",
+    ] {
+        for path in sources(&root().join("crates").join(folder).join("src")) {
             let text = fs::read_to_string(&path).unwrap();
             for word in IMPURE {
                 assert!(!text.contains(word), "{} names {word}", path.display());
@@ -183,16 +217,16 @@ fn pure_crates_stay_pure() {
 }
 
 #[test]
-fn every_file_says_what_it_is_and_stays_short() {
+fn files_have_a_header_and_a_limited_length() {
     for (path, text) in project_sources() {
         assert!(
             text.starts_with("//!"),
-            "{} opens without a header",
+            "{} has no `//!` header",
             path.display()
         );
         let n_lines = text.lines().count();
         assert!(
-            n_lines <= FILE_LINES,
+            n_lines <= MAX_FILE_LINES,
             "{} has {n_lines} lines",
             path.display()
         );
@@ -200,7 +234,7 @@ fn every_file_says_what_it_is_and_stays_short() {
 }
 
 #[test]
-fn tests_are_not_ignored_and_threads_do_not_sleep_in_them() {
+fn tests_are_not_ignored_and_do_not_sleep() {
     let (ignored, sleep) = (concat!("#[", "ignore"), concat!("thread::", "sleep"));
     for (path, text) in project_sources() {
         assert!(!text.contains(ignored), "{} ignores a test", path.display());
@@ -214,21 +248,21 @@ fn tests_are_not_ignored_and_threads_do_not_sleep_in_them() {
 }
 
 #[test]
-fn no_module_hides_in_a_mod_file() {
+fn no_file_is_called_mod_rs() {
     for (path, _) in project_sources() {
         assert_ne!(path.file_name().unwrap(), "mod.rs", "{}", path.display());
     }
 }
 
 #[test]
-fn metric_names_are_spelled_in_the_catalog_only() {
+fn metric_names_appear_only_in_the_catalog() {
     let metrics = root().join("crates/base/src/metrics.rs");
     for (name, _, _) in kontiki_base::metrics::CATALOG {
         let quoted = format!("\"kontiki_{name}\"");
         for (path, text) in project_sources() {
             assert!(
                 path == metrics || !text.contains(&quoted),
-                "{} pastes {name}",
+                "{} repeats the metric name {name}",
                 path.display()
             );
         }
@@ -236,20 +270,8 @@ fn metric_names_are_spelled_in_the_catalog_only() {
 }
 
 #[test]
-fn the_architecture_page_names_every_crate() {
-    let page = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
-    for entry in fs::read_dir(root().join("crates")).unwrap().flatten() {
-        let name = entry.file_name().into_string().unwrap();
-        assert!(
-            page.contains(&format!("`{name}`")),
-            "ARCHITECTURE.md does not name {name}"
-        );
-    }
-}
-
-#[test]
 fn invariants_name_tests_that_exist() {
-    let page = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let page = architecture_page();
     let all: String = project_sources()
         .into_iter()
         .map(|(_, text)| text)
@@ -263,7 +285,7 @@ fn invariants_name_tests_that_exist() {
         n_named += 1;
         assert!(
             all.contains(&format!("fn {name}(")),
-            "ARCHITECTURE.md names {name}, which is no test"
+            "ARCHITECTURE.md names {name}, but there is no such test"
         );
     }
     assert!(n_named >= 5, "only {n_named} invariants name their test");

@@ -1,7 +1,7 @@
-//! What the project may depend on: licences, origins, and crates that stay out.
+//! Checks dependencies: their licences, their sources, and banned crates.
 //!
 //! The same checks as cargo-deny's `licenses`, `sources` and `bans`, over `cargo metadata`: building that tool would take
-//! longer than a warm run of the whole suite. Its advisories come from a database that this cannot replace.
+//! longer than a warm run of the whole suite. Its check of advisories needs a database, and is not covered.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::metadata;
 
-/// Licences that go with Apache-2.0. MPL-2.0 is copyleft by file: a crate under it is used as it is, never edited here.
+/// Licences that are compatible with Apache-2.0. MPL-2.0 is a per-file copyleft, so such a crate must not be edited here.
 const LICENSES: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -29,22 +29,22 @@ const LICENSES: &[&str] = &[
     "Zlib",
 ];
 
-/// Crates that must not come in, each with its reason.
+/// Banned crates, each with the reason.
 const BANNED: &[(&str, &str)] = &[
     ("openssl-sys", "one TLS stack: rustls"),
     ("native-tls", "one TLS stack: rustls"),
     (
         "aws-lc-sys",
-        "one crypto provider: ring; this one wants cmake and minutes",
+        "one crypto provider: ring; this one needs cmake and builds slowly",
     ),
     ("serde_yaml", "unmaintained, no bound on aliases"),
     ("async-std", "one runtime: tokio"),
 ];
 
-/// Crates that code names which is generated.
+/// Dependencies that only generated code uses.
 const GENERATED: &[&str] = &["prost-types", "tonic-prost"];
 
-/// The triple that this machine builds for.
+/// The target triple of this machine.
 fn host() -> String {
     let output = Command::new("rustc").arg("-vV").output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -64,7 +64,7 @@ fn packages() -> Vec<Value> {
 fn is_allowed(expression: &str) -> bool {
     let expression = expression.replace('/', " OR ");
     let inner = |text: &str| text.trim().trim_matches(['(', ')']).trim().to_owned();
-    // `AND` never stands inside of an `OR` without parentheses in what crates publish, nor the reverse.
+    // Published crates do not mix `AND` and `OR` without parentheses.
     expression.split(" AND ").all(|all| {
         inner(all)
             .split(" OR ")
@@ -73,7 +73,7 @@ fn is_allowed(expression: &str) -> bool {
 }
 
 #[test]
-fn licenses_fit_ours() {
+fn licenses_are_compatible() {
     assert!(is_allowed("MIT/Apache-2.0") && is_allowed("(MIT OR Foo) AND Unicode-3.0"));
     assert!(!is_allowed("GPL-3.0") && !is_allowed("MIT AND GPL-3.0"));
     for package in packages() {
@@ -83,7 +83,7 @@ fn licenses_fit_ours() {
 }
 
 #[test]
-fn everything_comes_from_the_registry_or_from_here() {
+fn dependencies_come_from_crates_io_or_the_workspace() {
     for package in packages() {
         let source = package["source"].as_str().unwrap_or("here");
         let from_registry = source == "registry+https://github.com/rust-lang/crates.io-index";
@@ -93,7 +93,7 @@ fn everything_comes_from_the_registry_or_from_here() {
 }
 
 #[test]
-fn what_must_stay_out_is_out() {
+fn banned_crates_are_absent() {
     for package in packages() {
         let banned = BANNED.iter().find(|(name, _)| package["name"] == *name);
         assert!(banned.is_none(), "{banned:?}");
@@ -101,7 +101,7 @@ fn what_must_stay_out_is_out() {
 }
 
 #[test]
-fn packages_name_what_they_depend_on() {
+fn no_dependency_is_unused() {
     let is_between_names = |c: char| !(c.is_alphanumeric() || c == '_');
     for package in super::packages() {
         let manifest = Path::new(package["manifest_path"].as_str().unwrap());
@@ -110,7 +110,7 @@ fn packages_name_what_they_depend_on() {
         let targets = package["targets"].as_array().unwrap().iter();
         sources.extend(targets.map(|it| PathBuf::from(it["src_path"].as_str().unwrap())));
         if package["name"] == "kontiki-tests" {
-            // It runs those of other languages' kind, as modules.
+            // Its tests include the examples as modules.
             sources.extend(super::sources(&super::root().join("examples")));
         }
         let text: String = sources
@@ -124,7 +124,7 @@ fn packages_name_what_they_depend_on() {
             let is_named = names.contains(name.replace('-', "_").as_str());
             assert!(
                 is_named || GENERATED.contains(&name),
-                "{} does not name {name}",
+                "{} does not use {name}",
                 package["name"]
             );
         }

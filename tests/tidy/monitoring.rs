@@ -1,4 +1,4 @@
-//! Dashboard and alerts name metrics that exist.
+//! Checks that the dashboard and the alerts only use metrics that exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use crate::root;
 
 const PREFIX: &str = "kontiki_";
 
-/// Names with our prefix in a text.
+/// The metric names in a text, without their prefix.
 fn named(text: &str) -> BTreeSet<String> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let words = text.split(|c| !is_name(c));
@@ -21,7 +21,7 @@ fn named(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn dashboard_and_alerts_name_metrics_of_the_catalog() {
+fn dashboard_and_alerts_use_existing_metrics() {
     let folder = root().join("docs/monitoring");
     let dashboard = fs::read_to_string(folder.join("dashboard.json")).unwrap();
     let panels: Value = serde_json::from_str(&dashboard).unwrap();
@@ -31,12 +31,12 @@ fn dashboard_and_alerts_name_metrics_of_the_catalog() {
     let rules = rules["groups"][0]["rules"].as_array().unwrap();
     assert!(rules.len() > 5);
     for rule in rules {
-        let told = [
+        let fields = [
             &rule["alert"],
             &rule["expr"],
             &rule["annotations"]["summary"],
         ];
-        assert!(told.iter().all(|text| text.is_string()), "{rule}");
+        assert!(fields.iter().all(|text| text.is_string()), "{rule}");
     }
     let known: BTreeSet<String> = CATALOG
         .iter()
