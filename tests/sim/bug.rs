@@ -1,30 +1,26 @@
-//! Known bugs of systems like this one, to be made on purpose: a simulation that does not find them proves nothing.
+//! Known bugs of systems like this one. They are injected on purpose, to show that the simulation detects them.
 //!
-//! Each is made where the simulation meets the product (disk, network, the entries that are applied, what clients conclude),
-//! so that the product's own code carries none of them.
+//! Each is injected at the boundary of the product (disk, network, applied entries, clients), so that the product's own code
+//! contains none of them.
 
-/// A known bug and how it is found.
-pub struct Known {
+pub struct KnownBug {
     pub bug: Bug,
-    /// For `KONTIKI_SIM_BUG`.
+    /// Its name in `KONTIKI_SIM_BUG`.
     pub name: &'static str,
-    /// Where the search begins. A seed that finds it no longer, since the simulation has changed, only costs time: the next
-    /// ones follow.
-    pub first: u64,
-    /// Files of the invariants that it breaks: whichever of them a seed shows first.
+    /// Where the search begins. If this seed no longer finds the bug, the following ones are tried.
+    pub first_seed: u64,
+    /// The file names of the checkers that may detect it.
     pub checkers: &'static [&'static str],
 }
 
-/// One bug, its name, a seed that found it, what it breaks, and what somebody did wrong.
+/// Each entry has a variant, a name, a first seed, the checkers and a description.
 macro_rules! bugs {
-    ($($bug:ident $name:literal $seed:literal [$($checker:literal)+] $what:literal,)*) => {
-        /// A known bug.
+    ($($bug:ident $name:literal $seed:literal [$($checker:literal)+] $description:literal,)*) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Bug { $(#[doc = $what] $bug,)* }
+        pub enum Bug { $(#[doc = $description] $bug,)* }
 
-        /// All of them.
-        pub const BUGS: &[Known] = &[$(
-            Known { bug: Bug::$bug, name: $name, first: $seed, checkers: &[$($checker),+] },
+        pub const BUGS: &[KnownBug] = &[$(
+            KnownBug { bug: Bug::$bug, name: $name, first_seed: $seed, checkers: &[$($checker),+] },
         )*];
     };
 }
@@ -33,74 +29,72 @@ bugs! {
     LogNotSynced "log-not-synced" 126 ["agreement" "acknowledged" "openraft"]
         "Entries are acknowledged before they are on the disk.",
     VoteNotSynced "vote-not-synced" 14 ["votes" "agreement" "acknowledged" "openraft"]
-        "A vote is given before it is on the disk.",
+        "A vote is granted before it is on the disk.",
     VoteForgotten "vote-forgotten" 2 ["votes" "agreement" "acknowledged" "openraft"]
         "A restarted replica does not know how it voted.",
     LogCutShort "log-cut-short" 14 ["agreement" "acknowledged" "openraft"]
-        "The end of the log is gone after a crash, and nobody minds.",
+        "The end of the log is silently lost in a crash.",
     WipedReplicaReturns "wiped-replica-returns" 8 ["votes" "agreement" "acknowledged" "openraft"]
         "A replica that lost its disk returns under its old id.",
     TornRecordTrusted "torn-record-trusted" 24 ["agreement"]
-        "The beginning of a record is taken for the record.",
+        "A torn record is accepted as complete.",
     FailedWriteRepeated "failed-write-repeated" 4 ["disk_errors"]
-        "After a failed write the next one succeeds, and all is told as done.",
-    PurgedTooEarly "purged-too-early" 10 ["agreement" "openraft" "life" "disk"]
+        "The replica continues after a failed write, and acknowledges it.",
+    PurgedTooEarly "purged-too-early" 10 ["agreement" "openraft" "process" "disk"]
         "The log is purged though the state on the disk still needs it.",
     AppliedTooFar "applied-too-far" 0 ["agreement"]
-        "The state on the disk says that it is further than it is.",
+        "The applied index on the disk is ahead of the stored state.",
     AppliedTwice "applied-twice" 4 ["agreement" "machine"]
-        "The state on the disk says that it is less far than it is.",
+        "The applied index on the disk is behind the stored state.",
     SnapshotNotInstalled "snapshot-not-installed" 2 ["agreement" "machine"]
-        "A received snapshot moves the index and leaves the objects.",
+        "Installing a snapshot advances the index but keeps the old objects.",
     AppendAcknowledgedUnheard "append-acknowledged-unheard" 0 ["agreement" "acknowledged" "openraft"]
-        "A follower that got nothing counts for the quorum.",
+        "An unreachable follower counts towards the quorum.",
     VoteCountedUnheard "vote-counted-unheard" 16 ["agreement" "acknowledged" "openraft"]
-        "A voter that was not reached counts for a candidate.",
+        "An unreachable voter counts as having granted its vote.",
     EntrySkipped "entry-skipped" 2 ["agreement"]
-        "A replica leaves an entry out.",
+        "A replica skips an entry.",
     ApplyDependsOnReplica "apply-depends-on-replica" 0 ["agreement"]
-        "What is stored depends on who stores it.",
+        "The result of applying an entry depends on the replica.",
     RevisionIgnored "revision-ignored" 4 ["preconditions"]
-        "A stale revision is no conflict.",
+        "Revision preconditions are ignored.",
     UidIgnored "uid-ignored" 184 ["preconditions"]
-        "Another object of the same name is taken for the one that was meant.",
+        "Uid preconditions are ignored.",
     FenceIgnored "fence-ignored" 72 ["fence"]
         "A deposed leader's writes are applied.",
     HalfTransactions "half-transactions" 44 ["unknown"]
-        "Of a refused transaction some operations are applied.",
+        "A rejected transaction is partly applied.",
     ReadsWithoutBarrier "reads-without-barrier" 2 ["reads"]
-        "A read answers with whatever the replica has.",
+        "Reads skip the read barrier.",
     TimeoutIsSuccess "timeout-is-success" 0 ["acknowledged"]
-        "A write without answer is told as done.",
+        "A write that timed out is reported as successful.",
     TimeoutIsFailure "timeout-is-failure" 0 ["unknown"]
-        "A write without answer is told as not done.",
+        "A write that timed out is reported as failed.",
     BlindRetry "blind-retry" 184 ["unknown"]
-        "A write without answer is sent again under another identity.",
+        "A write that timed out is retried as a new, unconditional proposal.",
     WatchResumesLate "watch-resumes-late" 0 ["watches"]
         "A watch resumes after an event that it did not send.",
     WatchRepeats "watch-repeats" 0 ["watches"]
         "A watch resumes with an event that it sent.",
     WatchIgnoresLostHistory "watch-ignores-lost-history" 52 ["watches"]
-        "A watch goes on though its place in the history is gone.",
+        "A watch continues although its revision has been compacted.",
     RoomGivenTwice "room-given-twice" 111 ["capacity"]
-        "A binding without answer frees its room, and then takes effect.",
+        "A binding that timed out releases its resources, and then takes effect.",
     SessionWithoutBarrier "session-without-barrier" 29 ["identity" "adoption" "convergence"]
-        "A node begins with whatever its replica has.",
+        "A session starts without a read barrier.",
     RemovedBeforeEnded "removed-before-ended" 61 ["identity"]
-        "A pod's object goes before its containers have ended.",
+        "A pod is removed before its containers have ended.",
     PagesOfTwoRevisions "pages-of-two-revisions" 4 ["lists"]
         "The second page of a list is of another revision than the first.",
 }
 
-/// Those that the environment names: one, all or, without a word, none.
-pub fn asked() -> Vec<&'static Known> {
+/// The bugs that `KONTIKI_SIM_BUG` selects: one, all, or none if it is unset.
+pub fn from_env() -> Vec<&'static KnownBug> {
     let Ok(name) = std::env::var("KONTIKI_SIM_BUG") else {
         return Vec::new();
     };
-    let named = BUGS
-        .iter()
-        .filter(|known| known.name == name || name == "all");
-    let named: Vec<_> = named.collect();
-    assert!(!named.is_empty(), "no bug {name:?}");
-    named
+    let is_selected = |known: &&KnownBug| known.name == name || name == "all";
+    let selected: Vec<_> = BUGS.iter().filter(is_selected).collect();
+    assert!(!selected.is_empty(), "unknown bug {name:?}");
+    selected
 }

@@ -1,5 +1,5 @@
-//! Clients: creates, updates with preconditions, deletes, transactions and linearizable reads of a few contended keys;
-//! watchers that move from replica to replica; lists in pages; and a leader's own loop, whose writes carry its term.
+//! Simulated clients: writes, transactions and linearizable reads of a few contended keys, a watch that moves between
+//! replicas, paged lists, and a leader's writes that are fenced by its term.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,19 +13,20 @@ use kontiki_state::{
 use tokio::time::Instant;
 
 use crate::bug::Bug;
-use crate::history::{Conflict, Governed, Listed, Over, Read, Told, Watched, Write, content};
-use crate::life::Running;
+use crate::history::{
+    Conflict, Expected, PagedList, Read, WatchBatch, Write, WriteResult, content,
+};
 use crate::machine::RESOURCE;
+use crate::process::RunningReplica;
 use crate::world::{Id, World};
 
 const KEYS: u64 = 3;
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// One write in so many waits until the replica itself gives up.
-const PATIENT_ONE_IN: u64 = 100;
-/// One write in so many is abandoned while it is on its way.
-const IMPATIENT_ONE_IN: u64 = 15;
-/// Events in one piece of a watch.
-const PIECE: usize = 5;
+/// One in this many writes has no client-side timeout.
+const NO_TIMEOUT_ONE_IN: u64 = 100;
+/// One in this many writes is abandoned in flight.
+const ABANDON_ONE_IN: u64 = 15;
+const WATCH_BATCH: usize = 5;
 
 /// Reads and writes until the faults end.
 pub async fn work(world: Arc<World>, client: u64, until: Instant) {
@@ -34,7 +35,7 @@ pub async fn work(world: Arc<World>, client: u64, until: Instant) {
         pause(&world, 40).await;
         let replica = world.any_replica();
         let key = match world.below(8) {
-            // One of what others write together.
+            // A key that transactions write too.
             0 => Key::new(RESOURCE, "pairs", "left"),
             _ => Key::new(RESOURCE, "default", format!("key-{}", world.below(KEYS))),
         };
@@ -47,22 +48,20 @@ pub async fn work(world: Arc<World>, client: u64, until: Instant) {
     }
 }
 
-async fn pause(world: &World, longest_ms: u64) {
-    tokio::time::sleep(Duration::from_millis(world.below(longest_ms))).await;
+async fn pause(world: &World, max_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(world.below(max_ms))).await;
 }
 
 /// The state of a replica after a read barrier; `None` if it does not answer in time.
 pub async fn read_linearizably(world: &World, replica: Id) -> Option<Snapshot> {
-    let Running {
-        life, consensus, ..
-    } = world.running(replica)?;
-    let barrier = tokio::time::timeout(TIMEOUT, consensus.read_barrier());
-    life.until_over(barrier).await?.ok()?.ok()?;
-    Some(consensus.store().snapshot())
+    let running = world.running(replica)?;
+    let barrier = tokio::time::timeout(TIMEOUT, running.consensus.read_barrier());
+    running.process.unless_ended(barrier).await?.ok()?.ok()?;
+    Some(running.consensus.store().snapshot())
 }
 
 async fn read(world: &World, replica: Id, key: Key) {
-    let asked = world.history.now();
+    let invoked_at = world.history().tick();
     let snapshot = if world.has(Bug::ReadsWithoutBarrier) {
         world.store(replica).map(|store| store.snapshot())
     } else {
@@ -73,11 +72,11 @@ async fn read(world: &World, replica: Id, key: Key) {
     let read = Read {
         replica,
         key,
-        asked,
-        store: snapshot.revision(),
+        invoked_at,
+        revision: snapshot.revision(),
         found: object.map(|object| (content(&object.key, &object.bytes()), object.revision)),
     };
-    world.history.note(|seen| seen.reads.push(read));
+    world.history().reads.push(read);
 }
 
 fn body(content: &str, uid: &str) -> Bytes {
@@ -86,7 +85,7 @@ fn body(content: &str, uid: &str) -> Bytes {
         .into()
 }
 
-/// Creates an object whose content nobody else writes.
+/// Creates an object with unique content.
 pub fn create(key: Key, unique: &str) -> Op {
     Op::Create {
         key,
@@ -118,72 +117,71 @@ async fn write(world: &World, replica: Id, key: Key, unique: String) {
     let Some(store) = world.store(replica) else {
         return;
     };
-    // What this replica has may be old: preconditions must hold all the same.
+    // This replica may be stale. Preconditions must hold regardless.
     let stored = store.snapshot().get(&key);
     if world.below(4) == 0 {
         pause(world, 300).await;
     }
-    let (op, written, over) = match &stored {
-        None => (
-            create(key.clone(), &unique),
-            Some(unique.clone()),
-            Over::Nothing,
-        ),
-        // Who deletes means this object, whatever its revision.
+    let (op, written, expected) = match &stored {
+        None => {
+            let op = create(key.clone(), &unique);
+            (op, Some(unique), Expected::Absent)
+        }
+        // A delete is conditional on the uid only.
         Some(object) if world.below(4) == 0 => {
             let (key, uid) = (key.clone(), object.header.uid.clone());
-            let over = Over::Uid(uid.to_string());
+            let expected = Expected::Uid(uid.to_string());
             let pre = Precondition::uid(uid);
-            (Op::Delete { key, pre }, None, over)
+            (Op::Delete { key, pre }, None, expected)
         }
         Some(object) => {
-            let over = Over::Revision(object.revision);
-            (update(object, &unique), Some(unique.clone()), over)
+            let expected = Expected::Revision(object.revision);
+            (update(object, &unique), Some(unique.clone()), expected)
         }
     };
     let write = Write {
         key: key.clone(),
         content: written,
-        over,
-        asked: world.history.now(),
-        told: Told::Nothing,
+        expected,
+        invoked_at: world.history().tick(),
+        result: WriteResult::Unknown,
     };
-    let answer = propose(world, replica, Proposal::batch(vec![op.clone()])).await;
-    let told = match answer {
-        Answer::Results(results) => match &results[0] {
-            OpResult::Done { revision, .. } => Told::Done(world.history.now(), *revision),
+    let response = propose(world, replica, Proposal::batch(vec![op.clone()])).await;
+    let result = match response {
+        ProposeResult::Applied(results) => match &results[0] {
+            OpResult::Done { revision, .. } => {
+                WriteResult::Acked(world.history().tick(), *revision)
+            }
             OpResult::Conflict { current, .. } => {
                 let conflict = Conflict {
                     key,
-                    asked: write.asked,
+                    invoked_at: write.invoked_at,
                     current: *current,
                 };
-                // Of a deletion by uid: the object of that name is another one.
+                // A delete conflicts on the uid, which says nothing about revisions.
                 if write.content.is_some() {
-                    world.history.note(|seen| seen.conflicts.push(conflict));
+                    world.history().conflicts.push(conflict);
                 }
-                Told::Refused
+                WriteResult::Rejected
             }
-            OpResult::AlreadyExists { .. } | OpResult::NotFound => Told::Refused,
+            OpResult::AlreadyExists { .. } | OpResult::NotFound => WriteResult::Rejected,
             other => panic!("{write:?} got {other:?}"),
         },
-        Answer::NotProposed => Told::Refused,
-        Answer::Nothing if world.has(Bug::TimeoutIsSuccess) => {
-            let newest = store.revision();
-            Told::Done(world.history.now(), newest + 1)
+        ProposeResult::NotProposed => WriteResult::Rejected,
+        ProposeResult::Unknown if world.has(Bug::TimeoutIsSuccess) => {
+            let latest = store.revision();
+            WriteResult::Acked(world.history().tick(), latest + 1)
         }
-        Answer::Nothing if world.has(Bug::TimeoutIsFailure) => Told::Refused,
-        Answer::Nothing => Told::Nothing,
+        ProposeResult::Unknown if world.has(Bug::TimeoutIsFailure) => WriteResult::Rejected,
+        ProposeResult::Unknown => WriteResult::Unknown,
     };
-    if told == Told::Nothing && world.has(Bug::BlindRetry) {
+    if result == WriteResult::Unknown && world.has(Bug::BlindRetry) {
         retry_blindly(world, op).await;
     }
-    world
-        .history
-        .note(|seen| seen.writes.push(Write { told, ..write }));
+    world.history().writes.push(Write { result, ..write });
 }
 
-/// The same content again, for whatever is there now.
+/// Writes the same content again, without preconditions.
 async fn retry_blindly(world: &World, op: Op) {
     let (Op::Create { key, header, bytes }
     | Op::Update {
@@ -203,106 +201,94 @@ async fn retry_blindly(world: &World, op: Op) {
     propose(world, leader, Proposal::batch(vec![again])).await;
 }
 
-/// Two keys that are written together or not at all.
+/// Writes two keys atomically.
 async fn transact(world: &World, replica: Id, unique: String) {
     let Some(store) = world.store(replica) else {
         return;
     };
     let snapshot = store.snapshot();
-    let op = |name: &str| {
-        let (key, unique) = (
-            Key::new(RESOURCE, "pairs", name),
-            format!("{unique}-{name}"),
-        );
-        match snapshot.get(&key) {
-            Some(object) => update(&object, &unique),
-            None => create(key, &unique),
-        }
-    };
-    let ops = vec![op("left"), op("right")];
-    let asked = world.history.now();
     let targets = ["left", "right"].map(|name| {
         let key = Key::new(RESOURCE, "pairs", name);
-        let stored = snapshot.get(&key);
-        (
-            name,
-            key,
-            stored.map_or(Over::Nothing, |it| Over::Revision(it.revision)),
-        )
+        let content = format!("{unique}-{name}");
+        let (op, expected) = match snapshot.get(&key) {
+            Some(object) => (
+                update(&object, &content),
+                Expected::Revision(object.revision),
+            ),
+            None => (create(key.clone(), &content), Expected::Absent),
+        };
+        (op, key, content, expected)
     });
-    let answer = propose(world, replica, Proposal::transaction(ops)).await;
-    let told: Vec<Told> = match &answer {
-        Answer::Results(results) => {
+    let ops = targets.iter().map(|(op, ..)| op.clone()).collect();
+    let invoked_at = world.history().tick();
+    let response = propose(world, replica, Proposal::transaction(ops)).await;
+    let results: Vec<WriteResult> = match &response {
+        ProposeResult::Applied(results) => {
             let done = results.iter().all(OpResult::is_done);
-            let now = world.history.now();
-            let told = |result: &OpResult| match result {
-                OpResult::Done { revision, .. } if done => Told::Done(now, *revision),
-                _ => Told::Refused,
+            let now = world.history().tick();
+            let result = |result: &OpResult| match result {
+                OpResult::Done { revision, .. } if done => WriteResult::Acked(now, *revision),
+                _ => WriteResult::Rejected,
             };
-            results.iter().map(told).collect()
+            results.iter().map(result).collect()
         }
-        Answer::NotProposed => vec![Told::Refused; 2],
-        Answer::Nothing => vec![Told::Nothing; 2],
+        ProposeResult::NotProposed => vec![WriteResult::Rejected; 2],
+        ProposeResult::Unknown => vec![WriteResult::Unknown; 2],
     };
-    world.history.note(|seen| {
-        for ((name, key, over), told) in targets.into_iter().zip(told) {
-            let content = Some(format!("{unique}-{name}"));
-            seen.writes.push(Write {
-                key,
-                content,
-                over,
-                asked,
-                told,
-            });
-        }
-    });
+    for ((_, key, content, expected), result) in targets.into_iter().zip(results) {
+        world.history().writes.push(Write {
+            key,
+            content: Some(content),
+            expected,
+            invoked_at,
+            result,
+        });
+    }
 }
 
-/// What became of a proposal.
-pub enum Answer {
-    /// It is applied.
-    Results(Vec<OpResult>),
-    /// It never was in a log.
+pub enum ProposeResult {
+    Applied(Vec<OpResult>),
+    /// It never reached a log.
     NotProposed,
-    /// Nobody knows.
-    Nothing,
+    /// It may or may not be applied.
+    Unknown,
 }
 
 /// Proposes at a replica, which forwards the proposal unless it leads.
-pub async fn propose(world: &World, replica: Id, proposal: Proposal) -> Answer {
+pub async fn propose(world: &World, replica: Id, proposal: Proposal) -> ProposeResult {
     let Some(running) = world.running(replica) else {
-        return Answer::NotProposed;
+        return ProposeResult::NotProposed;
     };
-    let patience = if world.one_in(IMPATIENT_ONE_IN) {
+    let time_limit = if world.one_in(ABANDON_ONE_IN) {
         Some(Duration::from_millis(world.below(20)))
     } else {
-        (!world.one_in(PATIENT_ONE_IN)).then_some(TIMEOUT)
+        (!world.one_in(NO_TIMEOUT_ONE_IN)).then_some(TIMEOUT)
     };
-    match commit(&running, proposal, Lane::User, patience).await {
-        Some(Ok(results)) => Answer::Results(results),
-        Some(Err(ProposeError::Unknown)) | None => Answer::Nothing,
-        Some(Err(_)) => Answer::NotProposed,
+    match commit(&running, proposal, Lane::User, time_limit).await {
+        Some(Ok(results)) => ProposeResult::Applied(results),
+        Some(Err(ProposeError::Unknown)) | None => ProposeResult::Unknown,
+        Some(Err(_)) => ProposeResult::NotProposed,
     }
 }
 
-/// Proposes, and gives up after `patience` if there is one. Returns `None` if the replica crashes meanwhile.
+/// Proposes, with an optional time limit. Returns `None` if the replica crashes meanwhile.
 pub async fn commit(
-    replica: &Running,
+    replica: &RunningReplica,
     proposal: Proposal,
     lane: Lane,
-    patience: Option<Duration>,
+    time_limit: Option<Duration>,
 ) -> Option<Result<Vec<OpResult>, ProposeError>> {
     let proposing = replica.consensus.propose(proposal, lane);
-    let proposing = tokio::time::timeout(patience.unwrap_or(Duration::MAX), proposing);
-    let answer = replica.life.until_over(proposing).await?;
-    if answer == Ok(Err(ProposeError::DiskFull)) {
-        replica.life.world.count(|outcome| outcome.refused += 1);
+    let proposing = tokio::time::timeout(time_limit.unwrap_or(Duration::MAX), proposing);
+    let response = replica.process.unless_ended(proposing).await?;
+    if response == Ok(Err(ProposeError::DiskFull)) {
+        replica.process.world.count(|stats| stats.refused += 1);
     }
-    Some(answer.unwrap_or(Err(ProposeError::Unknown)))
+    Some(response.unwrap_or(Err(ProposeError::Unknown)))
 }
 
-/// What a leader does by itself: computes for a while, then has whoever leads then write it.
-pub async fn govern(world: Arc<World>, replica: Id, until: Instant) {
+/// Acts like a controller: computes for a while as the leader, then sends a fenced write to whichever replica leads by then.
+pub async fn write_as_leader(world: Arc<World>, replica: Id, until: Instant) {
     let mut n = 0;
     while Instant::now() < until {
         pause(&world, 200).await;
@@ -318,42 +304,31 @@ pub async fn govern(world: Arc<World>, replica: Id, until: Instant) {
         let unique = format!("term-{term}-{replica}-{n}");
         let key = Key::new(RESOURCE, "duties", unique.as_str());
         let proposal = Proposal::batch(vec![create(key.clone(), &unique)]).fenced(term);
-        let asked = world.history.now();
-        let answer = propose(&world, world.leader().unwrap_or(replica), proposal).await;
-        let told = match answer {
-            Answer::Results(results) => match &results[0] {
-                OpResult::Done { revision, .. } => Told::Done(world.history.now(), *revision),
-                _ => Told::Refused,
+        let invoked_at = world.history().tick();
+        let response = propose(&world, world.leader().unwrap_or(replica), proposal).await;
+        let result = match response {
+            ProposeResult::Applied(results) => match &results[0] {
+                OpResult::Done { revision, .. } => {
+                    WriteResult::Acked(world.history().tick(), *revision)
+                }
+                _ => WriteResult::Rejected,
             },
-            Answer::NotProposed => Told::Refused,
-            Answer::Nothing => Told::Nothing,
+            ProposeResult::NotProposed => WriteResult::Rejected,
+            ProposeResult::Unknown => WriteResult::Unknown,
         };
         let content = Some(unique);
         let write = Write {
             key,
             content,
-            over: Over::Nothing,
-            asked,
-            told,
+            expected: Expected::Absent,
+            invoked_at,
+            result,
         };
-        world.history.note(|seen| seen.writes.push(write));
+        world.history().writes.push(write);
     }
 }
 
-/// A term that was computed in, told by an entry of another term or the same.
-pub fn governed(proposals: &[Proposal], results: &[Vec<OpResult>], term: u64) -> Vec<Governed> {
-    let proposals = proposals.iter().zip(results);
-    let took_effect = proposals.filter(|(_, results)| results.iter().any(OpResult::is_done));
-    let fenced = took_effect.filter_map(|(proposal, _)| proposal.fence);
-    fenced
-        .map(|computed| Governed {
-            computed,
-            applied: term,
-        })
-        .collect()
-}
-
-/// Watches all objects, at another replica whenever it likes.
+/// Watches all objects, resuming at a random replica each time.
 pub async fn watch(world: Arc<World>, until: Instant) {
     let mut after: Option<Revision> = None;
     while Instant::now() < until {
@@ -363,7 +338,7 @@ pub async fn watch(world: Arc<World>, until: Instant) {
             continue;
         };
         let from = match after {
-            // A replica that lags is waited for.
+            // This replica lags behind the watch.
             Some(after) if after > store.revision() => continue,
             Some(after) => after,
             None => {
@@ -371,37 +346,33 @@ pub async fn watch(world: Arc<World>, until: Instant) {
                 continue;
             }
         };
-        let asked_from = match () {
-            () if world.has(Bug::WatchResumesLate) => from + world.below(2),
-            () if world.has(Bug::WatchRepeats) => from.saturating_sub(world.below(2)),
-            () => from,
+        let resume_from = if world.has(Bug::WatchResumesLate) {
+            from + world.below(2)
+        } else if world.has(Bug::WatchRepeats) {
+            from.saturating_sub(world.below(2))
+        } else {
+            from
         };
-        match store.events_since(RESOURCE, asked_from, PIECE) {
+        let (to, events) = match store.events_since(RESOURCE, resume_from, WATCH_BATCH) {
             Ok(events) => {
-                let full = events.len() == PIECE;
-                let last = events.last().map(|event| event.revision);
-                let to = last.filter(|_| full).unwrap_or(store.revision());
-                let events = events.iter().map(|event| event.revision).collect();
-                let piece = Watched {
-                    after: from,
-                    to,
-                    events,
-                };
-                world.history.note(|seen| seen.watched.push(piece));
-                after = Some(to);
+                let events: Vec<_> = events.iter().map(|event| event.revision).collect();
+                let last = events.last().filter(|_| events.len() == WATCH_BATCH);
+                (last.copied().unwrap_or(store.revision()), events)
             }
-            // Its history is gone: it lists anew.
-            Err(_) if !world.has(Bug::WatchIgnoresLostHistory) => after = None,
+            Err(_) if world.has(Bug::WatchIgnoresLostHistory) => (store.revision(), Vec::new()),
+            // The revision has been compacted, so the client starts over.
             Err(_) => {
-                let piece = Watched {
-                    after: from,
-                    to: store.revision(),
-                    events: Vec::new(),
-                };
-                world.history.note(|seen| seen.watched.push(piece));
-                after = Some(store.revision());
+                after = None;
+                continue;
             }
-        }
+        };
+        let batch = WatchBatch {
+            after: from,
+            to,
+            events,
+        };
+        world.history().watched.push(batch);
+        after = Some(to);
     }
 }
 
@@ -414,9 +385,10 @@ pub async fn list(world: Arc<World>, until: Instant) {
         };
         let first = store.snapshot();
         let page = |snapshot: &Snapshot, second: bool| -> BTreeMap<Key, Revision> {
-            let objects = snapshot.list(RESOURCE, None, None);
-            let half = objects.filter(|object| (&*object.key.namespace > "default") == second);
-            half.map(|object| (object.key.clone(), object.revision))
+            snapshot
+                .list(RESOURCE, None, None)
+                .filter(|object| (&*object.key.namespace > "default") == second)
+                .map(|object| (object.key.clone(), object.revision))
                 .collect()
         };
         let mut found = page(&first, false);
@@ -427,10 +399,7 @@ pub async fn list(world: Arc<World>, until: Instant) {
             first.clone()
         };
         found.extend(page(&second, true));
-        let listed = Listed {
-            revision: first.revision(),
-            found,
-        };
-        world.history.note(|seen| seen.listed.push(listed));
+        let revision = first.revision();
+        world.history().lists.push(PagedList { revision, found });
     }
 }

@@ -1,5 +1,5 @@
-//! A disk that forgets what was not synced, and may crash around every sync. It stands in for `kontiki-storage`, and promises
-//! no more than that does.
+//! A simulated disk that loses unsynced writes and may crash around every sync. It replaces `kontiki-storage`, and gives the
+//! same guarantees and no more.
 
 mod log;
 mod snapshot;
@@ -18,41 +18,39 @@ use state::{Image, StoredState};
 
 use crate::bug::Bug;
 use crate::invariants::votes;
-use crate::life::Life;
+use crate::process::Process;
 use crate::world::spawn;
 
-/// What survives a crash.
+/// The contents of a disk, which survive a crash.
 #[derive(Default)]
 pub struct Durable {
     log: Records,
     state: Image,
-    /// Complete snapshots that were not deleted, by a number that is never used twice.
+    /// The complete snapshots, by a number that is never reused.
     snapshots: BTreeMap<u64, Image>,
     n_snapshots: u64,
 }
 
-/// Opens a disk after a crash or at the first start. Also returns its state, for the simulation to look at.
-pub fn open(life: &Life, durable: Arc<Mutex<Durable>>) -> (Disk, Arc<dyn StateStorage>) {
-    let world = &life.world;
-    if life.number > 1 {
+/// Opens a disk at the first start or after a crash. Also returns the state storage, for inspection.
+pub fn open(process: &Process, durable: Arc<Mutex<Durable>>) -> (Disk, Arc<dyn StateStorage>) {
+    let world = &process.world;
+    if process.generation > 1 {
         let mut durable = durable.lock();
         durable.log.recover(world);
         if world.has(Bug::WipedReplicaReturns) && world.below(6) == 0 {
             *durable = Durable::default();
         }
     }
-    let log = Arc::new(Log::open(life, &durable));
+    let log = Arc::new(Log::open(process, &durable));
     let term = log.vote().map_or(0, |vote| vote.term);
-    world
-        .history
-        .look(|seen| votes::recovered(seen, life.id, term));
-    let newest = snapshot::newest(life, &durable);
-    let state = Arc::new(StoredState::open(life, durable, log.clone()));
-    let (host, store) = (Arc::new(life.clone()), state.store.clone());
+    votes::recovered(&world.history(), process.id, term);
+    let newest = snapshot::newest(process, &durable);
+    let state = Arc::new(StoredState::open(process, durable, log.clone()));
+    let (host, store) = (Arc::new(process.clone()), state.store.clone());
     (Disk::new(log, state.clone(), host, store, newest), state)
 }
 
-impl Life {
+impl Process {
     /// Waits as long as a sync takes.
     async fn wait_for_disk(&self) {
         self.world.stalled(self.id).await;
@@ -60,14 +58,14 @@ impl Life {
     }
 }
 
-impl Host for Life {
+impl Host for Process {
     fn run_blocking(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
-        let life = self.clone();
+        let process = self.clone();
         let working = spawn(async move {
-            life.wait_for_disk().await;
-            if !life.world.crash_point(&life, false) {
+            process.wait_for_disk().await;
+            if !process.world.crash_point(&process, false) {
                 work();
-                life.world.crash_point(&life, false);
+                process.world.crash_point(&process, false);
             }
         });
         working.map(drop).boxed()
@@ -77,9 +75,9 @@ impl Host for Life {
         Ok(self.world.free_bytes(self.id))
     }
 
-    /// A failed write ends a life directly, so Raft has no reason to fail while its life lasts.
+    /// A failed write ends the process directly, so Raft must never fail while the process runs.
     fn abort(&self, reason: &str) {
-        if !self.is_over() {
+        if !self.has_ended() {
             // The caller is a task of the product, whose panic would end the whole test.
             let failure = format!("Raft failed on replica {}: {reason}", self.id);
             spawn(async move { panic!("{failure}") });

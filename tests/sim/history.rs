@@ -1,44 +1,42 @@
-//! What clients were told and what replicas applied, gathered for `invariants`.
+//! The history of a run: what clients observed and what replicas applied. `invariants` checks it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use kontiki_state::{EventKind, Key, Revision};
-use parking_lot::Mutex;
 
 use crate::invariants::agreement;
 use crate::machine::RESOURCE;
 use crate::world::Id;
 
-/// Who wrote what, when it was asked, and what came back. `asked` and `told` count on the history's own clock.
+/// A client's write. Times are ticks of the history's logical clock.
 #[derive(Debug, Clone)]
 pub struct Write {
     pub key: Key,
-    /// Content that no other write has; none for a delete.
+    /// Unique among all writes; `None` for a delete.
     pub content: Option<String>,
-    /// What it was to replace.
-    pub over: Over,
-    pub asked: u64,
-    pub told: Told,
+    pub expected: Expected,
+    pub invoked_at: u64,
+    pub result: WriteResult,
 }
 
-/// What must be there for a write to take effect.
+/// The stored state that a write is conditional on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Over {
-    Nothing,
+pub enum Expected {
+    Absent,
     Revision(Revision),
     Uid(String),
 }
 
-/// What a client was told of its write.
+/// The result of a write, as its client saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
-    /// At this moment: it has this revision.
-    Done(u64, Revision),
-    /// Surely not done, nor will it be.
-    Refused,
-    /// Nothing: it may have been done, or will be.
-    Nothing,
+pub enum WriteResult {
+    /// The time of the acknowledgement, and the write's revision.
+    Acked(u64, Revision),
+    /// It has not taken effect and never will.
+    Rejected,
+    /// It may have taken effect, or may do so later.
+    Unknown,
 }
 
 /// A linearizable read of one key.
@@ -46,58 +44,58 @@ pub enum Told {
 pub struct Read {
     pub replica: Id,
     pub key: Key,
-    pub asked: u64,
-    /// Revision of the store that answered.
-    pub store: Revision,
-    /// Content found, with its revision.
+    pub invoked_at: u64,
+    /// The revision of the store that served the read.
+    pub revision: Revision,
+    /// The object's content and revision.
     pub found: Option<(String, Revision)>,
 }
 
-/// A refused precondition, and the revision said to be current.
+/// A failed precondition, with the revision that was reported as current.
 #[derive(Debug, Clone)]
 pub struct Conflict {
     pub key: Key,
-    pub asked: u64,
+    pub invoked_at: u64,
     pub current: Revision,
 }
 
-/// A piece of a watch: all events after one revision up to another.
+/// The events that a watch received for the revisions `after + 1..=to`.
 #[derive(Debug, Clone)]
-pub struct Watched {
+pub struct WatchBatch {
     pub after: Revision,
     pub to: Revision,
     pub events: Vec<Revision>,
 }
 
-/// A list in pages: what each page showed, by name, with the revision that the first one named.
+/// The objects on all pages of a list, and the revision of its first page.
 #[derive(Debug, Clone)]
-pub struct Listed {
+pub struct PagedList {
     pub revision: Revision,
     pub found: BTreeMap<Key, Revision>,
 }
 
-/// A leader's own write: the term that it was computed in, and that of the entry in which it took effect.
+/// A fenced write that took effect, with the terms in which it was computed and applied.
 #[derive(Debug, Clone, Copy)]
-pub struct Governed {
-    pub computed: u64,
-    pub applied: u64,
+pub struct FencedWrite {
+    pub computed_in: u64,
+    pub applied_in: u64,
 }
 
-/// What ran on a machine, and when; `ended` is none while it runs.
+/// One run of a container. `ended_at` is `None` while it runs.
 #[derive(Debug, Clone)]
 pub struct Container {
     pub pod: Key,
-    /// Of the pod.
+    /// The uid of the pod.
     pub uid: String,
-    pub begun: u64,
-    pub ended: Option<u64>,
-    /// It ended because its machine did.
-    pub by_machine: bool,
+    pub started_at: u64,
+    pub ended_at: Option<u64>,
+    /// Whether it ended because its machine lost power.
+    pub lost_power: bool,
 }
 
-/// When nobody heard a node, since the simulation began.
+/// A period in which a node was unreachable, measured from the start of the run.
 #[derive(Debug, Clone)]
-pub struct Away {
+pub struct Outage {
     pub node: &'static str,
     pub from: Duration,
     pub to: Duration,
@@ -113,91 +111,69 @@ pub struct Change {
 }
 
 impl Change {
-    /// Whether it is a pod that has ended, or that its node refused: it takes no room.
-    pub fn is_over(&self) -> bool {
+    /// Whether this is a pod in a terminal phase, which uses no resources.
+    pub fn is_terminal(&self) -> bool {
         let phase = |phase: &str| self.content.contains(&format!("\"phase\":\"{phase}\""));
         phase("Failed") || phase("Succeeded")
     }
 }
 
-/// All that was seen.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct History {
     clock: u64,
     pub writes: Vec<Write>,
     pub reads: Vec<Read>,
     pub conflicts: Vec<Conflict>,
-    pub watched: Vec<Watched>,
-    pub listed: Vec<Listed>,
-    pub governed: Vec<Governed>,
+    pub watched: Vec<WatchBatch>,
+    pub lists: Vec<PagedList>,
+    pub fenced_writes: Vec<FencedWrite>,
     pub containers: Vec<Container>,
-    /// State hash by log index, from whoever applied it first.
+    /// The state hash after each log index, from the first replica that applied it.
     pub hashes: HashMap<u64, (Id, u64)>,
-    /// The committed order, gathered from the rings as replicas apply.
+    /// All committed changes, gathered from the replicas' watch histories.
     pub order: BTreeMap<Revision, Change>,
-    /// When each revision was applied first, since the simulation began.
+    /// When each revision was first applied, measured from the start of the run.
     pub applied_at: BTreeMap<Revision, Duration>,
-    pub away: Vec<Away>,
+    pub outages: Vec<Outage>,
     pub snapshots: u64,
     /// The highest term in which each replica has granted a vote.
     pub granted: BTreeMap<Id, u64>,
-    /// Lives of replicas in which a write failed.
+    /// The processes in which a disk write failed, by replica and generation.
     pub failed: BTreeSet<(Id, u64)>,
 }
 
-/// Sees everything.
-#[derive(Default)]
-pub struct History(Mutex<Seen>);
-
 impl History {
-    /// A moment, later than all before.
-    pub fn now(&self) -> u64 {
-        let mut seen = self.0.lock();
-        seen.clock += 1;
-        seen.clock
+    /// Advances the logical clock and returns its time.
+    pub fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
     }
 
-    /// Notes something.
-    pub fn note(&self, note: impl FnOnce(&mut Seen)) {
-        note(&mut self.0.lock());
-    }
-
-    /// A replica applied an entry, with these changes.
-    pub fn applied(
-        &self,
+    /// Records that a replica has applied an entry, and checks that it agrees with the others.
+    pub fn record_applied(
+        &mut self,
         (id, index): (Id, u64),
         now: Duration,
         hash: u64,
         changes: Vec<(Revision, Change)>,
     ) {
-        let mut seen = self.0.lock();
-        agreement::same_hash(&mut seen, id, index, hash);
+        agreement::check_hash(self, id, index, hash);
         for (revision, change) in changes {
-            seen.applied_at.entry(revision).or_insert(now);
-            agreement::same_change(&mut seen, id, revision, change);
+            self.applied_at.entry(revision).or_insert(now);
+            agreement::check_change(self, id, revision, change);
         }
     }
 
-    /// Looks at all of it.
-    pub fn look<T>(&self, look: impl FnOnce(&Seen) -> T) -> T {
-        look(&self.0.lock())
-    }
-}
-
-impl Seen {
-    /// The highest revision that anybody was told of before a moment.
-    pub fn floor(&self, moment: u64) -> Revision {
-        let told = self.writes.iter().filter_map(|write| match write.told {
-            Told::Done(at, revision) => Some((at, revision)),
+    /// The highest revision that was acknowledged to any client before `time`.
+    pub fn last_acked(&self, time: u64) -> Revision {
+        let acknowledged = self.writes.iter().filter_map(|write| match write.result {
+            WriteResult::Acked(acked_at, revision) if acked_at < time => Some(revision),
             _ => None,
         });
-        told.filter(|(at, _)| *at < moment)
-            .map(|(_, revision)| revision)
-            .max()
-            .unwrap_or(0)
+        acknowledged.max().unwrap_or(0)
     }
 
-    /// Where a write's content stands in the order.
+    /// The revisions at which a write's content was committed.
     pub fn committed(&self, write: &Write) -> Vec<Revision> {
         let Some(written) = &write.content else {
             return Vec::new();
@@ -211,7 +187,7 @@ impl Seen {
         found.map(|(revision, _)| *revision).collect()
     }
 
-    /// Each change of a pod, with the node that it is bound to; an empty name for none.
+    /// Each change of a pod, with the name of its node, which is empty if the pod is unbound.
     pub fn placements(&self) -> impl Iterator<Item = (Revision, &Change, String)> {
         let changes = self.order.iter();
         let pods = changes.filter(|(_, change)| &*change.key.resource == "pods");
@@ -223,14 +199,14 @@ impl Seen {
     }
 
     /// The last change of a key up to a revision, unless that removed it.
-    pub fn at(&self, key: &Key, revision: Revision) -> Option<(Revision, &Change)> {
+    pub fn object_at(&self, key: &Key, revision: Revision) -> Option<(Revision, &Change)> {
         let mut up_to = self.order.range(..=revision).rev();
         let (revision, last) = up_to.find(|(_, change)| change.key == *key)?;
         (last.kind != EventKind::Deleted).then_some((*revision, last))
     }
 
-    /// All that is there at a revision.
-    pub fn all_at(&self, revision: Revision) -> BTreeMap<Key, Revision> {
+    /// The revisions of all objects that exist at a revision.
+    pub fn revisions_at(&self, revision: Revision) -> BTreeMap<Key, Revision> {
         let mut all = BTreeMap::new();
         for (revision, change) in self.order.range(..=revision) {
             match change.kind {
@@ -242,7 +218,7 @@ impl Seen {
     }
 }
 
-/// What a write of the clients put into its object; the whole of any other.
+/// The unique content of a client's object, or the whole JSON of any other object.
 pub fn content(key: &Key, bytes: &[u8]) -> String {
     if &*key.resource != RESOURCE {
         return String::from_utf8_lossy(bytes).into_owned();

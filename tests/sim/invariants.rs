@@ -1,7 +1,7 @@
-//! What must hold of every history, one file each. Numbers are those of the list that the design keeps.
+//! The invariants that every history must satisfy, one per file.
 //!
-//! Every committed write has a revision, and revisions are the witness of one linear order; so linearizability is a few
-//! comparisons instead of a search.
+//! Every committed write has a revision, and revisions are a witness of one linear order. So checking linearizability takes a
+//! few comparisons instead of a search.
 
 pub mod acknowledged;
 pub mod adoption;
@@ -21,13 +21,13 @@ pub mod unknown;
 pub mod votes;
 pub mod watches;
 
-use crate::history::Seen;
+use crate::history::History;
 
-/// Panics where what was seen breaks the invariant.
-type Check = fn(&Seen);
+/// Panics if the history violates the invariant.
+type Check = fn(&History);
 
-/// Checked at the end; `agreement`, `disk_errors` and `votes` are in between, `convergence` once the faults are over. What breaks one is
-/// told with the name of its file.
+/// Checked at the end of a run. `agreement`, `disk_errors` and `votes` are checked during the run, and `convergence` once the
+/// faults have ended. A violation is reported under the name of its file.
 pub const INVARIANTS: &[Check] = &[
     acknowledged::check,
     reads::check,

@@ -1,37 +1,39 @@
-//! Tells the history what the replicas' state machines apply, and makes the known bugs of applying.
+//! Records what the replicas' state machines apply, and injects the known bugs of applying entries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kontiki_state::{Applied, Command, Event, Op, Proposal, Revision, Store};
+use kontiki_state::{Applied, Command, Event, Op, OpResult, Proposal, Revision, Store};
 use kontiki_storage::Entry;
 
 use crate::bug::Bug;
-use crate::client::governed;
-use crate::history::{Change, content};
-use crate::life::Life;
+use crate::history::{Change, FencedWrite, content};
+use crate::process::Process;
 use crate::wire;
 use crate::world::World;
 
-/// What the clients write.
+/// The resource that the simulated clients write.
 pub const RESOURCE: &str = "things";
-/// One batch of entries in so many is followed by a look at the whole state.
+/// One in this many batches is followed by a validation of the whole state.
 const VALIDATE_ONE_IN: u64 = 8;
 
-/// Notes a batch of entries that took a store from the revision `before` to the log index `index`.
-pub fn note_applied(life: &Life, store: &Store, before: Revision, index: u64, batch: &[Applied]) {
-    let world = &life.world;
+/// Records a batch of entries that took a store from the revision `before` to the log index `index`.
+pub fn record_applied(
+    process: &Process,
+    store: &Store,
+    before: Revision,
+    index: u64,
+    batch: &[Applied],
+) {
+    let world = &process.world;
     if world.below(VALIDATE_ONE_IN) == 0 {
         store.validate().unwrap();
     }
     let touched: BTreeSet<&str> = batch
         .iter()
         .flat_map(|applied| {
-            applied
-                .puts
-                .iter()
-                .map(|it| &it.key)
-                .chain(&applied.deletes)
+            let written = applied.puts.iter().map(|it| &it.key);
+            written.chain(&applied.deletes)
         })
         .map(|key| &*key.resource)
         .collect();
@@ -40,7 +42,7 @@ pub fn note_applied(life: &Life, store: &Store, before: Revision, index: u64, ba
         .flat_map(|resource| store.events_since(resource, before, usize::MAX).unwrap())
         .collect();
     let n_revisions = store.revision() - before;
-    assert_eq!(events.len() as u64, n_revisions, "one event a revision");
+    assert_eq!(events.len() as u64, n_revisions, "one event per revision");
     let change = |event: &Arc<Event>| {
         let change = Change {
             kind: event.kind,
@@ -51,30 +53,38 @@ pub fn note_applied(life: &Life, store: &Store, before: Revision, index: u64, ba
         (event.revision, change)
     };
     let changes = events.iter().map(change).collect();
-    let (place, hash) = ((life.id, index), store.hash());
-    world.trace((place, hash));
-    world
-        .history
-        .applied(place, world.begun.elapsed(), hash, changes);
+    let (position, hash) = ((process.id, index), store.hash());
+    world.trace((position, hash));
+    let now = world.start_time.elapsed();
+    world.history().record_applied(position, now, hash, changes);
 }
 
-/// Notes in which term the fenced proposals of an entry took effect.
-pub fn note_fences(world: &World, entry: &Entry, applied: &Applied) {
-    if let Some(Command::Batch { proposals }) = wire::command(entry) {
-        let governed = governed(&proposals, &applied.results, entry.id.term);
-        world.history.note(|seen| seen.governed.extend(governed));
+/// Records the term in which the fenced proposals of an entry took effect.
+pub fn record_fences(world: &World, entry: &Entry, applied: &Applied) {
+    let Some(Command::Batch { proposals }) = wire::command(entry) else {
+        return;
+    };
+    for (proposal, results) in proposals.iter().zip(&applied.results) {
+        if let Some(computed_in) = proposal.fence
+            && results.iter().any(OpResult::is_done)
+        {
+            world.history().fenced_writes.push(FencedWrite {
+                computed_in,
+                applied_in: entry.id.term,
+            });
+        }
     }
 }
 
-/// The entry that a correct state machine must apply to behave like one with the bug of this run.
-pub fn with_bug(life: &Life, entry: Entry) -> Entry {
-    let world = &life.world;
+/// Alters an entry so that a correct state machine behaves like one with the injected bug.
+pub fn with_bug(process: &Process, entry: Entry) -> Entry {
+    let world = &process.world;
     let command = world.has_any_bug().then(|| wire::command(&entry)).flatten();
     let Some(Command::Batch { mut proposals }) = command else {
         return entry;
     };
     for proposal in &mut proposals {
-        mangle(world, life.id, proposal);
+        inject_bug(world, process.id, proposal);
     }
     let payload = if world.has(Bug::EntrySkipped) && world.below(60) == 0 {
         wire::blank()
@@ -84,8 +94,7 @@ pub fn with_bug(life: &Life, entry: Entry) -> Entry {
     Entry { payload, ..entry }
 }
 
-/// What a replica with a bug makes of a proposal.
-fn mangle(world: &World, id: u64, proposal: &mut Proposal) {
+fn inject_bug(world: &World, id: u64, proposal: &mut Proposal) {
     if world.has(Bug::FenceIgnored) {
         proposal.fence = None;
     }

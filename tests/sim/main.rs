@@ -1,91 +1,88 @@
-//! Seeded simulation of the control plane: the product's `kontiki-consensus` and `kontiki-state` over a disk, a network and
-//! a schedule of faults that all follow from one number.
+//! Deterministic simulation of the control plane: the product's `kontiki-consensus` and `kontiki-state` on a disk, a network
+//! and a schedule of faults that all follow from one seed.
 //!
-//! Time is tokio's paused clock on one thread, so that a simulated minute takes well under a second. Replicas crash at
-//! persist points (before and after each durable write), stand still, stop, hand over, and are replaced by new ones. Disks are slow, full or
-//! fail, and keep half a record. Messages are dropped, delayed, reordered and duplicated, replicas are cut off from one another
-//! in one direction or both, and wall clocks are set. Every other seed has clients that read and write, the others the product's
-//! controllers, scheduler and dispatcher, nodes that end or fall silent, and a user (`plane`). What clients were told, what
-//! replicas applied and what ran is then held against `invariants`, one file each. `bug.rs` lists known bugs; the test that
-//! makes them on purpose shows that these faults and invariants find them.
+//! Time is tokio's paused clock on one thread, so a simulated minute takes well under a second. Replicas crash before and
+//! after durable writes, stall, stop, transfer leadership and are replaced. Disks are slow, fill up, fail and tear records.
+//! Messages are dropped, delayed, reordered and duplicated, partitions cut one or both directions, and wall clocks jump.
 //!
-//! A seed that fails is printed with the command that replays it; `KONTIKI_SIM_BUG=NAME` adds a known bug to that, and without
-//! a seed tells which invariants find it (`all` takes them all). `KONTIKI_SIM_SEEDS=100000` takes more seeds than the suite.
+//! Even seeds run clients that read and write. Odd seeds run the product's controllers, scheduler, dispatcher and agents, with
+//! failing nodes and a user (`control_plane`). The recorded history is checked against `invariants`. `bug.rs` lists known
+//! bugs, which a test injects to show that these faults and invariants detect them.
 //!
-//! Deliberately absent: RocksDB, encryption at rest and gRPC; `tests/cluster` kills those for real.
+//! A failing seed is printed with the command that replays it. `KONTIKI_SIM_BUG=NAME` injects a known bug into the replay or,
+//! without a seed, prints which invariants detect it (`all` for every bug). `KONTIKI_SIM_SEEDS=100000` runs more seeds.
+//!
+//! Deliberately absent: RocksDB, encryption at rest and gRPC. `tests/cluster` covers those with real processes.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod bug;
 mod client;
+mod control_plane;
 mod disk;
 mod history;
 mod invariants;
-mod life;
 mod machine;
 mod network;
 mod panics;
-mod plane;
+mod process;
 mod wire;
 mod world;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 
-use bug::{BUGS, Bug, Known};
+use bug::{BUGS, Bug, KnownBug};
 use panics::Failure;
-use world::{LEASE, Outcome, Scene, World};
+use world::{LEASE, Scenario, Stats, World};
 
-/// Seeds that every run of the suite takes; split over tests that nextest runs side by side.
+/// The default number of seeds. They are split over `PARTS` tests, which nextest runs in parallel.
 const SEEDS: u64 = 1400;
 const PARTS: u64 = 4;
-/// Leaders that the suite makes deaf.
-const DEAF_LEADERS: u64 = 20;
-/// Seeds within which each known bug is found.
-const SEEDS_OF_A_BUG: usize = 200;
+const ISOLATED_LEADER_SEEDS: u64 = 20;
+/// Each known bug must be found within this many seeds.
+const SEEDS_PER_BUG: usize = 200;
 
-/// What a seed is about.
-fn scene(seed: u64) -> Scene {
+fn scenario(seed: u64) -> Scenario {
     match seed % 2 {
-        0 => Scene::Clients,
-        _ => Scene::Plane,
+        0 => Scenario::Clients,
+        _ => Scenario::ControlPlane,
     }
 }
 
-/// Plays something on a clock that waits for nobody.
-fn play<T>(seed: u64, story: impl Future<Output = T>) -> T {
+/// Runs a future on a single thread with a paused clock.
+fn block_on<T>(seed: u64, future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .unwrap();
-    // Not the seed itself, from which the world draws: the two must not draw the same numbers.
+    // The world draws from `seed` itself, and the two must not get the same numbers.
     kontiki_consensus::seed_this_thread(!seed);
-    let story = AssertUnwindSafe(|| runtime.block_on(story));
-    let played = std::panic::catch_unwind(story);
-    // Not while a panic is under way: the product's tasks would take that for one of theirs, and end the process.
+    let future = AssertUnwindSafe(|| runtime.block_on(future));
+    let result = std::panic::catch_unwind(future);
+    // Drop it before unwinding resumes. The product's tasks would take the panic for their own and abort.
     drop(runtime);
-    played.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn run(seed: u64, bug: Option<Bug>) -> Outcome {
-    panics::note(bug.is_none().then_some(seed));
-    play(seed, World::run(seed, scene(seed), bug))
+fn run(seed: u64, bug: Option<Bug>) -> Stats {
+    panics::begin_run(bug.is_none().then_some(seed));
+    block_on(seed, World::run(seed, scenario(seed), bug))
 }
 
-/// Its heartbeats and entries arrive: if it did not fall silent by itself, nobody would ever stand for election.
+/// The leader's heartbeats still arrive, so no follower would start an election unless the leader stops sending them.
 #[test]
-fn a_deaf_leader_falls_silent_and_is_succeeded() {
-    for seed in 0..DEAF_LEADERS {
-        let took = play(seed, World::deafen_the_leader(seed));
-        // Its own lease, the one that the others grant it, their wait, and one in which votes may have been split.
-        assert!(took < 4 * LEASE, "seed {seed}: {took:?}");
+fn leader_that_receives_nothing_is_replaced() {
+    for seed in 0..ISOLATED_LEADER_SEEDS {
+        let elapsed = block_on(seed, World::isolate_leader(seed));
+        // Its own lease, the lease that followers grant it, their election timeout, and one split vote.
+        assert!(elapsed < 4 * LEASE, "seed {seed}: {elapsed:?}");
     }
 }
 
-/// A failure is of use only if its seed brings it back.
 #[test]
-fn a_seed_repeats_itself() {
+fn runs_are_deterministic() {
     for seed in [3, 6, 178, 179] {
         let (first, again) = (run(seed, None), run(seed, None));
         assert_eq!(first, again, "seed {seed}");
@@ -93,45 +90,45 @@ fn a_seed_repeats_itself() {
     }
 }
 
-/// What a seed breaks with a bug.
-fn broken(bug: Bug, seed: u64) -> Option<Failure> {
+/// Runs a seed with a bug injected, and returns the failure that it causes.
+fn run_with_bug(bug: Bug, seed: u64) -> Option<Failure> {
     let caught = std::panic::catch_unwind(|| run(seed, Some(bug)));
     let failure = panics::take();
     caught.is_err().then(|| failure.unwrap())
 }
 
-/// One half of them; nextest runs both side by side.
+/// Searches for one half of the known bugs, so that nextest can run both halves in parallel.
 fn find_known_bugs(half: usize) {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for known in BUGS.iter().skip(half).step_by(2) {
-        // Every other seed has another scene.
-        let mut seeds = (known.first..).step_by(2).take(SEEDS_OF_A_BUG);
-        let found = seeds.find_map(|seed| Some((seed, broken(known.bug, seed)?)));
+        // Seeds of the same parity have the same scenario.
+        let mut seeds = (known.first_seed..).step_by(2).take(SEEDS_PER_BUG);
+        let found = seeds.find_map(|seed| Some((seed, run_with_bug(known.bug, seed)?)));
         let name = known.name;
-        let Some((seed, Failure { checker, words })) = found else {
-            wrong.push(format!("{name} is not found"));
+        let Some((seed, Failure { checker, message })) = found else {
+            problems.push(format!("{name} is not found"));
             continue;
         };
-        let words = words.lines().next().unwrap_or_default();
-        eprintln!("{name}: seed {seed}: {checker}: {words:.160}");
-        // Anything else that breaks is luck, and no proof that the invariant is checked.
+        let message = message.lines().next().unwrap_or_default();
+        eprintln!("{name}: seed {seed}: {checker}: {message:.160}");
+        // A failure elsewhere is luck, and does not show that the invariant is checked.
         if !known.checkers.contains(&&*checker) {
             let expected = known.checkers.join(" or ");
-            wrong.push(format!(
+            problems.push(format!(
                 "{name} is found by {checker} instead of {expected}, seed {seed}"
             ));
         }
     }
-    // The panic hook is silent after runs that were meant to break.
-    wrong.iter().for_each(|line| eprintln!("{line}"));
-    assert!(wrong.is_empty());
+    // The panic hook is silent after runs that are expected to fail.
+    problems.iter().for_each(|line| eprintln!("{line}"));
+    assert!(problems.is_empty());
 }
 
-/// Which checkers find a bug, how often, and with which seed: what `BUGS` should say after the simulation has changed.
-fn who_finds(known: &Known) {
+/// Prints which checkers find a bug, how often, and the first seed. Use it to update `BUGS` after changing the simulation.
+fn print_detectors(known: &KnownBug) {
     let mut found = BTreeMap::<String, (usize, u64)>::new();
-    for seed in (known.first % 2..).step_by(2).take(SEEDS_OF_A_BUG) {
-        if let Some(Failure { checker, .. }) = broken(known.bug, seed) {
+    for seed in (known.first_seed % 2..).step_by(2).take(SEEDS_PER_BUG) {
+        if let Some(Failure { checker, .. }) = run_with_bug(known.bug, seed) {
             found.entry(checker).or_insert((0, seed)).0 += 1;
         }
     }
@@ -149,30 +146,30 @@ fn every_known_bug_is_found_half_1() {
 }
 
 fn run_part(part: u64) {
-    let (seed, bugs) = (std::env::var("KONTIKI_SIM_SEED"), bug::asked());
+    let (seed, bugs) = (std::env::var("KONTIKI_SIM_SEED"), bug::from_env());
     match seed {
         Ok(seed) if part == 0 => {
             let seed = seed.parse().unwrap();
             match bugs.first() {
-                Some(known) => eprintln!("{:#?}", broken(known.bug, seed)),
+                Some(known) => eprintln!("{:#?}", run_with_bug(known.bug, seed)),
                 None => eprintln!("{:#?}", run(seed, None)),
             }
         }
         Err(_) if bugs.is_empty() => run_seeds(part),
-        Err(_) if part == 0 => bugs.into_iter().for_each(who_finds),
+        Err(_) if part == 0 => bugs.into_iter().for_each(print_detectors),
         _ => {}
     }
 }
 
 fn run_seeds(part: u64) {
     let seeds = std::env::var("KONTIKI_SIM_SEEDS").map_or(SEEDS, |n| n.parse().unwrap());
-    let mut total = Outcome::default();
+    let mut total = Stats::default();
     for seed in part * seeds / PARTS..(part + 1) * seeds / PARTS {
-        // Said before it begins: a run that hangs or ends the process says nothing more.
+        // Printed first, in case the run hangs or aborts.
         eprint!("seed {seed}: ");
-        let outcome = run(seed, None);
-        eprintln!("{outcome:?}");
-        total.add(&outcome);
+        let stats = run(seed, None);
+        eprintln!("{stats:?}");
+        total.add(&stats);
     }
     eprintln!("{total:#?}");
     // A schedule whose faults never fired, or whose clients did nothing, would prove nothing.
@@ -188,21 +185,21 @@ fn run_seeds(part: u64) {
 }
 
 #[test]
-fn every_history_is_right_part_0() {
+fn every_history_is_valid_part_0() {
     run_part(0);
 }
 
 #[test]
-fn every_history_is_right_part_1() {
+fn every_history_is_valid_part_1() {
     run_part(1);
 }
 
 #[test]
-fn every_history_is_right_part_2() {
+fn every_history_is_valid_part_2() {
     run_part(2);
 }
 
 #[test]
-fn every_history_is_right_part_3() {
+fn every_history_is_valid_part_3() {
     run_part(3);
 }

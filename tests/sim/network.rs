@@ -1,4 +1,4 @@
-//! The replicas' `Transport`: a network that drops, delays, reorders and duplicates, and that cuts replicas off from one another.
+//! The replicas' `Transport`: a network that drops, delays, reorders and duplicates messages, and that has partitions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,25 +18,24 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::bug::Bug;
 use crate::invariants::votes;
-use crate::life::{Life, Running};
+use crate::process::{Process, RunningReplica};
 use crate::wire;
 use crate::world::{Delivery, Id, spawn};
 
-/// Time-out for opening a stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A connection that carries nothing for this long is given up.
+/// A connection that delivers nothing for this long is closed.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between two attempts to get a message of a stream through a partition.
-const RETRANSMIT: Duration = Duration::from_millis(50);
+/// The pause between attempts to get a stream's message through a partition.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
 
-/// The connections from one life of a replica to the others.
+/// The connections from one replica's process to the others.
 #[derive(Clone)]
-pub struct Network(pub Life);
+pub struct Network(pub Process);
 
 impl Network {
-    /// The running replica with an id. A life that has ended reaches nobody, and waits here for ever.
-    async fn find(&self, to: Id) -> Result<Running, TransportError> {
-        if self.0.is_over() {
+    /// Looks up a running replica. Never returns if this process has ended.
+    async fn find(&self, to: Id) -> Result<RunningReplica, TransportError> {
+        if self.0.has_ended() {
             return pending().await;
         }
         let world = &self.0.world;
@@ -44,36 +43,36 @@ impl Network {
             return Ok(receiver);
         }
         sleep(Duration::from_millis(1 + world.below(8))).await;
-        Err(TransportError::NotSent("nobody listens".to_owned()))
+        Err(TransportError::NotSent("connection refused".to_owned()))
     }
 
-    /// Sends one message and waits for its answer, each with the faults of the moment. The message may still arrive after the
-    /// sender has given up.
+    /// Sends one message and waits for the response. Both are subject to faults, and the message may still arrive after the
+    /// sender has timed out.
     async fn exchange<A: Send + 'static>(
         self,
         to: Id,
         limit: Duration,
         handle: impl FnOnce(Arc<dyn Inbound>) -> BoxFuture<'static, A> + Send + 'static,
     ) -> Result<A, TransportError> {
-        let Running {
-            life: receiver,
+        let RunningReplica {
+            process: receiver,
             consensus,
             ..
         } = self.find(to).await?;
-        let (mut caller, answered) = oneshot::channel();
+        let (mut caller, reply) = oneshot::channel();
         spawn(async move {
             let (sender, world) = (&self.0, &self.0.world);
             let mut delivery = world.deliver(sender, &receiver).await;
             if delivery == Delivery::Arrived {
-                let answer = tokio::select! {
+                let response = tokio::select! {
                     biased;
-                    answer = receiver.until_over(handle(consensus.inbound())) => answer,
+                    response = receiver.unless_ended(handle(consensus.inbound())) => response,
                     () = caller.closed() => None,
                 };
-                let Some(answer) = answer else { return };
+                let Some(response) = response else { return };
                 delivery = world.deliver(&receiver, sender).await;
                 if delivery == Delivery::Arrived {
-                    let _ = caller.send(answer);
+                    let _ = caller.send(response);
                     return;
                 }
             }
@@ -82,14 +81,14 @@ impl Network {
                 caller.closed().await;
             }
         });
-        match timeout(limit, answered).await {
-            Ok(Ok(answer)) => Ok(answer),
+        match timeout(limit, reply).await {
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(_)) | Err(_) => Err(lost()),
         }
     }
 
-    /// Sends a request a second time, a little later, and ignores the answer.
-    fn repeat(&self, to: Id, request: Request, limit: Duration) {
+    /// Sends a request a second time, a little later, and ignores the response.
+    fn duplicate(&self, to: Id, request: Request, limit: Duration) {
         let (network, from) = (self.clone(), self.0.id);
         spawn(async move {
             sleep(Duration::from_millis(network.0.world.below(50))).await;
@@ -99,11 +98,11 @@ impl Network {
     }
 
     /// Opens a connection, which needs both directions.
-    async fn connect(&self, to: Id) -> Result<Running, TransportError> {
+    async fn connect(&self, to: Id) -> Result<RunningReplica, TransportError> {
         let receiver = self.find(to).await?;
         let handshake = async {
-            carry(&self.0, &receiver.life).await?;
-            carry(&receiver.life, &self.0).await
+            carry(&self.0, &receiver.process).await?;
+            carry(&receiver.process, &self.0).await
         };
         match timeout(CONNECT_TIMEOUT, handshake).await {
             Ok(Ok(())) => Ok(receiver),
@@ -114,51 +113,51 @@ impl Network {
     /// Carries the messages of a stream in both directions, until either side closes it or the connection breaks.
     async fn pump(
         self,
-        receiver: Running,
+        receiver: RunningReplica,
         mut requests: BoxStream<'static, Bytes>,
-        answered: mpsc::UnboundedSender<Result<Bytes, TransportError>>,
+        reply: mpsc::UnboundedSender<Result<Bytes, TransportError>>,
     ) {
         let (arrived, incoming) = mpsc::unbounded_channel();
         let incoming = UnboundedReceiverStream::new(incoming).boxed();
         let inbound = receiver.consensus.inbound();
-        let mut answers = inbound.append_stream(self.0.id, incoming);
+        let mut responses = inbound.append_stream(self.0.id, incoming);
         let forward = async {
             while let Some(request) = requests.next().await {
-                carry(&self.0, &receiver.life).await?;
+                carry(&self.0, &receiver.process).await?;
                 let _ = arrived.send(Ok(request));
             }
-            // The receiver ends the stream once it has answered everything.
+            // The receiver ends the stream once it has responded to everything.
             drop(arrived);
             pending().await
         };
         let backward = async {
-            while let Some(answer) = answers.next().await {
-                carry(&receiver.life, &self.0).await?;
-                let _ = answered.send(answer);
+            while let Some(response) = responses.next().await {
+                carry(&receiver.process, &self.0).await?;
+                let _ = reply.send(response);
             }
             Ok(())
         };
         let ended = tokio::select! {
             biased;
-            () = answered.closed() => Ok(()),
-            () = receiver.life.ended.cancelled() => Err(lost()),
+            () = reply.closed() => Ok(()),
+            () = receiver.process.ended.cancelled() => Err(lost()),
             ended = forward => ended,
             ended = backward => ended,
         };
         if let Err(error) = ended {
-            let _ = answered.send(Err(error));
+            let _ = reply.send(Err(error));
         }
     }
 }
 
-/// Carries one message of a connection. As in TCP, a partition holds it back until the connection is given up.
-async fn carry(from: &Life, to: &Life) -> Result<(), TransportError> {
+/// Carries one message of a connection. As in TCP, a partition delays it until the connection times out.
+async fn carry(from: &Process, to: &Process) -> Result<(), TransportError> {
     let carrying = async {
         loop {
             match from.world.deliver(from, to).await {
                 Delivery::Arrived => return Ok(()),
                 Delivery::Dropped => return Err(lost()),
-                Delivery::Blocked => sleep(RETRANSMIT).await,
+                Delivery::Blocked => sleep(RETRANSMIT_DELAY).await,
             }
         }
     };
@@ -167,10 +166,10 @@ async fn carry(from: &Life, to: &Life) -> Result<(), TransportError> {
 }
 
 fn lost() -> TransportError {
-    TransportError::Lost("the message or its answer was lost".to_owned())
+    TransportError::Lost("the request or its response was lost".to_owned())
 }
 
-/// A stream that acknowledges a few requests which nobody received, and then breaks.
+/// A stream that acknowledges a few undelivered requests, and then breaks.
 fn forged_acknowledgements(requests: BoxStream<'static, Bytes>) -> Messages {
     let acknowledge = |request: Bytes| async move {
         sleep(Duration::from_millis(1)).await;
@@ -192,10 +191,10 @@ impl Transport for Network {
         // A transport delivers at most once, which forwarded proposals rely on. Raft itself must tolerate more.
         let may_repeat = is_vote || request.kind == RequestKind::Append;
         if may_repeat && world.duplicates() {
-            self.repeat(to.id, request.clone(), limit);
+            self.duplicate(to.id, request.clone(), limit);
         }
         if request.kind == RequestKind::Propose {
-            world.count(|outcome| outcome.forwarded += 1);
+            world.count(|stats| stats.forwarded += 1);
         }
         let forged = (is_vote && world.has(Bug::VoteCountedUnheard))
             .then(|| wire::vote_granted(&request.payload));
@@ -203,13 +202,13 @@ impl Transport for Network {
         let handle = move |inbound: Arc<dyn Inbound>| inbound.request(from, request);
         let exchange = self.clone().exchange(to, limit, handle);
         async move {
-            let answer = exchange.await.flatten();
+            let response = exchange.await.flatten();
             if kind == RequestKind::Vote
-                && let Some(term) = answer.as_deref().ok().and_then(wire::granted_term)
+                && let Some(term) = response.as_deref().ok().and_then(wire::granted_term)
             {
-                world.history.note(|seen| votes::granted(seen, to, term));
+                votes::granted(&mut world.history(), to, term);
             }
-            answer.or_else(|error| forged.ok_or(error))
+            response.or_else(|error| forged.ok_or(error))
         }
         .boxed()
     }
@@ -227,9 +226,9 @@ impl Transport for Network {
                 }
                 connected => connected?,
             };
-            let (answered, answers) = mpsc::unbounded_channel();
-            spawn(network.pump(receiver, requests, answered));
-            Ok(UnboundedReceiverStream::new(answers).boxed())
+            let (reply, responses) = mpsc::unbounded_channel();
+            spawn(network.pump(receiver, requests, reply));
+            Ok(UnboundedReceiverStream::new(responses).boxed())
         }
         .boxed()
     }
@@ -263,10 +262,10 @@ impl Transport for Network {
     }
 
     fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool> {
-        let (life, to) = (self.0.clone(), to.id);
+        let (process, to) = (self.0.clone(), to.id);
         async move {
-            sleep(Duration::from_millis(life.world.below(8))).await;
-            life.world.refuses_connections(to, life.id)
+            sleep(Duration::from_millis(process.world.below(8))).await;
+            process.world.refuses_connections(to, process.id)
         }
         .boxed()
     }
@@ -281,7 +280,7 @@ impl Transport for Network {
         let handle = move |inbound: Arc<dyn Inbound>| inbound.call(from, method.into(), payload);
         let exchange = self.clone().exchange(to.id, KEEPALIVE_TIMEOUT, handle);
         exchange
-            .map(|answer| answer.map_err(|error| CallError::Unreachable(error.to_string()))?)
+            .map(|response| response.map_err(|error| CallError::Unreachable(error.to_string()))?)
             .boxed()
     }
 }

@@ -1,6 +1,6 @@
-//! As much of the replicas' encoding as the simulation needs to read log entries and to forge answers for known bugs.
+//! The parts of the replicas' wire format that the simulation needs, to read log entries and to forge responses.
 //!
-//! These bytes never change, because replicas of different versions work together.
+//! The format never changes, because replicas of different versions work together.
 
 use std::collections::BTreeMap;
 
@@ -39,29 +39,27 @@ pub fn command(entry: &Entry) -> Option<Command> {
     }
 }
 
-/// The payload of an entry with a command.
 pub fn payload(command: &Command) -> Bytes {
     encode(&Payload::Command(command.encode().into()))
 }
 
-/// The payload of an entry that does nothing.
 pub fn blank() -> Bytes {
     encode(&Payload::Blank)
 }
 
-/// The term of the vote that an answer grants; `None` if it refuses the vote.
-pub fn granted_term(answer: &[u8]) -> Option<u64> {
-    let ((term, ..), is_granted): (Vote, bool) = decode(answer);
+/// The term of the vote that a response grants; `None` if it rejects the vote.
+pub fn granted_term(response: &[u8]) -> Option<u64> {
+    let ((term, ..), is_granted): (Vote, bool) = decode(response);
     is_granted.then_some(term)
 }
 
-/// The answer that grants a request for a vote.
+/// A response that grants a vote request.
 pub fn vote_granted(request: &[u8]) -> Bytes {
     let (vote, last): (Vote, Option<LogId>) = decode(request);
     encode(&(vote, true, last))
 }
 
-/// The answer in a replication stream that acknowledges all entries of a request.
+/// A response in a replication stream that acknowledges all entries of a request.
 pub fn entries_acknowledged(request: &[u8]) -> Bytes {
     let (_, previous, entries): (Vote, Option<LogId>, Vec<(LogId, Payload)>) = decode(request);
     encode(&Ok::<_, ()>(entries.last().map(|(id, _)| *id).or(previous)))

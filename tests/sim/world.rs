@@ -1,4 +1,4 @@
-//! The world: replicas with their lives, the faults, and the schedule of one seed.
+//! The simulated world: the replicas, the faults and the schedule of one seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_base::random::{Random as _, SeededRandom};
 use kontiki_state::Store;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -17,84 +17,81 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bug::Bug;
 use crate::disk::Durable;
-use crate::history::{History, Told};
+use crate::history::{History, WriteResult};
 use crate::invariants::{INVARIANTS, agreement, convergence};
-use crate::life::{Life, Running, member};
-use crate::{client, panics, plane};
+use crate::process::{Process, RunningReplica, member};
+use crate::{client, control_plane, panics};
 
-mod deafness;
 mod disks;
 mod faults;
+mod isolated_leader;
 mod members;
-mod outcome;
+mod stats;
 
 pub use faults::Delivery;
-use faults::Weather;
+use faults::FaultRates;
 pub use kontiki_replication::ReplicaId as Id;
-pub use outcome::Outcome;
+pub use stats::Stats;
 
 const CLIENTS: u64 = 4;
-/// One cluster in so many has five replicas, the others three.
-const FIVE_ONE_IN: u64 = 5;
-/// Replicas that may join later, each under an id of its own.
-const SUCCESSORS: u64 = 2;
-/// One run with nodes in so many goes on until one is lost and back: that takes a minute.
+/// One in this many clusters has five replicas instead of three.
+const FIVE_REPLICAS_ONE_IN: u64 = 5;
+/// The number of replicas that may join later, each under a new id.
+const SPARE_REPLICAS: u64 = 2;
+/// One in this many control plane runs also loses a node, which takes a simulated minute.
 const LOST_NODE_ONE_IN: u64 = 8;
-/// For which followers trust a leader, and at most wait before an election on top of it.
+/// The leader lease, which is also the longest election timeout after it.
 pub const LEASE: Duration = Duration::from_millis(400);
 /// How long faults fire, in simulated time.
-const FAULTS: Duration = Duration::from_secs(4);
+const FAULT_PERIOD: Duration = Duration::from_secs(4);
 
-/// Who is there besides the replicas.
+/// The workload that runs on the replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scene {
+pub enum Scenario {
     /// Clients that read, write, watch and list.
     Clients,
     /// Controllers, scheduler, nodes and a user.
-    Plane,
+    ControlPlane,
 }
 
-/// One replica: its disk over all lives, and its present life when it has one.
+/// One replica: its disk, which outlives crashes, and its current process.
 #[derive(Default)]
-struct Seat {
-    /// It takes part, or is about to; when it has no present life, it gets one soon.
-    is_taken: bool,
+struct Slot {
+    /// Whether it is a member or about to become one. If so, it is restarted after a crash.
+    is_member: bool,
     durable: Arc<Mutex<Durable>>,
-    life: u64,
-    /// Ends the present life, also while it is starting.
+    generation: u64,
+    /// Ends the current process, even while it is starting.
     ended: CancellationToken,
-    running: Option<Running>,
-    /// The last life ended while its machine stayed up, so that connections to it are refused.
+    running: Option<RunningReplica>,
+    /// The last process ended while its machine stayed up, so connections to it are refused.
     refuses_connections: bool,
 }
 
-/// Everything that a seed decides.
+/// All state of one run.
 pub struct World {
     random: SeededRandom,
-    pub begun: Instant,
-    seats: Mutex<BTreeMap<Id, Seat>>,
+    pub start_time: Instant,
+    slots: Mutex<BTreeMap<Id, Slot>>,
     bug: Option<Bug>,
-    weather: Weather,
-    /// Ways that nothing passes: from, to.
+    rates: FaultRates,
+    /// The partitioned links, as `(from, to)`.
     cut: Mutex<BTreeSet<(Id, Id)>>,
-    /// Until when a replica's disk and network stand still, as those of a paused process.
+    /// Until when a replica's disk and network are stalled, as if its process were paused.
     stalls: Mutex<BTreeMap<Id, Instant>>,
     /// Until when all disks are slow.
     slow_until: Mutex<Option<Instant>>,
-    /// Disks without room, with the writes that their reserve still takes.
+    /// The full disks, each with the number of writes that still fit into its reserve.
     full: Mutex<BTreeMap<Id, u64>>,
-    /// How far wall clocks have been set, forward or back.
+    /// How far each machine's wall clock has jumped, in milliseconds.
     clocks: Mutex<BTreeMap<u64, i64>>,
-    /// Where nodes and other replicas find what runs on a replica.
-    pub fronts: Mutex<BTreeMap<Id, plane::Front>>,
-    /// Nodes that nobody hears.
-    pub absences: Mutex<BTreeMap<&'static str, plane::Absence>>,
-    /// Whether this run goes on until a node is lost and back.
-    loses_a_node: bool,
-    faulty: Mutex<bool>,
-    over: Mutex<bool>,
-    pub history: History,
-    outcome: Mutex<Outcome>,
+    pub endpoints: Mutex<BTreeMap<Id, control_plane::Endpoint>>,
+    pub node_faults: Mutex<BTreeMap<&'static str, control_plane::NodeFault>>,
+    loses_node: bool,
+    faults_enabled: Mutex<bool>,
+    finished: Mutex<bool>,
+    history: Mutex<History>,
+    stats: Mutex<Stats>,
 }
 
 /// Starts a task of the simulation.
@@ -106,11 +103,11 @@ pub fn spawn<F: Future<Output = ()> + Send + 'static>(future: F) -> JoinHandle<(
     tokio::spawn(future)
 }
 
-/// Starts a client; answers when it is done.
-fn to_its_end(client: BoxFuture<'static, ()>) -> oneshot::Receiver<()> {
+/// Spawns a task, and returns a receiver that resolves when it is done.
+fn spawn_with_signal(task: BoxFuture<'static, ()>) -> oneshot::Receiver<()> {
     let (done, wait) = oneshot::channel();
     spawn(async move {
-        client.await;
+        task.await;
         let _ = done.send(());
     });
     wait
@@ -132,52 +129,51 @@ impl Hasher for Fnv {
 }
 
 impl World {
-    /// Runs one seed to its end and checks it. The first panic of any replica, client or checker is the end.
-    pub async fn run(seed: u64, scene: Scene, bug: Option<Bug>) -> Outcome {
+    /// Runs one seed and checks its history. The first panic of any replica, client or checker ends the run.
+    pub async fn run(seed: u64, scenario: Scenario, bug: Option<Bug>) -> Stats {
         tokio::select! {
             biased;
-            () = panics::any() => panic!("the run broke"),
-            outcome = Self::play(seed, scene, bug) => outcome,
+            () = panics::any() => panic!("a task of the simulation panicked"),
+            stats = Self::run_scenario(seed, scenario, bug) => stats,
         }
     }
 
-    /// Replicas that agree, before anything goes wrong.
-    async fn begin(seed: u64, bug: Option<Bug>) -> Arc<Self> {
+    /// Starts a healthy cluster.
+    async fn bootstrap(seed: u64, bug: Option<Bug>) -> Arc<Self> {
         let random = SeededRandom::new(seed);
-        let n_replicas = if random.below(FIVE_ONE_IN) == 0 { 5 } else { 3 };
-        let weather = match random.below(2) {
-            0 => Weather::FAIR,
-            _ => Weather::ROUGH,
+        let n_replicas = if random.below(FIVE_REPLICAS_ONE_IN) == 0 {
+            5
+        } else {
+            3
         };
-        let loses_a_node = random.below(LOST_NODE_ONE_IN) == 0;
-        let seat = |id| {
-            let is_taken = id <= n_replicas;
-            (
-                id,
-                Seat {
-                    is_taken,
-                    ..Seat::default()
-                },
-            )
+        let rates = match random.below(2) {
+            0 => FaultRates::MILD,
+            _ => FaultRates::HARSH,
         };
+        let loses_node = random.below(LOST_NODE_ONE_IN) == 0;
+        let slot = |id| Slot {
+            is_member: id <= n_replicas,
+            ..Slot::default()
+        };
+        let ids = 1..=n_replicas + SPARE_REPLICAS;
         let world = Arc::new(Self {
             random,
-            begun: Instant::now(),
-            seats: Mutex::new((1..=n_replicas + SUCCESSORS).map(seat).collect()),
+            start_time: Instant::now(),
+            slots: Mutex::new(ids.map(|id| (id, slot(id))).collect()),
             bug,
-            weather,
+            rates,
             cut: Mutex::default(),
             stalls: Mutex::default(),
             slow_until: Mutex::default(),
             full: Mutex::default(),
             clocks: Mutex::default(),
-            fronts: Mutex::default(),
-            absences: Mutex::default(),
-            loses_a_node,
-            faulty: Mutex::new(false),
-            over: Mutex::new(false),
-            history: History::default(),
-            outcome: Mutex::default(),
+            endpoints: Mutex::default(),
+            node_faults: Mutex::default(),
+            loses_node,
+            faults_enabled: Mutex::new(false),
+            finished: Mutex::new(false),
+            history: Mutex::default(),
+            stats: Mutex::default(),
         });
         for id in 1..=n_replicas {
             world.start(id).await;
@@ -185,197 +181,197 @@ impl World {
         let members = (1..=n_replicas).map(member).collect();
         let first = world.running(1).unwrap().consensus;
         first.bootstrap(members).await.unwrap();
-        // Faults begin with a cluster: one that was never made has nothing to lose.
-        world.agree().await;
+        // Faults only begin once the cluster exists, because before that there is nothing to lose.
+        world.await_agreement().await;
         world
     }
 
-    async fn play(seed: u64, scene: Scene, bug: Option<Bug>) -> Outcome {
-        let world = Self::begin(seed, bug).await;
-        *world.faulty.lock() = true;
-        let stop = Instant::now() + FAULTS;
-        if scene == Scene::Plane {
-            return world.run_plane(stop).await;
+    async fn run_scenario(seed: u64, scenario: Scenario, bug: Option<Bug>) -> Stats {
+        let world = Self::bootstrap(seed, bug).await;
+        *world.faults_enabled.lock() = true;
+        let stop = Instant::now() + FAULT_PERIOD;
+        if scenario == Scenario::ControlPlane {
+            return world.run_control_plane(stop).await;
         }
         let work = (0..CLIENTS).map(|client| client::work(world.clone(), client, stop).boxed());
-        let seats = world.seats().into_iter();
-        let govern = seats.map(|id| client::govern(world.clone(), id, stop).boxed());
-        let follow = [
+        let slots = world.slots().into_iter();
+        let leaders = slots.map(|id| client::write_as_leader(world.clone(), id, stop).boxed());
+        let readers = [
             client::watch(world.clone(), stop).boxed(),
             client::list(world.clone(), stop).boxed(),
         ];
-        let clients: Vec<_> = work.chain(govern).chain(follow).map(to_its_end).collect();
-        world.suffer(stop, clients).await;
+        let clients: Vec<_> = work
+            .chain(leaders)
+            .chain(readers)
+            .map(spawn_with_signal)
+            .collect();
+        world.run_faults(stop, clients).await;
         world.finish().await
     }
 
-    /// Lets everything go wrong until a moment, and ends when nothing does any more. Clients are done before that.
-    async fn suffer(self: &Arc<Self>, until: Instant, clients: Vec<oneshot::Receiver<()>>) {
-        let operator = to_its_end(self.clone().replace_replicas(until).boxed());
-        self.clone().make_faults(until).await;
+    /// Injects faults until the deadline, waits for the clients, and then heals the cluster.
+    async fn run_faults(self: &Arc<Self>, until: Instant, clients: Vec<oneshot::Receiver<()>>) {
+        let operator = spawn_with_signal(self.clone().replace_replicas(until).boxed());
+        self.clone().inject_faults(until).await;
         for client in clients {
             client.await.unwrap();
         }
-        self.repair().await;
+        self.heal().await;
         let replaced = convergence::end("the replacement of replicas", operator).await;
         replaced.unwrap();
-        self.agree().await;
+        self.await_agreement().await;
     }
 
-    /// Nodes, controllers and the scheduler instead of clients: they go on after the faults, until all runs that should.
-    async fn run_plane(self: Arc<Self>, stop: Instant) -> Outcome {
-        let actors = plane::actors(&self, stop).into_iter();
-        let actors: Vec<_> = actors.map(to_its_end).collect();
-        self.suffer(stop, Vec::new()).await;
+    /// Runs the control plane scenario, which continues after the faults until all desired pods run.
+    async fn run_control_plane(self: Arc<Self>, stop: Instant) -> Stats {
+        let actors = control_plane::actors(&self, stop).into_iter();
+        let actors: Vec<_> = actors.map(spawn_with_signal).collect();
+        self.run_faults(stop, Vec::new()).await;
         self.converge().await;
-        if self.loses_a_node {
-            plane::lose_a_node(&self).await;
-            self.outcome.lock().lost_nodes += 1;
+        if self.loses_node {
+            control_plane::lose_node(&self).await;
+            self.stats.lock().lost_nodes += 1;
             self.converge().await;
         }
-        *self.over.lock() = true;
+        *self.finished.lock() = true;
         for actor in actors {
             actor.await.unwrap();
         }
-        self.agree().await;
+        self.await_agreement().await;
         self.finish().await
     }
 
-    /// Waits until all runs that should.
     async fn converge(&self) {
-        let what = "what was asked for does not run";
-        let has_converged = || plane::has_converged(self);
-        convergence::until(what, has_converged, || plane::describe(self)).await;
+        let problem = "the desired pods do not run";
+        let has_converged = || control_plane::has_converged(self);
+        convergence::until(problem, has_converged, || control_plane::describe(self)).await;
     }
 
-    /// Why nobody hears a node, if so.
-    pub fn absence(&self, node: &str) -> Option<plane::Absence> {
-        self.absences.lock().get(node).copied()
+    pub fn node_fault(&self, node: &str) -> Option<control_plane::NodeFault> {
+        self.node_faults.lock().get(node).copied()
     }
 
-    /// Whether everybody may go home.
-    pub fn is_over(&self) -> bool {
-        *self.over.lock()
+    /// Whether the run has ended, so that its tasks should exit.
+    pub fn is_finished(&self) -> bool {
+        *self.finished.lock()
     }
 
-    /// Whether this run has a bug.
+    pub fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock()
+    }
+
     pub fn has(&self, bug: Bug) -> bool {
         self.bug == Some(bug)
     }
 
-    /// Whether this run has any bug.
     pub fn has_any_bug(&self) -> bool {
         self.bug.is_some()
     }
 
-    /// Counts something that happened.
-    pub fn count(&self, count: impl FnOnce(&mut Outcome)) {
-        count(&mut self.outcome.lock());
+    pub fn count(&self, count: impl FnOnce(&mut Stats)) {
+        count(&mut self.stats.lock());
     }
 
-    /// Adds something that happened, and when, to the trace.
-    pub fn trace(&self, what: impl Hash) {
-        let mut hasher = Fnv(self.outcome.lock().trace);
-        (what, Instant::now().duration_since(self.begun).as_micros()).hash(&mut hasher);
-        self.outcome.lock().trace = hasher.0;
+    /// Mixes an event and its time into the trace hash.
+    pub fn trace(&self, event: impl Hash) {
+        let mut hasher = Fnv(self.stats.lock().trace);
+        (event, self.start_time.elapsed().as_micros()).hash(&mut hasher);
+        self.stats.lock().trace = hasher.0;
     }
 
-    /// All replicas that there ever may be.
-    pub fn seats(&self) -> Vec<Id> {
-        self.seats.lock().keys().copied().collect()
+    /// The ids of all replicas, including past and future members.
+    pub fn slots(&self) -> Vec<Id> {
+        self.slots.lock().keys().copied().collect()
     }
 
-    /// The replicas of the moment, with a life or between two.
+    /// The current members, running or crashed.
     pub fn replicas(&self) -> Vec<Id> {
-        let seats = self.seats.lock();
-        let taken = seats.iter().filter(|(_, seat)| seat.is_taken);
-        taken.map(|(id, _)| *id).collect()
+        let slots = self.slots.lock();
+        let members = slots.iter().filter(|(_, slot)| slot.is_member);
+        members.map(|(id, _)| *id).collect()
     }
 
-    /// Any replica.
     pub fn any_replica(&self) -> Id {
         let replicas = self.replicas();
         replicas[self.below(replicas.len() as u64) as usize]
     }
 
-    /// Who leads, as the first replica that knows of a leader says.
+    /// The leader, according to the first replica that knows one.
     pub fn leader(&self) -> Option<Id> {
-        let known = |id| self.running(id)?.consensus.leadership().borrow().leader;
-        self.replicas().into_iter().find_map(known)
+        let known_leader = |id| self.running(id)?.consensus.leadership().borrow().leader;
+        self.replicas().into_iter().find_map(known_leader)
     }
 
-    /// A number below `bound` from the seed.
+    /// A seeded random number below `bound`.
     pub fn below(&self, bound: u64) -> u64 {
         self.random.below(bound)
     }
 
-    /// The present life of a replica.
-    pub fn life(&self, id: Id) -> u64 {
-        self.seats.lock()[&id].life
+    /// Increases with each start and each crash of a replica.
+    pub fn generation(&self, id: Id) -> u64 {
+        self.slots.lock()[&id].generation
     }
 
     /// A replica, if it has started and not crashed since.
-    pub fn running(&self, id: Id) -> Option<Running> {
-        self.seats.lock()[&id].running.clone()
+    pub fn running(&self, id: Id) -> Option<RunningReplica> {
+        self.slots.lock()[&id].running.clone()
     }
 
-    /// Whether a replica has started and not crashed since.
     fn is_running(&self, id: Id) -> bool {
-        self.seats.lock()[&id].running.is_some()
+        self.slots.lock()[&id].running.is_some()
     }
 
-    /// The store of a running replica.
     pub fn store(&self, id: Id) -> Option<Store> {
         Some(self.running(id)?.consensus.store().clone())
     }
 
     async fn start(self: &Arc<Self>, id: Id) {
-        let (life, durable) = {
-            let mut seats = self.seats.lock();
-            let seat = seats.get_mut(&id).unwrap();
-            seat.life += 1;
-            seat.ended = CancellationToken::new();
-            let life = Life {
+        let (process, durable) = {
+            let mut slots = self.slots.lock();
+            let slot = slots.get_mut(&id).unwrap();
+            slot.generation += 1;
+            slot.ended = CancellationToken::new();
+            let process = Process {
                 world: self.clone(),
                 id,
-                number: seat.life,
-                ended: seat.ended.clone(),
+                generation: slot.generation,
+                ended: slot.ended.clone(),
             };
-            (life, seat.durable.clone())
+            (process, slot.durable.clone())
         };
-        if let Some(running) = life.start(durable).await {
-            let mut seats = self.seats.lock();
-            let seat = seats.get_mut(&id).unwrap();
-            (seat.running, seat.refuses_connections) = (Some(running), false);
+        if let Some(running) = process.start(durable).await {
+            let mut slots = self.slots.lock();
+            let slot = slots.get_mut(&id).unwrap();
+            (slot.running, slot.refuses_connections) = (Some(running), false);
         }
     }
 
-    async fn finish(&self) -> Outcome {
+    async fn finish(&self) -> Stats {
         let last = |id| self.store(id).unwrap().snapshot();
         let last: Vec<_> = self.replicas().into_iter().map(last).collect();
-        let mut outcome = self.outcome.lock().clone();
-        self.history.look(|seen| {
-            INVARIANTS.iter().for_each(|check| check(seen));
-            agreement::at_the_end(seen, &last);
-            let told = |wanted: fn(&Told) -> bool| {
-                seen.writes
-                    .iter()
-                    .filter(|write| wanted(&write.told))
-                    .count() as u64
-            };
-            outcome.acknowledged = told(|told| matches!(told, Told::Done(..)));
-            outcome.unknown = told(|told| *told == Told::Nothing);
-            outcome.reads = seen.reads.len() as u64;
-            outcome.snapshots = seen.snapshots;
-            outcome.watched = seen.watched.iter().map(|it| it.events.len() as u64).sum();
-            outcome.governed = seen.governed.len() as u64;
-            outcome.containers = seen.containers.len() as u64;
-            outcome.revision = last[0].revision();
-        });
-        // The replicas refer to the world, so neither would ever be freed.
-        for seat in self.seats.lock().values_mut() {
-            seat.running = None;
+        let mut stats = self.stats.lock().clone();
+        let history = self.history();
+        INVARIANTS.iter().for_each(|check| check(&history));
+        agreement::check_final_states(&history, &last);
+        for write in &history.writes {
+            stats.acknowledged += u64::from(matches!(write.result, WriteResult::Acked(..)));
+            stats.unknown += u64::from(write.result == WriteResult::Unknown);
         }
-        outcome
+        stats.reads = history.reads.len() as u64;
+        stats.snapshots = history.snapshots;
+        stats.watched = history
+            .watched
+            .iter()
+            .map(|it| it.events.len() as u64)
+            .sum();
+        stats.fenced_writes = history.fenced_writes.len() as u64;
+        stats.containers = history.containers.len() as u64;
+        stats.revision = last[0].revision();
+        drop(history);
+        // Breaks the reference cycle between the replicas and the world.
+        for slot in self.slots.lock().values_mut() {
+            slot.running = None;
+        }
+        stats
     }
 }

@@ -14,19 +14,18 @@ use tokio::sync::mpsc;
 use super::Durable;
 use crate::bug::Bug;
 use crate::invariants::disk_errors;
-use crate::life::Life;
+use crate::process::Process;
 use crate::world::{World, spawn};
 use crate::{machine, wire};
 
-/// One write in so many also makes the committed index durable.
+/// One in this many writes also makes the committed index durable.
 const COMMITTED_ONE_IN: u64 = 4;
 
-/// The contents of a log.
 #[derive(Clone, Default)]
 pub struct Records {
     vote: Option<Vote>,
     entries: BTreeMap<u64, Entry>,
-    /// The beginning of a record after the last entry, which its checksum gives away.
+    /// A partly written record after the last entry. A real log detects it by its checksum.
     torn: Option<Entry>,
     purged: Option<LogId>,
     committed: Option<LogId>,
@@ -64,16 +63,16 @@ impl Records {
         self.entries.extend(indexed);
     }
 
-    /// Makes as much of a change as a crash in the middle of it may leave.
+    /// Applies the part of a change that a crash in the middle of the write leaves behind.
     fn tear(&mut self, world: &World, change: &Change) {
         if let Change::Append(entries) = change {
-            let (n_whole, is_torn) = world.torn_at(entries.len());
-            self.append(&entries[..n_whole]);
-            self.torn = entries.get(n_whole).filter(|_| is_torn).cloned();
+            let (n_complete, is_torn) = world.torn_at(entries.len());
+            self.append(&entries[..n_complete]);
+            self.torn = entries.get(n_complete).filter(|_| is_torn).cloned();
         }
     }
 
-    /// Prepares for a start after a crash: the log ends with the last record that is whole.
+    /// Recovers from a crash: the log ends with the last complete record.
     pub fn recover(&mut self, world: &World) {
         if let Some(torn) = self.torn.take()
             && world.has(Bug::TornRecordTrusted)
@@ -91,9 +90,8 @@ impl Records {
     }
 }
 
-/// The log of one life.
 pub struct Log {
-    life: Life,
+    process: Process,
     /// Written, but perhaps not synced.
     visible: Arc<Mutex<Records>>,
     writes: mpsc::UnboundedSender<(Change, Done)>,
@@ -101,29 +99,34 @@ pub struct Log {
 }
 
 impl Log {
-    pub fn open(life: &Life, durable: &Arc<Mutex<Durable>>) -> Self {
+    pub fn open(process: &Process, durable: &Arc<Mutex<Durable>>) -> Self {
         let visible = Arc::new(Mutex::new(durable.lock().log.clone()));
         let (writes, queue) = mpsc::unbounded_channel();
-        spawn(sync(life.clone(), visible.clone(), durable.clone(), queue));
+        spawn(sync(
+            process.clone(),
+            visible.clone(),
+            durable.clone(),
+            queue,
+        ));
         Self {
-            life: life.clone(),
+            process: process.clone(),
             visible,
             writes,
             bytes_appended: AtomicU64::new(0),
         }
     }
 
-    /// An entry as it was written, whatever bug the run has.
+    /// An entry as it was written, unaffected by the injected bug.
     pub fn entry(&self, index: u64) -> Option<Entry> {
         self.visible.lock().entries.get(&index).cloned()
     }
 
-    /// Makes a change visible now and durable later. `done` is called then, and never after a crash.
+    /// Makes a change visible now and durable later. `done` is called once it is durable, and never after a crash.
     fn write(&self, change: Change, mut done: Done) {
         self.visible.lock().change(&change);
         let is_acknowledged_early = match change {
-            Change::Vote(_) => self.life.world.has(Bug::VoteNotSynced),
-            Change::Append(_) => self.life.world.has(Bug::LogNotSynced),
+            Change::Vote(_) => self.process.world.has(Bug::VoteNotSynced),
+            Change::Append(_) => self.process.world.has(Bug::LogNotSynced),
             Change::TruncateAfter(_) | Change::Purge(_) => false,
         };
         if is_acknowledged_early {
@@ -133,29 +136,27 @@ impl Log {
     }
 }
 
-/// Makes changes durable one after the other, until the life ends.
+/// Makes changes durable in order, until the process ends.
 async fn sync(
-    life: Life,
+    process: Process,
     visible: Arc<Mutex<Records>>,
     durable: Arc<Mutex<Durable>>,
     mut queue: mpsc::UnboundedReceiver<(Change, Done)>,
 ) {
-    let (world, id) = (&life.world, life.id);
+    let (world, id) = (&process.world, process.id);
     while let Some((change, done)) = queue.recv().await {
-        life.wait_for_disk().await;
+        process.wait_for_disk().await;
         let is_vote = matches!(change, Change::Vote(_));
         let log = &mut durable.lock().log;
-        if world.crash_point(&life, is_vote) {
-            // If the next life has begun, it has read the disk already.
-            if world.life(id) == life.number + 1 {
+        if world.crash_point(&process, is_vote) {
+            // If the next process has started, it has already read the disk.
+            if world.generation(id) == process.generation + 1 {
                 log.tear(world, &change);
             }
             return;
         }
         if world.write_fails(id) {
-            world.history.note(|seen| {
-                seen.failed.insert((id, life.number));
-            });
+            world.history().failed.insert((id, process.generation));
             if !world.has(Bug::FailedWriteRepeated) {
                 log.tear(world, &change);
                 world.crash(id);
@@ -168,12 +169,10 @@ async fn sync(
         if committed <= log.last() && world.below(COMMITTED_ONE_IN) == 0 {
             log.committed = committed;
         }
-        if world.crash_point(&life, is_vote) {
+        if world.crash_point(&process, is_vote) {
             return;
         }
-        world
-            .history
-            .look(|seen| disk_errors::acknowledges(seen, id, life.number));
+        disk_errors::check(&world.history(), id, process.generation);
         done();
     }
 }
@@ -199,12 +198,13 @@ impl LogStorage for Log {
         // Replication reads with a limit, which the small entries of a simulation never reach. The state machine has none.
         let is_for_applying = max_bytes == usize::MAX;
         let visible = self.visible.lock();
-        let from_start = visible.entries.range(range.start..);
-        let read = from_start
+        let read = visible
+            .entries
+            .range(range.start..)
             .take_while(|(index, _)| **index < range.end)
             .map(|(_, entry)| {
                 if is_for_applying {
-                    machine::with_bug(&self.life, entry.clone())
+                    machine::with_bug(&self.process, entry.clone())
                 } else {
                     entry.clone()
                 }
@@ -232,7 +232,7 @@ impl LogStorage for Log {
     fn append(&self, entries: Vec<Entry>, done: Done) {
         let next = self.last().map_or(0, |id| id.index + 1);
         let first = entries.first().map_or(next, |entry| entry.id.index);
-        assert_eq!(first, next, "a hole in the log");
+        assert_eq!(first, next, "gap in the log");
         let size_bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
         self.bytes_appended
             .fetch_add(size_bytes as u64, Ordering::Relaxed);

@@ -13,14 +13,14 @@ use parking_lot::Mutex;
 use super::Durable;
 use super::state::Image;
 use crate::bug::Bug;
-use crate::life::Life;
+use crate::process::Process;
 use crate::wire;
 
 /// The file with the position of the state. Every other file is one object.
 const ORIGIN: &str = "origin";
 
 struct Handle {
-    life: Life,
+    process: Process,
     durable: Arc<Mutex<Durable>>,
     number: u64,
     manifest: Manifest,
@@ -28,37 +28,35 @@ struct Handle {
     is_kept: AtomicBool,
 }
 
-/// Stores a complete snapshot.
-pub fn save(life: &Life, durable: &Arc<Mutex<Durable>>, image: Image) -> Snapshot {
+pub fn save(process: &Process, durable: &Arc<Mutex<Durable>>, image: Image) -> Snapshot {
     let mut disk = durable.lock();
     disk.n_snapshots += 1;
     let number = disk.n_snapshots;
-    if !life.world.has(Bug::PurgedTooEarly) {
+    if !process.world.has(Bug::PurgedTooEarly) {
         disk.snapshots.insert(number, image.clone());
     }
-    handle(life, durable, number, image)
+    handle(process, durable, number, image)
 }
 
 /// Opens the newest snapshot and deletes the others.
-pub fn newest(life: &Life, durable: &Arc<Mutex<Durable>>) -> Option<Snapshot> {
+pub fn newest(process: &Process, durable: &Arc<Mutex<Durable>>) -> Option<Snapshot> {
     let mut disk = durable.lock();
     let all = std::mem::take(&mut disk.snapshots).into_iter();
     let (number, image) = all.max_by_key(|(_, image)| image.meta.applied)?;
     disk.snapshots.insert(number, image.clone());
-    let snapshot = handle(life, durable, number, image);
+    let snapshot = handle(process, durable, number, image);
     snapshot.keep();
     Some(snapshot)
 }
 
-/// The state in a snapshot.
 pub fn image(snapshot: &Snapshot) -> Image {
     let snapshot: &dyn Any = &**snapshot;
     snapshot.downcast_ref::<Handle>().unwrap().image.clone()
 }
 
-fn handle(life: &Life, durable: &Arc<Mutex<Durable>>, number: u64, image: Image) -> Snapshot {
+fn handle(process: &Process, durable: &Arc<Mutex<Durable>>, number: u64, image: Image) -> Snapshot {
     Arc::new(Handle {
-        life: life.clone(),
+        process: process.clone(),
         durable: durable.clone(),
         number,
         manifest: Manifest {
@@ -74,7 +72,7 @@ fn handle(life: &Life, durable: &Arc<Mutex<Durable>>, number: u64, image: Image)
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if !self.life.is_over() && !*self.is_kept.get_mut() {
+        if !self.process.has_ended() && !*self.is_kept.get_mut() {
             self.durable.lock().snapshots.remove(&self.number);
         }
     }
@@ -104,14 +102,14 @@ impl StoredSnapshot for Handle {
 }
 
 struct Receiver {
-    life: Life,
+    process: Process,
     durable: Arc<Mutex<Durable>>,
     image: Image,
 }
 
-/// Prepares for the snapshot that a manifest describes.
+/// Starts to receive the snapshot that a manifest describes.
 pub fn receiver(
-    life: &Life,
+    process: &Process,
     durable: &Arc<Mutex<Durable>>,
     manifest: Manifest,
 ) -> Box<dyn SnapshotReceiver> {
@@ -121,7 +119,7 @@ pub fn receiver(
         ..Meta::default()
     };
     Box::new(Receiver {
-        life: life.clone(),
+        process: process.clone(),
         durable: durable.clone(),
         image: Image {
             meta,
@@ -148,6 +146,6 @@ impl SnapshotReceiver for Receiver {
     }
 
     fn finish(self: Box<Self>) -> Result<Snapshot, Error> {
-        Ok(save(&self.life, &self.durable, self.image))
+        Ok(save(&self.process, &self.durable, self.image))
     }
 }

@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use super::log::Log;
 use super::{Durable, snapshot};
 use crate::bug::Bug;
-use crate::life::Life;
 use crate::machine;
+use crate::process::Process;
 
-/// One batch of entries in so many is followed by a flush, as when the real database has too many pending changes.
+/// One in this many batches is followed by a flush, as when the real database has too many pending changes.
 const FLUSH_ONE_IN: u64 = 12;
 
 /// The whole state at one log index.
@@ -28,30 +28,27 @@ pub struct Image {
 impl Image {
     /// The objects as they would be read from disk.
     fn read_objects(&self) -> Vec<Object> {
-        let encoded = self.objects.values().map(|object| object.encode());
-        encoded
-            .map(|bytes| Object::decode(&bytes).unwrap())
-            .collect()
+        let reload = |object: &Arc<Object>| Object::decode(&object.encode()).unwrap();
+        self.objects.values().map(reload).collect()
     }
 }
 
-/// The state database of one life.
 pub struct StoredState {
-    life: Life,
+    process: Process,
     durable: Arc<Mutex<Durable>>,
     /// Applied, but perhaps not flushed.
     visible: Mutex<Image>,
     log: Arc<Log>,
-    /// The store in memory that the replica applies to.
+    /// The in-memory store that the replica applies entries to.
     pub store: Store,
 }
 
 impl StoredState {
-    pub fn open(life: &Life, durable: Arc<Mutex<Durable>>, log: Arc<Log>) -> Self {
+    pub fn open(process: &Process, durable: Arc<Mutex<Durable>>, log: Arc<Log>) -> Self {
         let image = durable.lock().state.clone();
         let state = State::load(image.meta.origin, image.read_objects()).unwrap();
         Self {
-            life: life.clone(),
+            process: process.clone(),
             durable,
             visible: Mutex::new(image),
             log,
@@ -66,7 +63,7 @@ impl StateStorage for StoredState {
     }
 
     fn apply(&self, applied: &[Applied], meta: Meta) {
-        if self.life.is_over() {
+        if self.process.has_ended() {
             return;
         }
         let index = meta.applied.unwrap().index;
@@ -80,19 +77,19 @@ impl StateStorage for StoredState {
                 image.objects.remove(key);
             }
             if let Some(entry) = self.log.entry(changes.origin.index) {
-                machine::note_fences(&self.life.world, &entry, changes);
+                machine::record_fences(&self.process.world, &entry, changes);
             }
         }
         drop(image);
-        machine::note_applied(&self.life, &self.store, before, index, applied);
-        if self.life.world.below(FLUSH_ONE_IN) == 0 {
+        machine::record_applied(&self.process, &self.store, before, index, applied);
+        if self.process.world.below(FLUSH_ONE_IN) == 0 {
             self.flush();
         }
     }
 
     fn flush(&self) {
-        let world = &self.life.world;
-        if self.life.is_over() || world.has(Bug::PurgedTooEarly) {
+        let world = &self.process.world;
+        if self.process.has_ended() || world.has(Bug::PurgedTooEarly) {
             return;
         }
         let stored = &mut self.durable.lock().state;
@@ -113,15 +110,15 @@ impl StateStorage for StoredState {
     fn build_snapshot(&self, _previous: Option<&Snapshot>) -> Result<Snapshot, Error> {
         self.flush();
         let image = self.visible.lock().clone();
-        Ok(snapshot::save(&self.life, &self.durable, image))
+        Ok(snapshot::save(&self.process, &self.durable, image))
     }
 
     fn receive_snapshot(&self, manifest: Manifest) -> Result<Box<dyn SnapshotReceiver>, Error> {
-        Ok(snapshot::receiver(&self.life, &self.durable, manifest))
+        Ok(snapshot::receiver(&self.process, &self.durable, manifest))
     }
 
     fn install_snapshot(&self, snapshot: &Snapshot) -> io::Result<(Meta, Vec<Object>)> {
-        let world = &self.life.world;
+        let world = &self.process.world;
         let mut image = snapshot::image(snapshot);
         self.durable.lock().state = image.clone();
         let mut visible = self.visible.lock();
@@ -129,7 +126,7 @@ impl StateStorage for StoredState {
             image.objects = visible.objects.clone();
         }
         *visible = image;
-        world.history.note(|seen| seen.snapshots += 1);
+        world.history().snapshots += 1;
         Ok((visible.meta.clone(), visible.read_objects()))
     }
 

@@ -1,26 +1,23 @@
-//! I1: an acknowledged write is in the order with just its content, after all that was told before it was asked for.
+//! An acknowledged write is committed with its content, after all writes that were acknowledged before it began.
 
 use kontiki_state::EventKind;
 
-use crate::history::{Seen, Told};
+use crate::history::{History, WriteResult};
 
-/// Checks every acknowledged write.
-pub fn check(seen: &Seen) {
-    for write in &seen.writes {
-        let Told::Done(_, revision) = write.told else {
+pub fn check(history: &History) {
+    for write in &history.writes {
+        let WriteResult::Acked(_, revision) = write.result else {
             continue;
         };
-        let committed = seen.order.get(&revision);
-        let committed = committed.unwrap_or_else(|| panic!("{write:?} is lost"));
+        let Some(committed) = history.order.get(&revision) else {
+            panic!("{write:?} is lost")
+        };
         assert_eq!(committed.key, write.key, "{write:?}");
         match &write.content {
             Some(written) => assert_eq!(committed.content, *written, "{write:?}"),
             None => assert_eq!(committed.kind, EventKind::Deleted, "{write:?}"),
         }
-        let floor = seen.floor(write.asked);
-        assert!(
-            revision > floor,
-            "{write:?} comes before {floor}, told earlier"
-        );
+        let latest = history.last_acked(write.invoked_at);
+        assert!(revision > latest, "{write:?} is ordered before {latest}");
     }
 }

@@ -1,23 +1,22 @@
-//! I13: a container runs until its pod is to end or its machine does, whatever becomes of agent and control plane.
+//! A container runs until its pod is deleted or its machine fails. Restarts of agents and replicas do not affect it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_state::EventKind;
 
-use crate::history::{Container, Seen};
+use crate::history::{Container, History};
 
-/// Looks at each container that had a successor, or whose pod nobody ever deleted.
-pub fn check(seen: &Seen) {
+pub fn check(history: &History) {
     let mut last: BTreeMap<&str, &Container> = BTreeMap::new();
-    for container in &seen.containers {
+    for container in &history.containers {
         if let Some(before) = last.insert(&container.uid, container) {
             assert!(
-                before.by_machine,
-                "started again without need: {before:?}, {container:?}"
+                before.lost_power,
+                "needlessly restarted: {before:?}, {container:?}"
             );
         }
     }
-    let deleted: BTreeSet<&str> = seen
+    let deleted: BTreeSet<&str> = history
         .placements()
         .filter(|(_, pod, _)| {
             pod.kind == EventKind::Deleted || pod.content.contains("deletionTimestamp")
@@ -25,7 +24,7 @@ pub fn check(seen: &Seen) {
         .map(|(_, pod, _)| &*pod.uid)
         .collect();
     for (uid, container) in last {
-        let is_kept = container.ended.is_none() || container.by_machine || deleted.contains(uid);
-        assert!(is_kept, "ended without need: {container:?}");
+        let is_kept = container.ended_at.is_none() || container.lost_power || deleted.contains(uid);
+        assert!(is_kept, "needlessly stopped: {container:?}");
     }
 }

@@ -1,40 +1,37 @@
-//! I6: replicas have the same state after the same entry, and the same change under the same revision.
+//! Replicas have the same state after the same entry, and the same change at the same revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_state::{Revision, Snapshot};
 
-use crate::history::{Change, Seen};
+use crate::history::{Change, History};
 use crate::world::Id;
 
-/// Compares a state with that of whoever was there first.
-pub fn same_hash(seen: &mut Seen, id: Id, index: u64, hash: u64) {
-    let (first, expected) = *seen.hashes.entry(index).or_insert((id, hash));
+/// Compares a state hash with that of the first replica that applied this index.
+pub fn check_hash(history: &mut History, id: Id, index: u64, hash: u64) {
+    let (first, expected) = *history.hashes.entry(index).or_insert((id, hash));
     assert_eq!(
         hash, expected,
         "replicas {first} and {id} differ after index {index}"
     );
 }
 
-/// Compares a change with what is known under its revision.
-pub fn same_change(seen: &mut Seen, id: Id, revision: Revision, change: Change) {
-    let known = seen.order.entry(revision).or_insert_with(|| change.clone());
+/// Compares a change with the one that was first recorded for its revision.
+pub fn check_change(history: &mut History, id: Id, revision: Revision, change: Change) {
+    let order = &mut history.order;
+    let expected = order.entry(revision).or_insert_with(|| change.clone());
     assert_eq!(
-        *known, change,
+        *expected, change,
         "revision {revision} differs on replica {id}"
     );
 }
 
-/// Compares the replicas' last states with one another and with the order.
-pub fn at_the_end(seen: &Seen, last: &[Snapshot]) {
-    let found = |last: &Snapshot| -> BTreeMap<_, _> {
-        let objects = last.objects();
-        objects
-            .map(|object| (object.key.clone(), object.revision))
-            .collect()
-    };
+/// Compares the replicas' final states with one another and with the committed changes.
+pub fn check_final_states(history: &History, last: &[Snapshot]) {
     let hashes: BTreeSet<u64> = last.iter().map(Snapshot::hash).collect();
     assert_eq!(hashes.len(), 1, "replicas differ at the same index");
     let last = &last[0];
-    assert_eq!(found(last), seen.all_at(last.revision()));
+    let objects = last.objects();
+    let revisions: BTreeMap<_, _> = objects.map(|it| (it.key.clone(), it.revision)).collect();
+    assert_eq!(revisions, history.revisions_at(last.revision()));
 }

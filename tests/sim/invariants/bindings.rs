@@ -1,19 +1,14 @@
-//! I7: a pod is bound once and never to another node.
+//! A pod is bound to a node at most once.
 
 use std::collections::BTreeMap;
 
-use crate::history::Seen;
+use crate::history::History;
 
-/// Goes through the order, revision by revision.
-pub fn check(seen: &Seen) {
+pub fn check(history: &History) {
     let mut bound: BTreeMap<&str, String> = BTreeMap::new();
-    for (revision, pod, node) in seen.placements() {
+    for (revision, pod, node) in history.placements() {
         if let Some(before) = bound.get(&*pod.uid) {
-            assert_eq!(
-                *before, node,
-                "{} is bound again at {revision}",
-                pod.key.name
-            );
+            assert_eq!(*before, node, "{} is rebound at {revision}", pod.key);
         }
         if !node.is_empty() {
             bound.insert(&pod.uid, node);

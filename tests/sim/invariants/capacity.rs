@@ -1,24 +1,24 @@
-//! I8: the pods of a node never ask for more than it has.
+//! The pods on a node never request more than its capacity.
 
 use std::collections::BTreeMap;
 
 use kontiki_state::EventKind;
 
-use crate::history::Seen;
-use crate::plane::{NODES, ROOM};
+use crate::control_plane::{NODES, PODS_PER_NODE};
+use crate::history::History;
 
-/// Counts the pods of each node, revision by revision: they are all of one size.
-pub fn check(seen: &Seen) {
-    let mut there: BTreeMap<&str, String> = BTreeMap::new();
-    for (revision, pod, node) in seen.placements() {
-        if pod.kind == EventKind::Deleted || node.is_empty() || pod.is_over() {
-            there.remove(&*pod.uid);
+/// All pods have the same requests, so counting them is enough.
+pub fn check(history: &History) {
+    let mut placed: BTreeMap<&str, String> = BTreeMap::new();
+    for (revision, pod, node) in history.placements() {
+        if pod.kind == EventKind::Deleted || node.is_empty() || pod.is_terminal() {
+            placed.remove(&*pod.uid);
         } else {
-            there.insert(&pod.uid, node);
+            placed.insert(&pod.uid, node);
         }
         for node in NODES {
-            let n_pods = there.values().filter(|on| *on == node).count();
-            assert!(n_pods <= ROOM, "{n_pods} pods on {node} at {revision}");
+            let n_pods = placed.values().filter(|on| *on == node).count();
+            assert!(n_pods <= PODS_PER_NODE, "{node} is overfull at {revision}");
         }
     }
 }

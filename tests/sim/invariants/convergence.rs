@@ -1,32 +1,28 @@
-//! I14: once no fault is left, replicas agree and what was asked for runs, within a time.
+//! Once the faults have ended, replicas agree and the desired pods run within a time limit.
 
 use std::time::Duration;
 
-/// Long after the last fault, in simulated time: also after two grace periods of a node, as a change of leader may cost.
+/// In simulated time. It allows for two node grace periods, which a change of leader can cost.
 const LIMIT: Duration = Duration::from_secs(150);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Looks again and again until something is so; `explain` says what stands in the way when it never is.
-pub async fn until(what: &str, is_so: impl Fn() -> bool, explain: impl Fn() -> String) {
+/// Polls until `condition` holds. On timeout, it panics with `problem` and the details from `explain`.
+pub async fn until(problem: &str, condition: impl Fn() -> bool, explain: impl Fn() -> String) {
     let waiting = async {
         loop {
-            tokio::time::sleep(LOOK).await;
-            if is_so() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if condition() {
                 return;
             }
         }
     };
-    let reached = tokio::time::timeout(LIMIT, waiting).await;
-    assert!(
-        reached.is_ok(),
-        "no fault is left, and yet {what}: {}",
-        explain()
-    );
+    if tokio::time::timeout(LIMIT, waiting).await.is_err() {
+        panic!("after the faults have ended, {problem}: {}", explain());
+    }
 }
 
-/// Waits for something to end, which it must do within the same time.
-pub async fn end<T>(what: &str, ending: impl Future<Output = T>) -> T {
-    let ended = tokio::time::timeout(LIMIT, ending).await;
-    ended.unwrap_or_else(|_| panic!("no fault is left, and yet {what} does not end"))
+/// Awaits `task` within the same time limit.
+pub async fn end<T>(name: &str, task: impl Future<Output = T>) -> T {
+    let result = tokio::time::timeout(LIMIT, task).await;
+    result.unwrap_or_else(|_| panic!("after the faults have ended, {name} does not finish"))
 }

@@ -1,12 +1,10 @@
-//! I18: once a write has failed, its process acknowledges nothing any more.
+//! After a disk write has failed, its process acknowledges no further write.
 
-use crate::history::Seen;
+use crate::history::History;
 use crate::world::Id;
 
-/// Looks at a write that is about to be acknowledged by a life of a replica.
-pub fn acknowledges(seen: &Seen, id: Id, life: u64) {
-    assert!(
-        !seen.failed.contains(&(id, life)),
-        "replica {id} goes on after a failed write"
-    );
+/// Called before a process acknowledges a write.
+pub fn check(history: &History, id: Id, generation: u64) {
+    let has_failed = history.failed.contains(&(id, generation));
+    assert!(!has_failed, "replica {id} continues after a failed write");
 }

@@ -1,12 +1,11 @@
-//! I20: what a leader computed takes effect in its own term or never.
+//! A leader's fenced write takes effect in that leader's term or never.
 
-use crate::history::Seen;
+use crate::history::History;
 
-/// Checks each leader's write that took effect.
-pub fn check(seen: &Seen) {
-    for governed in &seen.governed {
+pub fn check(history: &History) {
+    for write in &history.fenced_writes {
         assert_eq!(
-            governed.computed, governed.applied,
+            write.computed_in, write.applied_in,
             "a deposed leader's write took effect"
         );
     }

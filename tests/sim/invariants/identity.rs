@@ -1,25 +1,23 @@
-//! I9: of a pod with an identity, at most one container runs at any time, whatever became of its nodes and replicas.
+//! At most one container of a StatefulSet's pod runs at any time, whatever happens to nodes and replicas.
 
 use std::collections::BTreeMap;
 
-use crate::history::{Container, Seen};
+use crate::history::{Container, History};
 
-/// Compares the containers of each name of a StatefulSet's pods.
-pub fn check(seen: &Seen) {
+pub fn check(history: &History) {
     let mut by_name: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
-    for container in &seen.containers {
+    for container in &history.containers {
         if container.pod.name.starts_with("db-") {
-            by_name
-                .entry(&container.pod.name)
-                .or_default()
-                .push(container);
+            let name = &container.pod.name;
+            by_name.entry(name).or_default().push(container);
         }
     }
     for containers in by_name.values_mut() {
-        containers.sort_by_key(|container| container.begun);
+        containers.sort_by_key(|container| container.started_at);
         for pair in containers.windows(2) {
-            let over = pair[0].ended.is_some_and(|ended| ended < pair[1].begun);
-            assert!(over, "two at once: {pair:#?}");
+            let (ended_at, next_start) = (pair[0].ended_at, pair[1].started_at);
+            let is_sequential = ended_at.is_some_and(|time| time < next_start);
+            assert!(is_sequential, "containers overlap: {pair:#?}");
         }
     }
 }

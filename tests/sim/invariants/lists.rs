@@ -1,15 +1,10 @@
-//! I5: a list is one revision, over all of its pages.
+//! All pages of a list show the same revision.
 
-use crate::history::Seen;
+use crate::history::History;
 
-/// Compares each list with what was there at its revision.
-pub fn check(seen: &Seen) {
-    for list in &seen.listed {
-        assert_eq!(
-            list.found,
-            seen.all_at(list.revision),
-            "at {}",
-            list.revision
-        );
+pub fn check(history: &History) {
+    for list in &history.lists {
+        let revision = list.revision;
+        assert_eq!(list.found, history.revisions_at(revision), "at {revision}");
     }
 }

@@ -1,4 +1,4 @@
-//! I17: a node is lost when nobody has heard it for long, and never because a clock says so.
+//! A node is only marked as lost after a long outage, and never because a clock has jumped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,41 +6,38 @@ use std::time::Duration;
 use kontiki_state::EventKind;
 use serde_json::Value;
 
-use crate::history::Seen;
+use crate::history::History;
 
-/// Silence before which no node is lost: the product's grace period less one between two heartbeats, and some.
-const SHORTEST: Duration = Duration::from_secs(25);
-/// What is decided before a node returns may be applied a little later.
-const LATE: Duration = Duration::from_secs(5);
+/// No node may be marked as lost sooner: the grace period minus one heartbeat period and a margin.
+const MIN_OUTAGE: Duration = Duration::from_secs(25);
+/// A decision that was made before a node returned may be applied this much later.
+const APPLY_DELAY: Duration = Duration::from_secs(5);
 
-/// Compares each loss with who was away.
-pub fn check(seen: &Seen) {
+pub fn check(history: &History) {
     let mut ready: BTreeMap<&str, String> = BTreeMap::new();
-    let nodes = seen.order.iter();
-    let nodes = nodes.filter(|(_, change)| &*change.key.resource == "nodes");
-    for (revision, node) in nodes.filter(|(_, node)| node.kind != EventKind::Deleted) {
-        let name = &*node.key.name;
-        let now = readiness(&node.content);
-        let is_news = ready.insert(name, now.clone()) != Some(now.clone());
-        if now != "Unknown" || !is_news {
+    for (revision, node) in &history.order {
+        if &*node.key.resource != "nodes" || node.kind == EventKind::Deleted {
             continue;
         }
-        let at = seen.applied_at[revision];
-        let mut away = seen.away.iter().filter(|away| away.node == name);
+        let name = &*node.key.name;
+        let status = readiness(&node.content);
+        let previous = ready.insert(name, status.clone());
+        if status != "Unknown" || previous == Some(status) {
+            continue;
+        }
+        let lost_at = history.applied_at[revision];
+        let mut outages = history.outages.iter().filter(|outage| outage.node == name);
         assert!(
-            away.any(|away| away.from + SHORTEST < at && at < away.to + LATE),
-            "{name} is lost at {at:?}, but was heard"
+            outages.any(|it| it.from + MIN_OUTAGE < lost_at && lost_at < it.to + APPLY_DELAY),
+            "{name} was marked as lost at {lost_at:?} without a long outage"
         );
     }
 }
 
 fn readiness(node: &str) -> String {
     let node: Value = serde_json::from_str(node).unwrap();
-    let conditions = node["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let mut ready = conditions.filter(|condition| condition["type"] == "Ready");
-    let status = ready.next().and_then(|ready| ready["status"].as_str());
+    let conditions = node["status"]["conditions"].as_array();
+    let ready = conditions.and_then(|all| all.iter().find(|it| it["type"] == "Ready"));
+    let status = ready.and_then(|ready| ready["status"].as_str());
     status.unwrap_or_default().to_owned()
 }

@@ -1,20 +1,19 @@
-//! I2: a write takes effect only over what it was meant for.
+//! A write only takes effect if its precondition holds.
 
-use crate::history::{Over, Seen, Told};
+use crate::history::{Expected, History, WriteResult};
 
-/// Checks what stood there just before each write.
-pub fn check(seen: &Seen) {
-    for write in &seen.writes {
-        let Told::Done(_, revision) = write.told else {
+pub fn check(history: &History) {
+    for write in &history.writes {
+        let WriteResult::Acked(_, revision) = write.result else {
             continue;
         };
-        let before = seen.at(&write.key, revision - 1);
-        let fits = match (&write.over, before) {
-            (Over::Nothing, None) => true,
-            (Over::Revision(meant), Some((found, _))) => *meant == found,
-            (Over::Uid(meant), Some((_, found))) => *meant == found.uid,
+        let before = history.object_at(&write.key, revision - 1);
+        let holds = match (&write.expected, before) {
+            (Expected::Absent, None) => true,
+            (Expected::Revision(expected), Some((found, _))) => *expected == found,
+            (Expected::Uid(expected), Some((_, found))) => *expected == found.uid,
             _ => false,
         };
-        assert!(fits, "{write:?} took effect over {before:?}");
+        assert!(holds, "{write:?} took effect over {before:?}");
     }
 }

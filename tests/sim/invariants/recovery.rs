@@ -1,17 +1,13 @@
-//! I19: a replica that was started again serves no read before it has what it served before.
+//! A replica's reads never go back in time, even across restarts.
 
 use std::collections::HashMap;
 
-use crate::history::Seen;
+use crate::history::History;
 
-/// Reads of one replica, in the order of their answers, never go back, over all of its lives.
-pub fn check(seen: &Seen) {
-    let mut newest = HashMap::new();
-    for read in &seen.reads {
-        let before = newest.insert(read.replica, read.store).unwrap_or(0);
-        assert!(
-            read.store >= before,
-            "{read:?} after one of revision {before}"
-        );
+pub fn check(history: &History) {
+    let mut latest = HashMap::new();
+    for read in &history.reads {
+        let before = latest.insert(read.replica, read.revision).unwrap_or(0);
+        assert!(read.revision >= before, "{read:?} is older than {before}");
     }
 }

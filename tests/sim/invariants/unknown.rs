@@ -1,11 +1,10 @@
-//! I3: a write without answer takes effect once or never, and not before it was asked for; a refused one never does.
+//! A write with an unknown result takes effect at most once, and not before it began. A rejected write never takes effect.
 
-use crate::history::{Seen, Told};
+use crate::history::{History, WriteResult};
 
-/// Checks where each content stands in the order, and that each content there was written by somebody.
-pub fn check(seen: &Seen) {
-    for write in &seen.writes {
-        let committed = seen.committed(write);
+pub fn check(history: &History) {
+    for write in &history.writes {
+        let committed = history.committed(write);
         assert!(
             committed.len() <= 1,
             "{write:?} is committed twice: {committed:?}"
@@ -14,14 +13,14 @@ pub fn check(seen: &Seen) {
             continue;
         };
         assert_ne!(
-            write.told,
-            Told::Refused,
+            write.result,
+            WriteResult::Rejected,
             "{write:?} is committed at {revision}"
         );
-        let floor = seen.floor(write.asked);
+        let last_acked = history.last_acked(write.invoked_at);
         assert!(
-            *revision > floor,
-            "{write:?} is committed at {revision}, before it was asked"
+            *revision > last_acked,
+            "{write:?} is committed at {revision}, before it began"
         );
     }
 }

@@ -2,18 +2,18 @@
 //!
 //! Two leaders in one term would need a second candidate at just the right moment, so this checks the cause directly.
 
-use crate::history::Seen;
+use crate::history::History;
 use crate::world::Id;
 
-/// Notes that a candidate has received the vote of a replica.
-pub fn granted(seen: &mut Seen, voter: Id, term: u64) {
-    let highest = seen.granted.entry(voter).or_default();
+/// Records that a candidate has received the vote of a replica.
+pub fn granted(history: &mut History, voter: Id, term: u64) {
+    let highest = history.granted.entry(voter).or_default();
     *highest = term.max(*highest);
 }
 
 /// Checks the term of the vote that a starting replica has found on its disk.
-pub fn recovered(seen: &Seen, voter: Id, term: u64) {
-    let granted = seen.granted.get(&voter).copied().unwrap_or(0);
+pub fn recovered(history: &History, voter: Id, term: u64) {
+    let granted = history.granted.get(&voter).copied().unwrap_or(0);
     assert!(
         term >= granted,
         "replica {voter} voted in term {granted}, but restarts in term {term}"

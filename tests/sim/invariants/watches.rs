@@ -1,15 +1,14 @@
-//! I4: a watch sends each event after its revision once, in order, whichever replica it resumes at.
+//! A watch delivers each event after its revision once and in order, at whichever replica it resumes.
 
 use std::ops::Bound;
 
-use crate::history::Seen;
+use crate::history::History;
 
-/// Compares what was watched with the order.
-pub fn check(seen: &Seen) {
-    for piece in &seen.watched {
-        let between = (Bound::Excluded(piece.after), Bound::Included(piece.to));
-        let expected = seen.order.range(between);
+pub fn check(history: &History) {
+    for batch in &history.watched {
+        let between = (Bound::Excluded(batch.after), Bound::Included(batch.to));
+        let expected = history.order.range(between);
         let expected: Vec<u64> = expected.map(|(revision, _)| *revision).collect();
-        assert_eq!(piece.events, expected, "after {}", piece.after);
+        assert_eq!(batch.events, expected, "after {}", batch.after);
     }
 }

@@ -1,6 +1,6 @@
-//! What goes wrong with disks: they are slow, have no room, or fail.
+//! Disk faults: slow disks, full disks and write errors.
 //!
-//! A write that fails is the end of its process, whatever the reason: nobody knows what is on the disk then.
+//! Any failed write ends its process, because the contents of the disk are unknown afterwards.
 
 use std::time::Duration;
 
@@ -8,30 +8,28 @@ use tokio::time::Instant;
 
 use super::{Id, World};
 
-/// One durable write in so many fails.
+/// One in this many durable writes fails.
 const ERROR_ONE_IN: u64 = 400;
-/// Writes that the reserve of a full disk takes at most.
+/// The most writes that fit into the reserve of a full disk.
 const RESERVE: u64 = 200;
 
 impl World {
-    /// Every write takes effect long after it was asked for, though nobody is gone.
-    pub(super) fn slow_the_disks(&self) {
+    /// Slows down all disks for a while.
+    pub(super) fn slow_down_disks(&self) {
         let until = Instant::now() + Duration::from_millis(500 + self.below(1500));
         *self.slow_until.lock() = Some(until);
-        self.outcome.lock().slow_disks += 1;
+        self.stats.lock().slow_disks += 1;
     }
 
-    /// What the next durable write takes.
+    /// The duration of the next durable write.
     pub fn disk_time(&self) -> Duration {
-        let is_slow = self
-            .slow_until
-            .lock()
-            .is_some_and(|until| Instant::now() < until);
-        let longest_us = if is_slow { 150_000 } else { 3_000 };
-        Duration::from_micros(self.below(longest_us))
+        let slow_until = *self.slow_until.lock();
+        let is_slow = slow_until.is_some_and(|until| Instant::now() < until);
+        let max_us = if is_slow { 150_000 } else { 3_000 };
+        Duration::from_micros(self.below(max_us))
     }
 
-    /// One disk has no room any more but for a reserve, or all of them; or somebody cleans up.
+    /// Fills one disk or all of them up to a reserve. If any is full already, frees all of them instead.
     pub(super) fn fill_disks(&self) {
         let mut full = self.full.lock();
         if !full.is_empty() {
@@ -44,21 +42,18 @@ impl World {
                 full.insert(id, self.below(RESERVE));
             }
         }
-        self.outcome.lock().full_disks += 1;
+        self.stats.lock().full_disks += 1;
     }
 
     /// The free space that a replica sees on its disk. The reserve of a full disk is too small to count.
     pub fn free_bytes(&self, id: Id) -> u64 {
-        if self.full.lock().contains_key(&id) {
-            0
-        } else {
-            1 << 40
-        }
+        let is_full = self.full.lock().contains_key(&id);
+        if is_full { 0 } else { 1 << 40 }
     }
 
-    /// Whether the next write of a replica fails: for want of room, or because the disk is broken.
+    /// Whether a replica's next write fails, because its disk is full or broken.
     pub fn write_fails(&self, id: Id) -> bool {
-        // Whoever starts it waits for it.
+        // A starting replica is spared, because the simulation waits for it.
         if !self.is_running(id) {
             return false;
         }
@@ -71,15 +66,15 @@ impl World {
             None => true,
         };
         let fails = !has_room || self.one_in(ERROR_ONE_IN);
-        self.outcome.lock().disk_errors += u64::from(fails);
+        self.stats.lock().disk_errors += u64::from(fails);
         fails
     }
 
-    /// What is left of a number of records when their write is cut short: all of some, and perhaps a part of the next.
+    /// For an interrupted write: the number of complete records, and whether a part of the next one was written.
     pub fn torn_at(&self, n_records: usize) -> (usize, bool) {
-        let whole = self.below(n_records as u64 + 1) as usize;
-        let is_torn = whole < n_records && self.below(2) == 0;
-        self.outcome.lock().torn += u64::from(is_torn);
-        (whole, is_torn)
+        let n_complete = self.below(n_records as u64 + 1) as usize;
+        let is_torn = n_complete < n_records && self.below(2) == 0;
+        self.stats.lock().torn += u64::from(is_torn);
+        (n_complete, is_torn)
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong: crashes around durable writes, lost, late and doubled messages, partitions, replicas that stand still.
+//! Fault injection: crashes around durable writes; lost, delayed and duplicated messages; partitions, stalls and clock jumps.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,56 +8,54 @@ use tokio::time::Instant;
 
 use super::{Id, World, spawn};
 use crate::invariants::convergence;
-use crate::life::{Life, Running};
+use crate::process::Process;
 
 const HOUR_MS: u64 = 3_600_000;
 /// How long an operator waits for a transfer of leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The fate of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
     Arrived,
     /// Its connection broke, or the process at either end has ended.
     Dropped,
-    /// A partition is in its way.
+    /// A partition blocks it.
     Blocked,
 }
 
-/// How often something goes wrong.
 #[derive(Debug, Clone, Copy)]
-pub struct Weather {
-    /// One persist point in so many is a crash.
+pub struct FaultRates {
+    /// The process crashes at one in this many crash points.
     crash_one_in: u64,
-    /// One vote in so many is given just before a crash: two leaders of a term need such moments.
+    /// The same around writes of votes. Such crashes are what could lead to two leaders in one term.
     vote_crash_one_in: u64,
     drop_one_in: u64,
     duplicate_one_in: u64,
-    /// Longest time between two larger faults.
-    lull_ms: u64,
+    /// The longest time between two major faults.
+    max_gap_ms: u64,
 }
 
-impl Weather {
-    /// Work goes on for a while between faults.
-    pub const FAIR: Self = Self {
+impl FaultRates {
+    /// The cluster makes progress between faults.
+    pub const MILD: Self = Self {
         crash_one_in: 250,
         vote_crash_one_in: 50,
         drop_one_in: 30,
         duplicate_one_in: 20,
-        lull_ms: 1500,
+        max_gap_ms: 1500,
     };
-    /// Hardly anything is done twice in the same way.
-    pub const ROUGH: Self = Self {
+    /// Faults follow each other closely.
+    pub const HARSH: Self = Self {
         crash_one_in: 100,
         vote_crash_one_in: 5,
         drop_one_in: 15,
         duplicate_one_in: 10,
-        lull_ms: 500,
+        max_gap_ms: 500,
     };
 }
 
 impl World {
-    /// Waits while a replica stands still.
+    /// Waits while a replica is stalled.
     pub async fn stalled(&self, id: Id) {
         let until = self.stalls.lock().get(&id).copied();
         if let Some(until) = until {
@@ -65,24 +63,24 @@ impl World {
         }
     }
 
-    /// Whether a fault that comes one time in `n` comes now.
+    /// True with probability `1/n`, but only while faults are enabled.
     pub fn one_in(&self, n: u64) -> bool {
-        *self.faulty.lock() && self.below(n) == 0
+        *self.faults_enabled.lock() && self.below(n) == 0
     }
 
-    /// Ends a life: nothing that is not durable is left, and nothing of it reaches anybody.
+    /// Kills a replica's process. Whatever is not durable is lost, and it sends nothing more.
     pub fn crash(&self, id: Id) {
         let running = {
-            let mut seats = self.seats.lock();
-            let seat = seats.get_mut(&id).unwrap();
-            seat.life += 1;
-            seat.ended.cancel();
+            let mut slots = self.slots.lock();
+            let slot = slots.get_mut(&id).unwrap();
+            slot.generation += 1;
+            slot.ended.cancel();
             // Otherwise the whole machine is gone, and the others only notice its silence.
-            seat.refuses_connections = self.below(2) == 0;
-            seat.running.take()
+            slot.refuses_connections = self.below(2) == 0;
+            slot.running.take()
         };
         let Some(running) = running else { return };
-        self.outcome.lock().crashes += 1;
+        self.stats.lock().crashes += 1;
         // Its disk and network are dead already. This only ends its tasks, which would cost time.
         spawn(async move { running.consensus.shutdown().await });
         for other in self.replicas() {
@@ -97,31 +95,31 @@ impl World {
     /// Whether `observer` can tell that the process of a replica has ended.
     pub fn refuses_connections(&self, id: Id, observer: Id) -> bool {
         let is_reachable = !self.is_cut(observer, id) && !self.is_cut(id, observer);
-        is_reachable && self.seats.lock()[&id].refuses_connections
+        is_reachable && self.slots.lock()[&id].refuses_connections
     }
 
-    /// Whether the life of a replica ends here; true also when it ended before.
-    pub fn crash_point(&self, life: &Life, is_vote: bool) -> bool {
-        if life.is_over() {
+    /// May crash the process. Returns whether it has ended, now or earlier.
+    pub fn crash_point(&self, process: &Process, is_vote: bool) -> bool {
+        if process.has_ended() {
             return true;
         }
         let one_in = if is_vote {
-            self.weather.vote_crash_one_in
+            self.rates.vote_crash_one_in
         } else {
-            self.weather.crash_one_in
+            self.rates.crash_one_in
         };
-        if !self.is_running(life.id) || !self.one_in(one_in) {
+        if !self.is_running(process.id) || !self.one_in(one_in) {
             return false;
         }
-        self.crash(life.id);
+        self.crash(process.id);
         true
     }
 
-    /// Takes as long as a message from one life to another does, and decides whether it arrives.
-    pub async fn deliver(&self, from: &Life, to: &Life) -> Delivery {
+    /// Delays a message between two processes, and decides whether it arrives.
+    pub async fn deliver(&self, from: &Process, to: &Process) -> Delivery {
         self.stalled(from.id).await;
-        // What was sent arrives, even if its sender has died meanwhile.
-        if from.is_over() {
+        // Only checked here: a message in flight arrives even if its sender crashes.
+        if from.has_ended() {
             return Delivery::Dropped;
         }
         self.stalled(to.id).await;
@@ -129,10 +127,10 @@ impl World {
         tokio::time::sleep(Duration::from_millis(delay)).await;
         if self.is_cut(from.id, to.id) {
             Delivery::Blocked
-        } else if to.is_over() {
+        } else if to.has_ended() {
             Delivery::Dropped
-        } else if self.one_in(self.weather.drop_one_in) {
-            self.outcome.lock().dropped += 1;
+        } else if self.one_in(self.rates.drop_one_in) {
+            self.stats.lock().dropped += 1;
             Delivery::Dropped
         } else {
             Delivery::Arrived
@@ -141,78 +139,74 @@ impl World {
 
     /// Whether a message arrives twice.
     pub fn duplicates(&self) -> bool {
-        let twice = self.one_in(self.weather.duplicate_one_in);
-        if twice {
-            self.outcome.lock().duplicated += 1;
-        }
+        let twice = self.one_in(self.rates.duplicate_one_in);
+        self.stats.lock().duplicated += u64::from(twice);
         twice
     }
 
-    pub(super) async fn make_faults(self: Arc<Self>, until: Instant) {
+    pub(super) async fn inject_faults(self: Arc<Self>, until: Instant) {
         while Instant::now() < until {
-            let lull_ms = 200 + self.below(self.weather.lull_ms);
-            tokio::time::sleep(Duration::from_millis(lull_ms)).await;
+            let max_gap_ms = 200 + self.below(self.rates.max_gap_ms);
+            tokio::time::sleep(Duration::from_millis(max_gap_ms)).await;
             match self.below(11) {
                 0 => self.crash(self.any_replica()),
                 1 | 2 => {
                     *self.cut.lock() = self.partition();
-                    self.outcome.lock().partitions += 1;
+                    self.stats.lock().partitions += 1;
                 }
                 3 => self.cut.lock().clear(),
                 4 => self.stall(),
-                5 => self.slow_the_disks(),
+                5 => self.slow_down_disks(),
                 6 => self.fill_disks(),
-                7 => self.set_a_clock(),
-                8 => self.stop_a_replica().await,
+                7 => self.jump_clock(),
+                8 => self.stop_replica().await,
                 9 => self.transfer_leadership(),
-                // The power is gone.
+                // A power failure.
                 _ => self.replicas().into_iter().for_each(|id| self.crash(id)),
             }
-            self.restart_the_dead().await;
+            self.restart_crashed().await;
         }
     }
 
-    /// The leader stands still, or all the others do: then it leads on, and what it proposes takes effect much later.
+    /// Stalls the leader, or all followers. In that case the leader's proposals take effect much later.
     fn stall(&self) {
         let until = Instant::now() + Duration::from_millis(self.below(2500));
         let leader = self.leader().unwrap_or_else(|| self.any_replica());
         let others = self.below(2) == 0;
         let replicas = self.replicas().into_iter();
-        let still = replicas.filter(|id| (*id != leader) == others);
-        self.stalls.lock().extend(still.map(|id| (id, until)));
-        self.outcome.lock().stalls += 1;
+        let stalled = replicas.filter(|id| (*id != leader) == others);
+        self.stalls.lock().extend(stalled.map(|id| (id, until)));
+        self.stats.lock().stalls += 1;
     }
 
-    /// A replica is asked to stop. If it leads, it hands over first.
-    async fn stop_a_replica(&self) {
-        let Some(Running {
-            life, consensus, ..
-        }) = self.running(self.any_replica())
-        else {
+    /// Shuts a random replica down gracefully. A leader transfers its leadership first.
+    async fn stop_replica(&self) {
+        let Some(replica) = self.running(self.any_replica()) else {
             return;
         };
-        if life.until_over(consensus.shutdown()).await.is_some() {
-            self.crash(life.id);
-            self.outcome.lock().stops += 1;
+        let shutdown = replica.consensus.shutdown();
+        if replica.process.unless_ended(shutdown).await.is_some() {
+            self.crash(replica.process.id);
+            self.stats.lock().stops += 1;
         }
     }
 
-    /// Somebody asks any replica to make any replica the leader.
+    /// Asks a random replica to transfer leadership to a random replica.
     fn transfer_leadership(self: &Arc<Self>) {
-        let (asked, to) = (self.running(self.any_replica()), self.any_replica());
-        let (world, Some(asked)) = (self.clone(), asked) else {
+        let (replica, to) = (self.running(self.any_replica()), self.any_replica());
+        let (world, Some(replica)) = (self.clone(), replica) else {
             return;
         };
         spawn(async move {
-            let transfer = asked.consensus.transfer_leader(Some(to));
+            let transfer = replica.consensus.transfer_leader(Some(to));
             if let Ok(Ok(_)) = tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await {
-                world.outcome.lock().transfers += 1;
+                world.stats.lock().transfers += 1;
             }
         });
     }
 
-    /// The leader dies, and the next one's clock is set forward as soon as it leads.
-    pub async fn replace_the_leader(self: &Arc<Self>) {
+    /// Crashes the leader, and sets its successor's clock forward soon after the election.
+    pub async fn replace_leader(self: &Arc<Self>) {
         let first = self.leader().unwrap_or_else(|| self.any_replica());
         self.crash(first);
         let leader = loop {
@@ -223,35 +217,34 @@ impl World {
         };
         tokio::time::sleep(Duration::from_millis(self.below(1000))).await;
         self.clocks.lock().insert(leader, HOUR_MS as i64);
-        self.outcome.lock().clock_jumps += 1;
-        self.restart_the_dead().await;
+        self.stats.lock().clock_jumps += 1;
+        self.restart_crashed().await;
     }
 
-    /// Somebody sets a wall clock, by up to an hour.
-    fn set_a_clock(&self) {
-        // Eviction looks at times that are stored, which a wrong clock may have written.
-        if self.loses_a_node {
+    /// Makes a random replica's wall clock jump by up to an hour.
+    fn jump_clock(&self) {
+        // Eviction depends on stored times, which a wrong clock would distort.
+        if self.loses_node {
             return;
         }
-        let by_ms = self.below(2 * HOUR_MS) as i64 - HOUR_MS as i64;
-        let whose = self.any_replica();
-        self.clocks.lock().insert(whose, by_ms);
-        self.outcome.lock().clock_jumps += 1;
+        let offset_ms = self.below(2 * HOUR_MS) as i64 - HOUR_MS as i64;
+        let machine_id = self.any_replica();
+        self.clocks.lock().insert(machine_id, offset_ms);
+        self.stats.lock().clock_jumps += 1;
     }
 
-    /// How far the wall clock of a replica is from the right time, in milliseconds.
-    pub fn clock_error(&self, whose: u64) -> i64 {
-        // They never agreed to begin with.
-        let apart = whose as i64 % 4 * 20_000;
-        apart + self.clocks.lock().get(&whose).copied().unwrap_or(0)
+    /// The offset of a machine's wall clock from the true time, in milliseconds.
+    pub fn clock_offset_ms(&self, machine_id: u64) -> i64 {
+        // Clocks are skewed even without a jump.
+        let skew_ms = machine_id as i64 % 4 * 20_000;
+        skew_ms + self.clocks.lock().get(&machine_id).copied().unwrap_or(0)
     }
 
-    /// Whether nothing passes from one replica to another.
     pub fn is_cut(&self, from: Id, to: Id) -> bool {
         self.cut.lock().contains(&(from, to))
     }
 
-    /// A partition: one replica alone, in both directions or one; or two that reach each other only through the others.
+    /// A random partition: one replica is isolated in one or both directions, or the link between two replicas is cut.
     fn partition(&self) -> BTreeSet<(Id, Id)> {
         let (one, replicas) = (self.any_replica(), self.replicas());
         let others = replicas.iter().copied().filter(|id| *id != one);
@@ -269,7 +262,7 @@ impl World {
         }
     }
 
-    async fn restart_the_dead(self: &Arc<Self>) {
+    async fn restart_crashed(self: &Arc<Self>) {
         for id in self.replicas() {
             if !self.is_running(id) {
                 tokio::time::sleep(Duration::from_millis(self.below(300))).await;
@@ -279,17 +272,17 @@ impl World {
     }
 
     /// Ends all faults.
-    pub(super) async fn repair(self: &Arc<Self>) {
-        *self.faulty.lock() = false;
+    pub(super) async fn heal(self: &Arc<Self>) {
+        *self.faults_enabled.lock() = false;
         self.cut.lock().clear();
         self.stalls.lock().clear();
         *self.slow_until.lock() = None;
         self.full.lock().clear();
-        self.restart_the_dead().await;
+        self.restart_crashed().await;
     }
 
     /// Waits until all replicas follow one leader and have applied the same index.
-    pub(super) async fn agree(&self) {
+    pub(super) async fn await_agreement(&self) {
         let agreed = || {
             let applied = |id| self.running(id)?.applied_index();
             let applied: BTreeSet<_> = self.replicas().into_iter().map(applied).collect();

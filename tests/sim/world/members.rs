@@ -1,4 +1,4 @@
-//! An operator who replaces replicas while everything else goes wrong: a new one joins and gets a vote, then an old one leaves.
+//! An operator who replaces replicas during the faults: a new one joins and is promoted, then an old one is removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,11 +7,11 @@ use kontiki_consensus::{Consensus, MembershipError};
 use tokio::time::Instant;
 
 use super::{Id, World};
-use crate::life::member;
+use crate::process::member;
 
-/// One run in so many has an operator.
-const OPERATED_ONE_IN: u64 = 3;
-/// Longest wait for one attempt.
+/// One in this many runs has an operator.
+const OPERATOR_ONE_IN: u64 = 3;
+/// The time limit of one attempt.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy)]
@@ -22,7 +22,7 @@ enum Change {
 }
 
 impl Change {
-    async fn ask(self, consensus: &Consensus) -> Result<(), MembershipError> {
+    async fn apply(self, consensus: &Consensus) -> Result<(), MembershipError> {
         match self {
             Change::Add(id) => consensus.add_learner(member(id)).await,
             Change::Promote(id) => consensus.promote(id).await,
@@ -32,14 +32,14 @@ impl Change {
 }
 
 impl World {
-    /// Goes on until what was begun is done, which may need a cluster without faults.
+    /// Completes each replacement that it has begun, which may only succeed after the faults have ended.
     pub(super) async fn replace_replicas(self: Arc<Self>, until: Instant) {
-        if self.below(OPERATED_ONE_IN) > 0 {
+        if self.below(OPERATOR_ONE_IN) > 0 {
             return;
         }
-        let known = self.replicas();
-        for new in self.seats() {
-            if known.contains(&new) {
+        let founders = self.replicas();
+        for new in self.slots() {
+            if founders.contains(&new) {
                 continue;
             }
             tokio::time::sleep(Duration::from_millis(self.below(3000))).await;
@@ -47,31 +47,33 @@ impl World {
                 return;
             }
             self.start(new).await;
-            self.take_seat(new, true);
+            self.set_member(new, true);
             self.change(Change::Add(new)).await;
             self.change(Change::Promote(new)).await;
-            let old = known[self.below(known.len() as u64) as usize];
+            let old = founders[self.below(founders.len() as u64) as usize];
             if self.replicas().contains(&old) {
                 self.change(Change::Remove(old)).await;
-                self.take_seat(old, false);
+                self.set_member(old, false);
                 self.crash(old);
-                self.outcome.lock().replaced += 1;
+                self.stats.lock().replaced += 1;
             }
         }
     }
 
-    fn take_seat(&self, id: Id, is_taken: bool) {
-        self.seats.lock().get_mut(&id).unwrap().is_taken = is_taken;
+    fn set_member(&self, id: Id, is_member: bool) {
+        self.slots.lock().get_mut(&id).unwrap().is_member = is_member;
     }
 
-    /// Asks any replica, until one says that it is done. A change may be abandoned half-way, or made twice.
+    /// Retries a change at random replicas until one confirms it. It may be abandoned halfway or applied twice.
     async fn change(&self, change: Change) {
         loop {
             tokio::time::sleep(Duration::from_millis(50 + self.below(100))).await;
-            let Some(asked) = self.running(self.any_replica()) else {
+            let Some(replica) = self.running(self.any_replica()) else {
                 continue;
             };
-            let changing = asked.life.until_over(change.ask(&asked.consensus));
+            let changing = replica
+                .process
+                .unless_ended(change.apply(&replica.consensus));
             if let Ok(Some(Ok(()))) = tokio::time::timeout(TIMEOUT, changing).await {
                 return;
             }

@@ -1,7 +1,10 @@
-//! The assignment of a node: its pods and the objects that they need. It is computed from a snapshot, and only differences are
-//! sent.
-//!
-//! Level-triggered: whatever was missed, the next look at the snapshot makes good.
+//! The assignment of a node: its pods and the objects that they need. It is computed from a snapshot, and only differences
+//! are sent. This is level-triggered, so the next snapshot makes up for any missed change.
+
+pub(crate) mod feed;
+pub(crate) mod ingress;
+pub(crate) mod network_policies;
+pub(crate) mod references;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -11,176 +14,198 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kontiki_apimachinery::scheduling::STANDING;
 use kontiki_apimachinery::volumes::{is_for, volume_of};
+use kontiki_base::resources::{
+    NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, SECRETS,
+};
 use kontiki_proto::node::{Assignment, AssignmentChange};
-use kontiki_state::{Key, Object, Revision, Snapshot};
+use kontiki_state::{Interest, Key, Object, Revision, Snapshot, Store, Subscription, Waker};
 use serde_json::json;
+use tokio::sync::Notify;
 
-use crate::references::{CLAIMS, Named, References};
+use crate::assignment::references::{ReferenceCache, References};
 
-/// Resource id of volumes.
-pub(crate) const VOLUMES: &str = "persistentvolumes";
-
-/// Bytes of one assignment message, well below the message limit.
+/// The size limit of one assignment message, well below gRPC's.
 pub(crate) const MESSAGE_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 2;
 
-/// The pods of a node, what they name, and their namespaces.
-pub(crate) fn own(
+/// A store waker that notifies `changed`.
+pub(crate) fn waker(changed: &Arc<Notify>) -> Waker {
+    let changed = Arc::clone(changed);
+    Arc::new(move || changed.notify_one())
+}
+
+/// Subscribes to whole resources. The `Notify` fires on each change for as long as the subscriptions live.
+pub(crate) fn subscribe_all<const N: usize>(
+    store: &Store,
+    resources: [&str; N],
+) -> (Arc<Notify>, [Subscription; N]) {
+    let changed = Arc::new(Notify::new());
+    let subscriptions =
+        resources.map(|resource| store.subscribe(&Interest::resource(resource), waker(&changed)));
+    (changed, subscriptions)
+}
+
+/// The pods of a node, the objects that they refer to, and their namespaces.
+pub(crate) fn node_objects(
     snapshot: &Snapshot,
     node: &str,
-    named: &mut Named,
+    cache: &mut ReferenceCache,
 ) -> BTreeMap<Key, Arc<Object>> {
-    let mut wanted = BTreeMap::new();
-    for pod in snapshot.by_field("pods", "spec.nodeName", node) {
-        let namespace = Key::new("namespaces", "", Arc::clone(&pod.key.namespace));
-        let by_pod = named.by(&pod);
-        for key in by_pod.0.iter().chain([&namespace]) {
+    let mut desired = BTreeMap::new();
+    for pod in snapshot.by_field(PODS, "spec.nodeName", node) {
+        let namespace = Key::new(NAMESPACES, "", Arc::clone(&pod.key.namespace));
+        let references = cache.get(&pod);
+        for key in references.0.iter().chain([&namespace]) {
             if let Some(object) = snapshot.get(key) {
-                wanted.insert(key.clone(), object);
+                desired.insert(key.clone(), object);
             }
         }
-        for volume in bound(snapshot, &by_pod) {
+        for volume in bound_volumes(snapshot, &references) {
             for key in secrets_of(&volume) {
-                wanted.extend(snapshot.get(&key).map(|secret| (key, secret)));
+                desired.extend(snapshot.get(&key).map(|secret| (key, secret)));
             }
-            wanted.insert(volume.key.clone(), volume);
+            desired.insert(volume.key.clone(), volume);
         }
-        wanted.insert(pod.key.clone(), pod);
+        desired.insert(pod.key.clone(), pod);
     }
-    named.retain(|pod| wanted.contains_key(pod));
-    // What the node keeps, also without a pod: what is not listed any more is removed there.
-    for volume in snapshot.by_field(VOLUMES, "spec.nodeName", node) {
-        wanted.insert(volume.key.clone(), volume);
+    cache.retain(|pod| desired.contains_key(pod));
+    // Local volumes are included even if no pod uses them, because the agent deletes those that are not listed.
+    for volume in snapshot.by_field(PERSISTENT_VOLUMES, "spec.nodeName", node) {
+        desired.insert(volume.key.clone(), volume);
     }
-    wanted
+    desired
 }
 
-/// The claims among these, each with the volume that it names.
+/// The referenced claims, each with the key of its volume.
 fn claims(
     snapshot: &Snapshot,
-    named: &References,
+    references: &References,
 ) -> impl Iterator<Item = (Arc<PersistentVolumeClaim>, Key)> {
-    let claims = named.0.iter().filter(|key| &*key.resource == CLAIMS);
-    claims.filter_map(|key| {
-        let claim = snapshot.get(key)?.typed::<PersistentVolumeClaim>().ok()?;
-        let volume = Key::new(VOLUMES, "", volume_of(&claim));
-        (!volume.name.is_empty()).then_some((claim, volume))
-    })
+    references
+        .0
+        .iter()
+        .filter(|key| &*key.resource == PERSISTENT_VOLUME_CLAIMS)
+        .filter_map(|key| {
+            let claim = snapshot.get(key)?.typed::<PersistentVolumeClaim>().ok()?;
+            let volume = Key::new(PERSISTENT_VOLUMES, "", volume_of(&claim));
+            (!volume.name.is_empty()).then_some((claim, volume))
+        })
 }
 
-/// The volumes of the claims among these. A claim may name whatever volume it likes: what is another's, with its secrets, is
-/// not for its node.
-fn bound(snapshot: &Snapshot, named: &References) -> Vec<Arc<Object>> {
+/// The volumes that are bound to the referenced claims. A claim can name any volume, so the binding is checked in both
+/// directions: the node must not get another claim's volume and its secrets.
+fn bound_volumes(snapshot: &Snapshot, references: &References) -> Vec<Arc<Object>> {
     let volume = |(claim, key): (Arc<PersistentVolumeClaim>, Key)| {
         let found = snapshot.get(&key)?;
         let volume = found.typed::<PersistentVolume>().ok()?;
         is_for(&volume, &claim).then_some(found)
     };
-    claims(snapshot, named).filter_map(volume).collect()
+    claims(snapshot, references).filter_map(volume).collect()
 }
 
 /// The secrets that a volume's driver needs on a node.
 fn secrets_of(volume: &Object) -> Vec<Key> {
     let value = volume.value();
-    let named = ["nodeStageSecretRef", "nodePublishSecretRef"]
+    ["nodeStageSecretRef", "nodePublishSecretRef"]
         .into_iter()
         .filter_map(|field| {
             let secret = &value["spec"]["csi"][field];
             let (namespace, name) = (secret["namespace"].as_str()?, secret["name"].as_str()?);
-            Some(Key::new("secrets", namespace, name))
-        });
-    named.collect()
+            Some(Key::new(SECRETS, namespace, name))
+        })
+        .collect()
 }
 
-/// All that the pods of a node name, there or not: what to wait for.
-pub(crate) fn awaited(snapshot: &Snapshot, node: &str, named: &mut Named) -> BTreeSet<Key> {
-    let pods = snapshot.by_field("pods", "spec.nodeName", node);
-    let by_pod = |pod: &Arc<Object>| {
-        let named = named.by(pod);
-        let volumes = claims(snapshot, &named).map(|(_, volume)| volume);
-        let secrets = bound(snapshot, &named).into_iter();
-        let secrets = secrets.flat_map(|volume| secrets_of(&volume));
-        let all = named.0.iter().cloned().chain(volumes).chain(secrets);
-        all.collect::<Vec<_>>()
-    };
-    pods.iter().flat_map(by_pod).collect()
-}
-
-/// Labels and taints of a node: what its pods are held against.
-struct Standing(Bytes);
-
-impl Standing {
-    fn of(node: &Object) -> Arc<Self> {
-        let make = |node: &Object| {
-            let node = node.value();
-            let [labels, taints] = ["/metadata/labels", "/spec/taints"].map(|at| node.pointer(at));
-            let standing = json!({"metadata": {"labels": labels}, "spec": {"taints": taints}});
-            Ok::<_, Infallible>(Self(standing.to_string().into()))
-        };
-        match node.project(make) {
-            Ok(standing) => standing,
-            Err(never) => match never {},
+/// The keys of all objects that the pods of a node refer to, including those that do not exist yet.
+pub(crate) fn referenced_keys(
+    snapshot: &Snapshot,
+    node: &str,
+    cache: &mut ReferenceCache,
+) -> BTreeSet<Key> {
+    let mut keys = BTreeSet::new();
+    for pod in snapshot.by_field(PODS, "spec.nodeName", node) {
+        let references = cache.get(&pod);
+        keys.extend(references.0.iter().cloned());
+        keys.extend(claims(snapshot, &references).map(|(_, volume)| volume));
+        for volume in bound_volumes(snapshot, &references) {
+            keys.extend(secrets_of(&volume));
         }
     }
+    keys
 }
 
-/// What an agent has been sent of its own objects.
+/// The labels and taints of a node as JSON. The agent admits pods against them.
+struct LabelsAndTaints(Bytes);
+
+fn labels_and_taints(node: &Object) -> Bytes {
+    let Ok(cached) = node.project(|node| {
+        let node = node.value();
+        let [labels, taints] = ["/metadata/labels", "/spec/taints"].map(|path| node.pointer(path));
+        let json = json!({"metadata": {"labels": labels}, "spec": {"taints": taints}});
+        Ok::<_, Infallible>(LabelsAndTaints(json.to_string().into()))
+    });
+    cached.0.clone()
+}
+
+/// The node-specific objects that an agent has been sent.
 #[derive(Default)]
-pub(crate) struct Sent {
+pub(crate) struct SentObjects {
     objects: BTreeMap<Key, Revision>,
-    standing: Bytes,
+    labels_and_taints: Bytes,
 }
 
-impl Sent {
-    /// The node's labels and taints, where they are others than it was sent.
-    pub(crate) fn standing(&mut self, snapshot: &Snapshot, node: &str) -> Option<AssignmentChange> {
-        let node = snapshot.find("nodes", "", node)?;
-        let standing = Standing::of(&node).0.clone();
-        if self.standing == standing {
+impl SentObjects {
+    /// The node's labels and taints, if they have changed since they were last sent.
+    pub(crate) fn diff_node(
+        &mut self,
+        snapshot: &Snapshot,
+        node: &str,
+    ) -> Option<AssignmentChange> {
+        let node = snapshot.find(NODES, "", node)?;
+        let json = labels_and_taints(&node);
+        if self.labels_and_taints == json {
             return None;
         }
-        self.standing = standing.clone();
-        let mut change = change(&node, standing);
+        self.labels_and_taints = json.clone();
+        let mut change = change(&node, json);
         change.resource = STANDING.to_owned();
         Some(change)
     }
 
-    /// Notes `wanted` as sent and returns how it differs from what was: removals first.
-    pub(crate) fn difference(
+    /// Records `desired` as sent and returns the changes that lead to it, removals first.
+    pub(crate) fn diff(
         &mut self,
-        wanted: &BTreeMap<Key, Arc<Object>>,
-        at: Revision,
+        desired: &BTreeMap<Key, Arc<Object>>,
+        revision: Revision,
     ) -> Vec<AssignmentChange> {
-        let gone: Vec<Key> = self
-            .objects
-            .keys()
-            .filter(|key| !wanted.contains_key(*key))
-            .cloned()
-            .collect();
-        let mut changes: Vec<AssignmentChange> =
-            gone.iter().map(|key| removal(key, "", at)).collect();
-        self.objects.retain(|key, _| wanted.contains_key(key));
-        for (key, object) in wanted {
+        let mut changes = removals(self.objects.keys(), desired, revision);
+        self.objects.retain(|key, _| desired.contains_key(key));
+        for (key, object) in desired {
             if self.objects.insert(key.clone(), object.revision) != Some(object.revision) {
                 changes.push(change(object, object.lean_json()));
             }
         }
         changes
     }
-
-    /// Forgets everything: the next difference is complete.
-    pub(crate) fn clear(&mut self) {
-        *self = Self::default();
-    }
 }
 
-/// An object as agents get it.
+/// The change that creates or updates an object.
 pub(crate) fn change(object: &Object, object_json: Bytes) -> AssignmentChange {
     let mut change = removal(&object.key, &object.header.uid, object.revision);
     change.object_json = object_json;
     change
 }
 
-/// The end of an object, as far as the node is concerned.
+/// Removals for the `sent` keys that are no longer desired.
+pub(crate) fn removals<'a, T>(
+    sent: impl Iterator<Item = &'a Key>,
+    desired: &BTreeMap<Key, T>,
+    revision: Revision,
+) -> Vec<AssignmentChange> {
+    let stale = sent.filter(|key| !desired.contains_key(*key));
+    stale.map(|key| removal(key, "", revision)).collect()
+}
+
+/// The change that removes an object from a node.
 pub(crate) fn removal(key: &Key, uid: &str, revision: Revision) -> AssignmentChange {
     AssignmentChange {
         resource: key.resource.to_string(),
@@ -199,31 +224,31 @@ pub(crate) fn messages(
     complete: bool,
     sequence: &mut u64,
 ) -> Vec<Assignment> {
-    let mut out = Vec::new();
-    let mut open = Assignment {
+    let mut messages = Vec::new();
+    let mut current = Assignment {
         complete,
         ..Assignment::default()
     };
     let mut size_bytes = 0;
     for change in changes {
         let change_bytes = change.object_json.len() + change.name.len() + 256;
-        if size_bytes + change_bytes > MESSAGE_BYTES && !open.changes.is_empty() {
-            out.push(std::mem::take(&mut open));
+        if size_bytes + change_bytes > MESSAGE_BYTES && !current.changes.is_empty() {
+            messages.push(std::mem::take(&mut current));
             size_bytes = 0;
         }
         size_bytes += change_bytes;
-        open.changes.push(change);
+        current.changes.push(change);
     }
-    if open.complete || !open.changes.is_empty() {
-        out.push(open);
+    if current.complete || !current.changes.is_empty() {
+        messages.push(current);
     }
-    let n_messages = out.len();
-    for (idx, assignment) in out.iter_mut().enumerate() {
+    let n_messages = messages.len();
+    for (idx, assignment) in messages.iter_mut().enumerate() {
         *sequence += 1;
         assignment.sequence = *sequence;
         assignment.more = complete && idx + 1 < n_messages;
     }
-    out
+    messages
 }
 
 #[cfg(test)]
@@ -237,21 +262,12 @@ mod tests {
         big.object_json = Bytes::from(vec![b' '; MESSAGE_BYTES / 2]);
         let mut sequence = 4;
         let sent = messages(vec![big; 3], true, &mut sequence);
-        let shape: Vec<_> = sent
-            .iter()
-            .map(|a| (a.sequence, a.complete, a.more, a.changes.len()))
-            .collect();
-        let parts = [
-            (5, true, true, 1),
-            (6, false, true, 1),
-            (7, false, false, 1),
-        ];
-        assert_eq!(shape, parts);
-        assert_eq!(
-            messages(vec![], true, &mut sequence).len(),
-            1,
-            "an empty node is told so"
-        );
+        let shape = |a: &Assignment| (a.sequence, a.complete, a.more, a.changes.len());
+        assert_eq!(sent.len(), 3);
+        assert_eq!(shape(&sent[0]), (5, true, true, 1));
+        assert_eq!(shape(&sent[1]), (6, false, true, 1));
+        assert_eq!(shape(&sent[2]), (7, false, false, 1));
+        assert_eq!(messages(vec![], true, &mut sequence).len(), 1);
         assert!(messages(vec![], false, &mut sequence).is_empty());
     }
 }

@@ -9,30 +9,20 @@
 
 mod assignment;
 mod dispatcher;
-mod events;
-mod feed;
 mod heartbeats;
 mod identity;
-mod ingress;
-mod machine;
-mod node_object;
-mod pod_status;
 mod pod_tokens;
-mod policies;
-mod references;
+mod replica;
 mod service;
 mod session;
-mod sessions;
-mod statuses;
+mod status;
 mod tunnel;
-mod tunnel_calls;
-mod turns;
-mod write;
 
 #[cfg(test)]
-mod fake;
+mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use dispatcher::{Dispatcher, Options, SessionResponses};
+pub use dispatcher::{Dispatcher, SessionResponses};
+pub use replica::Options;
 pub use service::NodeServiceHandler;

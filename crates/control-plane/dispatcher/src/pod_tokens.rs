@@ -1,57 +1,55 @@
 //! Issues ServiceAccount tokens for pods. A node can request them for the pods that run on it.
 //!
-//! The request is an ordinary TokenRequest: the node authorizer and NodeRestriction judge it as any other.
+//! The request is an ordinary TokenRequest, so the node authorizer and NodeRestriction apply.
 
 use kontiki_apimachinery::time;
 use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_apiserver::{ApiServer, Body, Context, Target, User, WriteOptions};
+use kontiki_base::resources::SERVICE_ACCOUNTS;
 use kontiki_proto::node::{RequestTokenRequest, RequestTokenResponse};
 use kontiki_scheme::kind::Subresource;
 use serde_json::json;
 use tonic::{Code, Status};
 
-use crate::write::kind;
+use crate::status::writer::kind;
 
 /// Issues a token to the node that has authenticated with its certificate.
 pub(crate) async fn issue(
     api: &ApiServer,
     cert: Option<&PeerCert>,
-    wanted: RequestTokenRequest,
+    request: RequestTokenRequest,
 ) -> Result<RequestTokenResponse, Status> {
     let credentials = Credentials {
         cert: cert.map(|cert| &*cert.0),
         bearer: None,
     };
-    let user = api.authenticate(credentials).map_err(refused)?;
-    issue_to(api, user, wanted).await
+    let user = api.authenticate(credentials).map_err(to_grpc_status)?;
+    issue_to(api, user, request).await
 }
 
 async fn issue_to(
     api: &ApiServer,
     user: User,
-    wanted: RequestTokenRequest,
+    request: RequestTokenRequest,
 ) -> Result<RequestTokenResponse, Status> {
     let context = Context {
         user,
         user_agent: "kontiki-agent".to_owned(),
         ..Context::default()
     };
-    let target = Target::object(
-        kind("serviceaccounts"),
-        wanted.namespace,
-        wanted.service_account,
-    );
+    let kind = kind(SERVICE_ACCOUNTS);
+    let target = Target::object(kind, request.namespace, request.service_account);
     let body = json!({
         "apiVersion": "authentication.k8s.io/v1",
         "kind": "TokenRequest",
         "spec": {
-            "audiences": wanted.audiences,
-            "expirationSeconds": wanted.expiration_seconds,
+            "audiences": request.audiences,
+            "expirationSeconds": request.expiration_seconds,
             "boundObjectRef": {
                 "apiVersion": "v1",
                 "kind": "Pod",
-                "name": wanted.pod_name,
-                "uid": wanted.pod_uid,
+                "name": request.pod_name,
+                "uid": request.pod_uid,
             },
         },
     });
@@ -60,7 +58,7 @@ async fn issue_to(
     let written = api
         .create(&context, &target, Body::from(body), &options)
         .await;
-    let status = written.map_err(refused)?.object.value()["status"].take();
+    let status = written.map_err(to_grpc_status)?.object.value()["status"].take();
     let text = |field: &str| status[field].as_str().unwrap_or_default();
     let expires = time::parse(text("expirationTimestamp")).unwrap_or_default();
     Ok(RequestTokenResponse {
@@ -69,7 +67,7 @@ async fn issue_to(
     })
 }
 
-fn refused(status: kontiki_base::status::Status) -> Status {
+fn to_grpc_status(status: kontiki_base::status::Status) -> Status {
     Status::new(Code::from_i32(status.reason.grpc_code()), status.message)
 }
 
@@ -101,7 +99,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_gets_tokens_of_its_own_pods_only() {
+    async fn node_gets_tokens_only_for_its_own_pods() {
         let api = server().await;
         let account = json!({"metadata": {"name": "robot"}});
         create(&api, "serviceaccounts", "default", account).await;
@@ -120,7 +118,7 @@ mod tests {
         stale.pod_uid = "another".into();
         let stale = issue_to(&api, node("n1"), stale).await.unwrap_err();
         assert_eq!(stale.code(), Code::PermissionDenied);
-        let stranger = issue(&api, None, request(&web)).await.unwrap_err();
-        assert_eq!(stranger.code(), Code::Unauthenticated);
+        let anonymous = issue(&api, None, request(&web)).await.unwrap_err();
+        assert_eq!(anonymous.code(), Code::Unauthenticated);
     }
 }

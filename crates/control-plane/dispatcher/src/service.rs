@@ -21,14 +21,8 @@ use crate::{Dispatcher, pod_tokens, tunnel};
 
 /// Implements `kontiki.node.v1.NodeService`.
 pub struct NodeServiceHandler {
-    dispatcher: Dispatcher,
-    api: ApiServer,
-}
-
-impl NodeServiceHandler {
-    pub(crate) fn new(dispatcher: Dispatcher, api: ApiServer) -> Self {
-        Self { dispatcher, api }
-    }
+    pub(crate) dispatcher: Dispatcher,
+    pub(crate) api: ApiServer,
 }
 
 #[tonic::async_trait]
@@ -40,31 +34,30 @@ impl NodeService for NodeServiceHandler {
         &self,
         request: Request<Streaming<SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let caller = caller(&request, self.dispatcher.0.now_unix_ms())?;
+        let caller = caller(&request, self.dispatcher.replica.now_unix_ms())?;
         let incoming = request.into_inner().boxed();
-        Ok(Response::new(self.dispatcher.open_session(
-            caller,
-            incoming,
-            Arc::new(self.api.clone()),
-        )))
+        let admission = Arc::new(self.api.clone());
+        let responses = self.dispatcher.open_session(caller, incoming, admission);
+        Ok(Response::new(responses))
     }
 
     async fn tunnel(
         &self,
         request: Request<Streaming<TunnelRequest>>,
     ) -> Result<Response<Self::TunnelStream>, Status> {
-        let inner = &self.dispatcher.0;
-        let caller = caller(&request, inner.now_unix_ms())?;
+        let replica = &self.dispatcher.replica;
+        let caller = caller(&request, replica.now_unix_ms())?;
         let mut incoming = request.into_inner();
-        let first = timeout(limits::HANDSHAKE_TIMEOUT, incoming.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no TunnelHello in time"))??;
+        let first = timeout(limits::HANDSHAKE_TIMEOUT, incoming.message())
+            .await
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for TunnelHello"))??;
         let Some(Message::Hello(hello)) = first.and_then(|request| request.message) else {
             return Err(Status::invalid_argument(
-                "the first message of a tunnel is TunnelHello",
+                "the first message of a tunnel must be TunnelHello",
             ));
         };
-        caller.must_be(&hello.node_name)?;
-        let outgoing = inner.tunnels.accept(&hello, incoming.boxed())?;
+        caller.authorize(&hello.node_name)?;
+        let outgoing = replica.tunnels.accept(&hello, incoming.boxed())?;
         let responses = ReceiverStream::new(outgoing).map(|frame| Ok(tunnel::response(frame)));
         Ok(Response::new(responses.boxed()))
     }
@@ -74,9 +67,9 @@ impl NodeService for NodeServiceHandler {
         request: Request<RequestTokenRequest>,
     ) -> Result<Response<RequestTokenResponse>, Status> {
         // Only nodes may use this call. Other users can request tokens through the API.
-        caller(&request, self.dispatcher.0.now_unix_ms())?;
-        let (_, extensions, wanted) = request.into_parts();
-        let issued = pod_tokens::issue(&self.api, extensions.get(), wanted).await?;
+        caller(&request, self.dispatcher.replica.now_unix_ms())?;
+        let (_, extensions, request) = request.into_parts();
+        let issued = pod_tokens::issue(&self.api, extensions.get(), request).await?;
         Ok(Response::new(issued))
     }
 }

@@ -1,11 +1,15 @@
-//! Sessions end to end: an agent's messages in, the store and the agent's answers out.
+//! End-to-end tests of sessions: they send an agent's messages, and check the store and the responses.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
 use futures::{StreamExt, stream};
 use kontiki_apiserver::{LogRequest, NodeLiveness, NodeTunnel};
 use kontiki_base::limits::OBJECT_BYTES;
+use kontiki_base::status::Status;
 use kontiki_proto::node::session_request::Message as ToServer;
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::tunnel_request::Message as ToTunnel;
@@ -13,14 +17,15 @@ use kontiki_proto::node::{
     Heartbeat, PodStatusUpdate, StatusBatch, TunnelEnd, TunnelHello, TunnelRequest,
 };
 use kontiki_registry::testing::update_op;
+use kontiki_registry::{Admission, Attributes};
 use kontiki_replication::ProposeError;
-use kontiki_state::{Op, Precondition};
+use kontiki_state::Op;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::fake::{Agent, World, names, node_status};
 use crate::heartbeats::report_to;
-use crate::write::kind;
+use crate::status::writer::kind;
+use crate::testing::{Agent, TestCluster, names, node_status};
 
 fn status(name: &str, phase: &str, terminated: bool) -> StatusBatch {
     let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": "True"}]});
@@ -43,7 +48,7 @@ fn pod_on(node: &str, config_map: &str) -> Value {
     json!({"spec": spec, "status": {"phase": "Pending", "qosClass": "BestEffort"}})
 }
 
-async fn acknowledged(agent: &mut Agent) -> u64 {
+async fn next_ack(agent: &mut Agent) -> u64 {
     loop {
         match agent.next().await.unwrap() {
             ToAgent::StatusAck(ack) => return ack.n_batches,
@@ -53,13 +58,20 @@ async fn acknowledged(agent: &mut Agent) -> u64 {
     }
 }
 
+/// A cluster with one replica, and the open session of the node `n1`.
+async fn start() -> (Arc<TestCluster>, Agent) {
+    let cluster = TestCluster::new();
+    let (agent, _) = Agent::start(&cluster.replica(1), "n1").await;
+    (cluster, agent)
+}
+
 #[tokio::test]
-async fn the_first_session_makes_the_node_and_later_ones_keep_its_spec() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
+async fn first_session_creates_the_node_and_later_ones_keep_its_spec() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
     let (_agent, complete) = Agent::start(&dispatcher, "n1").await;
     assert_eq!(names(&complete), ["nodes.own/n1", "nodes/n1"]);
-    let node = world.get("nodes", "", "n1").unwrap().value();
+    let node = cluster.get("nodes", "", "n1").unwrap().value();
     let not_ready = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
     assert_eq!(
         node["spec"],
@@ -72,19 +84,11 @@ async fn the_first_session_makes_the_node_and_later_ones_keep_its_spec() {
         json!([{"type": "InternalIP", "address": "10.0.0.7"}])
     );
     assert!(node["status"]["conditions"][0]["lastTransitionTime"].is_string());
-    world.put(
-        "nodes",
-        "",
-        "n1",
-        json!({"spec": {"podCIDR": "10.244.1.0/24"}}),
-    );
-    let revision = world.store.revision();
+    let spec = json!({"spec": {"podCIDR": "10.244.1.0/24"}});
+    cluster.put("nodes", "", "n1", spec);
+    let revision = cluster.store.revision();
     let (_again, complete) = Agent::start(&dispatcher, "n1").await;
-    assert_eq!(
-        world.store.revision(),
-        revision,
-        "nothing new is not proposed"
-    );
+    assert_eq!(cluster.store.revision(), revision, "nothing has changed");
     let route: Value = serde_json::from_slice(&complete.changes[1].object_json).unwrap();
     assert_eq!(route["spec"]["podCIDR"], "10.244.1.0/24");
     assert!(
@@ -94,13 +98,12 @@ async fn the_first_session_makes_the_node_and_later_ones_keep_its_spec() {
 }
 
 #[tokio::test]
-async fn a_pod_comes_with_the_labels_and_taints_that_it_is_held_against() {
-    let world = World::new();
-    let (mut agent, _) = Agent::start(&world.replica(1), "n1").await;
+async fn node_labels_and_taints_are_sent_before_a_pod() {
+    let (cluster, mut agent) = start().await;
     let taints = json!([{"key": "k", "effect": "NoExecute"}]);
     let node = json!({"metadata": {"labels": {"disk": "ssd"}}, "spec": {"taints": taints}});
-    world.put("nodes", "", "n1", node.clone());
-    world.put("pods", "default", "web", pod_on("n1", "conf"));
+    cluster.put("nodes", "", "n1", node.clone());
+    cluster.put("pods", "default", "web", pod_on("n1", "conf"));
     let first = loop {
         let assignment = agent.assignment().await;
         if names(&assignment).contains(&"pods/web".to_owned()) {
@@ -111,54 +114,40 @@ async fn a_pod_comes_with_the_labels_and_taints_that_it_is_held_against() {
         names(&first),
         ["nodes.own/n1", "namespaces/default", "pods/web"]
     );
-    let standing: Value = serde_json::from_slice(&first.changes[0].object_json).unwrap();
-    assert_eq!(standing, node);
+    let received: Value = serde_json::from_slice(&first.changes[0].object_json).unwrap();
+    assert_eq!(received, node);
 }
 
 #[tokio::test]
-async fn a_pods_life_from_binding_to_removal() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
-    world.put("pods", "default", "web", pod_on("n1", "conf"));
+async fn pod_lifecycle_from_binding_to_removal() {
+    let (cluster, mut agent) = start().await;
+    cluster.put("pods", "default", "web", pod_on("n1", "conf"));
     let first = agent.assignment().await;
     assert_eq!((first.sequence, first.complete), (2, false));
     assert_eq!(names(&first), ["namespaces/default", "pods/web"]);
-    world.put("pods", "default", "elsewhere", pod_on("n2", "conf"));
-    world.put("configmaps", "default", "other", json!({"data": {}}));
-    world.put("configmaps", "default", "conf", json!({"data": {"a": "1"}}));
-    assert_eq!(
-        names(&agent.assignment().await),
-        ["configmaps/conf"],
-        "named before it was there"
-    );
+    cluster.put("pods", "default", "elsewhere", pod_on("n2", "conf"));
+    cluster.put("configmaps", "default", "other", json!({"data": {}}));
+    cluster.put("configmaps", "default", "conf", json!({"data": {"a": "1"}}));
+    assert_eq!(names(&agent.assignment().await), ["configmaps/conf"]);
 
-    agent
-        .send(ToServer::Statuses(status("web", "Running", false)))
-        .await;
-    assert_eq!(acknowledged(&mut agent).await, 1);
-    let pod = world.get("pods", "default", "web").unwrap();
+    agent.report(status("web", "Running", false)).await;
+    assert_eq!(next_ack(&mut agent).await, 1);
+    let pod = cluster.pod("web");
     assert_eq!(pod.header.field("status.phase"), Some("Running"));
-    assert_eq!(
-        pod.value()["status"]["qosClass"],
-        "BestEffort",
-        "what is not the agent's stays"
-    );
+    assert_eq!(pod.value()["status"]["qosClass"], "BestEffort", "is kept");
 
     let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-    world.put("pods", "default", "web", deleted);
-    agent
-        .send(ToServer::Statuses(status("web", "Succeeded", true)))
-        .await;
-    assert_eq!(acknowledged(&mut agent).await, 2);
-    assert!(world.get("pods", "default", "web").is_none());
+    cluster.put("pods", "default", "web", deleted);
+    agent.report(status("web", "Succeeded", true)).await;
+    assert_eq!(next_ack(&mut agent).await, 2);
+    assert!(cluster.get("pods", "default", "web").is_none());
     agent
         .expect(&["-pods/web", "-configmaps/conf", "-namespaces/default"])
         .await;
 }
 
 #[tokio::test]
-async fn what_a_node_says_is_noted_as_its_kubelets() {
+async fn reported_fields_are_managed_by_kubelet() {
     let owned = |object: &Value, subresource: &str| {
         let entries = object["metadata"]["managedFields"].as_array().cloned();
         let mut entries = entries.unwrap_or_default().into_iter().filter(|entry| {
@@ -167,202 +156,216 @@ async fn what_a_node_says_is_noted_as_its_kubelets() {
         });
         entries.next().unwrap_or_default()["fieldsV1"].take()
     };
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
-    let node = world.get("nodes", "", "n1").unwrap().value();
+    let (cluster, mut agent) = start().await;
+    let node = cluster.get("nodes", "", "n1").unwrap().value();
     assert_eq!(
         owned(&node, ""),
         json!({"f:metadata": {"f:labels": {".": {}, "f:zone": {}}}}),
-        "the first status has no owner, as upstream's"
+        "as upstream, the initial status has no manager"
     );
     let creator = json!([{"manager": "kube-controller-manager", "operation": "Update",
         "apiVersion": "v1", "fieldsType": "FieldsV1", "time": "2026-01-01T00:00:00Z",
         "fieldsV1": {"f:spec": {"f:nodeName": {}}}}]);
     let mut pod = pod_on("n1", "c");
-    world.put("pods", "default", "untracked", pod.clone());
+    cluster.put("pods", "default", "untracked", pod.clone());
     pod["metadata"] = json!({"managedFields": creator});
-    world.put("pods", "default", "web", pod);
+    cluster.put("pods", "default", "web", pod);
     for name in ["web", "untracked"] {
-        agent
-            .send(ToServer::Statuses(status(name, "Running", false)))
-            .await;
+        agent.report(status(name, "Running", false)).await;
     }
-    while acknowledged(&mut agent).await < 2 {}
-    let web = world.get("pods", "default", "web").unwrap().value();
+    while next_ack(&mut agent).await < 2 {}
+    let web = cluster.pod("web").value();
     assert_eq!(web["metadata"]["managedFields"][0], creator[0]);
     let ready = &owned(&web, "status")["f:status"]["f:conditions"]["k:{\"type\":\"Ready\"}"];
     assert_eq!(ready, &json!({".": {}, "f:status": {}, "f:type": {}}));
     assert_eq!(owned(&web, "status")["f:status"]["f:phase"], json!({}));
-    let untracked = world.get("pods", "default", "untracked").unwrap().value();
+    let untracked = cluster.pod("untracked").value();
     assert_eq!(untracked["status"]["phase"], "Running");
     assert!(untracked["metadata"].get("managedFields").is_none());
-    let revision = world.store.revision();
-    agent
-        .send(ToServer::Statuses(status("web", "Running", false)))
-        .await;
-    while acknowledged(&mut agent).await < 3 {}
-    assert_eq!(world.store.revision(), revision, "no news, no new time");
+    let revision = cluster.store.revision();
+    agent.report(status("web", "Running", false)).await;
+    while next_ack(&mut agent).await < 3 {}
+    assert_eq!(cluster.store.revision(), revision, "nothing has changed");
 }
 
 #[tokio::test]
-async fn a_terminated_pod_stays_while_it_is_not_deleted_or_has_finalizers() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
-    world.put("pods", "default", "job", pod_on("n1", "c"));
-    agent
-        .send(ToServer::Statuses(status("job", "Succeeded", true)))
-        .await;
-    assert_eq!(acknowledged(&mut agent).await, 1);
-    let job = world.get("pods", "default", "job").unwrap();
+async fn terminated_pod_is_kept_until_deleted_and_finalized() {
+    let (cluster, mut agent) = start().await;
+    cluster.put("pods", "default", "job", pod_on("n1", "c"));
+    agent.report(status("job", "Succeeded", true)).await;
+    assert_eq!(next_ack(&mut agent).await, 1);
+    let job = cluster.pod("job");
     assert_eq!(job.header.field("status.phase"), Some("Succeeded"));
-    agent
-        .send(ToServer::Statuses(status("job", "Running", false)))
-        .await;
-    assert_eq!(acknowledged(&mut agent).await, 2);
-    let same = world.get("pods", "default", "job").unwrap();
-    assert_eq!(same.revision, job.revision, "what ended stays ended");
+    agent.report(status("job", "Running", false)).await;
+    assert_eq!(next_ack(&mut agent).await, 2);
+    let same = cluster.pod("job");
+    assert_eq!(same.revision, job.revision, "a terminal phase is final");
     let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z",
         "deletionGracePeriodSeconds": 30, "finalizers": ["example.com/f"]}});
-    world.put("pods", "default", "job", deleted);
-    agent
-        .send(ToServer::Statuses(status("job", "Succeeded", true)))
-        .await;
-    assert_eq!(acknowledged(&mut agent).await, 3);
-    let held = world.get("pods", "default", "job").unwrap().value();
+    cluster.put("pods", "default", "job", deleted);
+    agent.report(status("job", "Succeeded", true)).await;
+    assert_eq!(next_ack(&mut agent).await, 3);
+    let held = cluster.pod("job").value();
     assert_eq!(held["metadata"]["deletionGracePeriodSeconds"], 0);
 }
 
 #[tokio::test]
-async fn statuses_survive_conflicts_and_elections_but_never_cross_nodes() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
-    world.put("pods", "default", "web", pod_on("n1", "c"));
-    world.put("pods", "default", "foreign", pod_on("n2", "c"));
-    let pod = world.get("pods", "default", "web").unwrap();
+async fn statuses_are_retried_but_never_applied_to_other_pods() {
+    let (cluster, mut agent) = start().await;
+    cluster.put("pods", "default", "web", pod_on("n1", "c"));
+    cluster.put("pods", "default", "foreign", pod_on("n2", "c"));
+    let pod = cluster.pod("web");
     let mut labelled = pod.value();
     labelled["metadata"]["labels"] = json!({"by": "someone"});
-    *world.before.lock() = Some(update_op(kind("pods"), pod.revision, labelled));
-    world.errors.lock().push_back(ProposeError::NoLeader);
-    agent
-        .send(ToServer::Statuses(status("web", "Running", false)))
-        .await;
-    assert_eq!(acknowledged(&mut agent).await, 1);
-    let pod = world.get("pods", "default", "web").unwrap();
+    *cluster.conflicting_op.lock() = Some(update_op(kind("pods"), pod.revision, labelled));
+    cluster.errors.lock().push_back(ProposeError::NoLeader);
+    agent.report(status("web", "Running", false)).await;
+    assert_eq!(next_ack(&mut agent).await, 1);
+    let pod = cluster.pod("web");
     assert_eq!(pod.header.field("status.phase"), Some("Running"));
-    assert_eq!(
-        pod.header.label("by"),
-        Some("someone"),
-        "the other writer's change stays"
-    );
+    assert_eq!(pod.header.label("by"), Some("someone"), "is kept");
 
-    let revision = world.store.revision();
-    let mut reborn = status("web", "Failed", true);
-    reborn.pods[0].uid = "another".into();
-    agent.send(ToServer::Statuses(reborn)).await;
-    agent
-        .send(ToServer::Statuses(status("foreign", "Failed", true)))
-        .await;
-    agent
-        .send(ToServer::Statuses(status("gone", "Failed", true)))
-        .await;
-    while acknowledged(&mut agent).await < 4 {}
-    assert_eq!(world.store.revision(), revision);
+    let revision = cluster.store.revision();
+    let mut recreated = status("web", "Failed", true);
+    recreated.pods[0].uid = "another".into();
+    agent.report(recreated).await;
+    agent.report(status("foreign", "Failed", true)).await;
+    agent.report(status("gone", "Failed", true)).await;
+    while next_ack(&mut agent).await < 4 {}
+    assert_eq!(cluster.store.revision(), revision);
 }
 
 #[tokio::test]
-async fn a_status_without_room_holds_up_no_other() {
-    let world = World::new();
-    let (mut agent, _) = Agent::start(&world.replica(1), "n1").await;
+async fn oversized_status_does_not_block_other_pods() {
+    let (cluster, mut agent) = start().await;
     let mut full = pod_on("n1", "c");
     full["metadata"] = json!({"annotations": {"a": "x".repeat(OBJECT_BYTES)}});
-    world.put("pods", "default", "full", full);
-    world.put("pods", "default", "web", pod_on("n1", "c"));
+    cluster.put("pods", "default", "full", full);
+    cluster.put("pods", "default", "web", pod_on("n1", "c"));
     let mut batch = status("full", "Running", false);
     batch.pods.extend(status("web", "Running", false).pods);
-    agent.send(ToServer::Statuses(batch)).await;
-    assert_eq!(acknowledged(&mut agent).await, 1);
-    let web = world.get("pods", "default", "web").unwrap();
+    agent.report(batch).await;
+    assert_eq!(next_ack(&mut agent).await, 1);
+    let web = cluster.pod("web");
     assert_eq!(web.header.field("status.phase"), Some("Running"));
 }
 
+/// Rejects the first write of the pod `web`.
+#[derive(Default)]
+struct RejectOnce(AtomicBool);
+
+impl Admission for RejectOnce {
+    fn handles(&self, _: &Attributes<'_>) -> bool {
+        true
+    }
+
+    fn mutate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        _: &'a mut Value,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn validate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        new: Option<&'a Value>,
+        _: &'a mut Vec<Op>,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        let is_target = new.is_some_and(|new| new["metadata"]["name"] == "web");
+        if is_target && !self.0.swap(true, Ordering::Relaxed) {
+            return Box::pin(ready(Err(Status::bad_request("denied by a webhook"))));
+        }
+        Box::pin(ready(Ok(())))
+    }
+}
+
 #[tokio::test]
-async fn what_all_nodes_need_goes_to_all_and_conditions_do_not() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
+async fn rejected_status_does_not_block_other_pods_and_is_retried_on_heartbeat() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    let mut agent =
+        Agent::connect(&dispatcher, "n1", "n1", "", Arc::new(RejectOnce::default())).await;
+    assert!(matches!(agent.next().await, Ok(ToAgent::Welcome(_))));
+    cluster.put("pods", "default", "web", pod_on("n1", "c"));
+    cluster.put("pods", "default", "worker", pod_on("n1", "c"));
+    let phase = |name| cluster.pod(name).value()["status"]["phase"].take();
+
+    let mut batch = status("web", "Running", false);
+    batch.pods.extend(status("worker", "Running", false).pods);
+    agent.report(batch).await;
+    assert_eq!(next_ack(&mut agent).await, 1);
+    assert_eq!([phase("web"), phase("worker")], ["Pending", "Running"]);
+
+    // A retry is not acknowledged, so wait for the assignment that carries the stored status.
+    agent.send(ToServer::Heartbeat(Heartbeat::default())).await;
+    while phase("web") != "Running" {
+        agent.assignment().await;
+    }
+}
+
+#[tokio::test]
+async fn shared_objects_are_broadcast_without_node_conditions() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
     let (mut one, _) = Agent::start(&dispatcher, "n1").await;
     let (mut two, complete) = Agent::start(&dispatcher, "n2").await;
     assert_eq!(names(&complete), ["nodes.own/n2", "nodes/n1", "nodes/n2"]);
     one.expect(&["nodes/n2"]).await;
     let lost = json!([{"type": "Ready", "status": "Unknown"}]);
     let addresses = json!([{"type": "InternalIP", "address": "10.0.0.7"}]);
-    world.put(
-        "nodes",
-        "",
-        "n1",
-        json!({"status": {"conditions": lost, "addresses": addresses}}),
-    );
-    world.put("services", "default", "web", json!({"spec": {}}));
+    let status = json!({"conditions": lost, "addresses": addresses});
+    cluster.put("nodes", "", "n1", json!({"status": status}));
+    cluster.put("services", "default", "web", json!({"spec": {}}));
     assert_eq!(names(&one.assignment().await), ["services/web"]);
     assert_eq!(names(&two.assignment().await), ["services/web"]);
-    let key = world.get("services", "default", "web").unwrap().key.clone();
-    world.op(Op::Delete {
-        key,
-        pre: Precondition::NONE,
-    });
+    cluster.delete("services", "default", "web");
     assert_eq!(names(&one.assignment().await), ["-services/web"]);
 }
 
 #[tokio::test]
-async fn a_heartbeat_brings_back_a_node_that_was_thought_lost() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
+async fn heartbeat_restores_the_status_of_a_lost_node() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
     let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
     assert!(dispatcher.last_heartbeat_unix_ms("n1").is_some());
-    let mut lost = world.get("nodes", "", "n1").unwrap().value()["status"].clone();
+    let mut lost = cluster.get("nodes", "", "n1").unwrap().value()["status"].clone();
     lost["conditions"][0]["status"] = "Unknown".into();
-    world.put("nodes", "", "n1", json!({"status": lost}));
-    agent
-        .send(ToServer::Heartbeat(Heartbeat { sequence: 1 }))
-        .await;
+    cluster.put("nodes", "", "n1", json!({"status": lost}));
+    agent.send(ToServer::Heartbeat(Heartbeat::default())).await;
     // The ack of a later batch shows that what came before it is committed.
-    agent.send(ToServer::Statuses(StatusBatch::default())).await;
-    assert_eq!(acknowledged(&mut agent).await, 1);
-    let node = world.get("nodes", "", "n1").unwrap().value();
+    agent.report(StatusBatch::default()).await;
+    assert_eq!(next_ack(&mut agent).await, 1);
+    let node = cluster.get("nodes", "", "n1").unwrap().value();
     assert_eq!(node["status"]["conditions"][0]["status"], "True");
     let node_status_json = Some(Bytes::from(node_status("False").to_string()));
     let batch = StatusBatch {
         node_status_json,
         ..StatusBatch::default()
     };
-    agent.send(ToServer::Statuses(batch)).await;
-    assert_eq!(acknowledged(&mut agent).await, 2);
-    let node = world.get("nodes", "", "n1").unwrap().value();
+    agent.report(batch).await;
+    assert_eq!(next_ack(&mut agent).await, 2);
+    let node = cluster.get("nodes", "", "n1").unwrap().value();
     assert_eq!(node["status"]["conditions"][0]["status"], "False");
 }
 
 #[tokio::test]
-async fn events_become_objects_of_their_namespace() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+async fn events_are_stored_in_the_involved_objects_namespace() {
+    let (cluster, mut agent) = start().await;
     let event = |namespace: &str| {
-        let about = json!({"kind": "Pod", "name": "web", "namespace": namespace});
-        Bytes::from(
-            json!({"involvedObject": about, "reason": "Started", "metadata": {}}).to_string(),
-        )
+        let involved = json!({"kind": "Pod", "name": "web", "namespace": namespace});
+        let event = json!({"involvedObject": involved, "reason": "Started", "metadata": {}});
+        Bytes::from(event.to_string())
     };
     let events_json = vec![event("default"), event("missing"), Bytes::from("garbage")];
-    agent
-        .send(ToServer::Statuses(StatusBatch {
-            events_json,
-            ..StatusBatch::default()
-        }))
-        .await;
-    assert_eq!(acknowledged(&mut agent).await, 1);
-    let snapshot = world.store.snapshot();
+    let batch = StatusBatch {
+        events_json,
+        ..StatusBatch::default()
+    };
+    agent.report(batch).await;
+    assert_eq!(next_ack(&mut agent).await, 1);
+    let snapshot = cluster.store.snapshot();
     let events: Vec<_> = snapshot.list("events", None, None).collect();
     assert_eq!(events.len(), 1);
     assert!(events[0].key.name.starts_with("web."));
@@ -370,14 +373,12 @@ async fn events_become_objects_of_their_namespace() {
 }
 
 #[tokio::test]
-async fn sessions_are_the_certified_nodes_own_and_only_one() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    let mut liar = Agent::hello(&dispatcher, "n1", "n2").await;
-    assert_eq!(
-        liar.next().await.unwrap_err().code(),
-        Code::PermissionDenied
-    );
+async fn sessions_are_authorized_replaced_and_redirected() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    let mut impostor = Agent::hello(&dispatcher, "n1", "n2").await;
+    let error = impostor.next().await.unwrap_err();
+    assert_eq!(error.code(), Code::PermissionDenied);
     let (mut first, _) = Agent::start(&dispatcher, "n1").await;
     let (mut second, _) = Agent::start(&dispatcher, "n1").await;
     assert_eq!(first.next().await.unwrap_err().code(), Code::Aborted);
@@ -389,22 +390,22 @@ async fn sessions_are_the_certified_nodes_own_and_only_one() {
 }
 
 #[tokio::test]
-async fn the_leader_hears_of_heartbeats_on_other_replicas() {
-    let world = World::new();
-    let (leader, follower) = (world.replica(1), world.replica(2));
+async fn followers_report_heartbeats_to_the_leader() {
+    let cluster = TestCluster::new();
+    let (leader, follower) = (cluster.replica(1), cluster.replica(2));
     let (_agent, _) = Agent::start(&follower, "n1").await;
     assert_eq!(leader.last_heartbeat_unix_ms("n1"), None);
-    report_to(&follower.0, 1).await;
+    report_to(&follower.replica, 1).await;
     assert!(leader.last_heartbeat_unix_ms("n1").is_some());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_waits_for_its_session_is_not_silent() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    world.errors.lock().resize(1000, ProposeError::NoLeader);
+async fn queued_node_counts_as_alive() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    cluster.errors.lock().resize(1000, ProposeError::NoLeader);
     let _agent = Agent::hello(&dispatcher, "n1", "n1").await;
-    let period = Duration::from_millis(dispatcher.0.heartbeat_period_ms().into());
+    let period = Duration::from_millis(dispatcher.replica.heartbeat_period_ms().into());
     tokio::time::sleep(period / 2).await;
     assert_eq!(dispatcher.last_heartbeat_unix_ms("n1"), None);
     tokio::time::sleep(period).await;
@@ -413,8 +414,8 @@ async fn a_node_that_waits_for_its_session_is_not_silent() {
 }
 
 #[tokio::test]
-async fn a_follower_tells_no_time_of_a_node_that_has_left_it() {
-    let follower = World::new().replica(2);
+async fn follower_has_no_heartbeat_time_without_a_session() {
+    let follower = TestCluster::new().replica(2);
     let (mut agent, _) = Agent::start(&follower, "n1").await;
     assert!(follower.last_heartbeat_unix_ms("n1").is_some());
     follower.shutdown();
@@ -426,20 +427,17 @@ async fn a_follower_tells_no_time_of_a_node_that_has_left_it() {
 }
 
 #[tokio::test]
-async fn logs_are_found_on_whichever_replica_has_the_session() {
-    let world = World::new();
-    let (near, far) = (world.replica(1), world.replica(2));
-    let (mut agent, _) = Agent::start(&far, "n1").await;
+async fn logs_work_when_the_session_is_on_another_replica() {
+    let cluster = TestCluster::new();
+    let (local, remote) = (cluster.replica(1), cluster.replica(2));
+    let (mut agent, _) = Agent::start(&remote, "n1").await;
+    let request = LogRequest {
+        pod_uid: "u".into(),
+        ..LogRequest::default()
+    };
     let reader = kontiki_base::task::spawn(
         kontiki_base::task::TaskKind::Request,
-        near.logs(
-            "n1",
-            None,
-            LogRequest {
-                pod_uid: "u".into(),
-                ..LogRequest::default()
-            },
-        ),
+        local.logs("n1", None, request),
     );
     let ToAgent::OpenTunnel(open) = agent.next().await.unwrap() else {
         panic!("no tunnel")
@@ -462,29 +460,27 @@ async fn logs_are_found_on_whichever_replica_has_the_session() {
         tunnel_id: open.tunnel_id,
         node_name: "n1".into(),
     };
-    assert_eq!(open.server_endpoint, "s1:6443", "the asker's");
-    let mut to_agent = near.0.tunnels.accept(&hello, incoming).unwrap();
+    assert_eq!(open.server_endpoint, "s1:6443", "the requesting replica");
+    let mut to_agent = local.replica.tunnels.accept(&hello, incoming).unwrap();
     let mut log = reader.await.unwrap().unwrap();
     assert_eq!(log.next().await.unwrap().unwrap(), "hello\n");
-    assert_eq!(
-        log.next().await.unwrap().unwrap_err().message,
-        "container is gone"
-    );
+    let error = log.next().await.unwrap().unwrap_err();
+    assert_eq!(error.message, "container is gone");
     drop(log);
     assert!(
         to_agent.recv().await.is_none(),
-        "the agent learns that nobody reads any more"
+        "the tunnel closes when the reader is dropped"
     );
-    let nowhere = near.logs("n9", None, LogRequest::default()).await;
+    let nowhere = local.logs("n9", None, LogRequest::default()).await;
     assert!(nowhere.err().unwrap().message.contains("no session"));
 }
 
 #[tokio::test]
-async fn a_session_that_its_agent_has_given_up_is_not_opened() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
+async fn abandoned_session_is_not_opened() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
     drop(Agent::hello(&dispatcher, "n1", "n1").await);
     let _agent = Agent::start(&dispatcher, "n2").await;
-    assert!(world.get("nodes", "", "n1").is_none());
+    assert!(cluster.get("nodes", "", "n1").is_none());
     assert_eq!(dispatcher.n_sessions(), 1);
 }

@@ -5,11 +5,14 @@
 //!                          ▲                                                                       │
 //!                          └─────────────────── Tunnel(id) on a connection of its own ◀────────────┘
 //! ```
-//! The agent connects with the replica that asked, whichever has its session: bytes pass no third machine. A tunnel's id
-//! is random and used once, by the node that was asked. Whoever reads slowly slows the agent down (HTTP/2 flow control,
-//! on a connection that carries nothing else); whoever goes away ends the agent's stream.
+//! The agent connects to the replica that asked, wherever its session is, so data passes through no third machine. A tunnel's
+//! id is random, single-use and tied to the node. A slow reader slows the agent down (HTTP/2 flow control on a dedicated
+//! connection), and a client that disconnects ends the agent's stream.
 
-use std::collections::HashMap;
+pub(crate) mod forward;
+pub(crate) mod requests;
+
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,17 +35,15 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::dispatcher::Inner;
-use crate::tunnel_calls;
+use crate::replica::ReplicaState;
 
 /// How long an agent may take to open the tunnel that it was asked for.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take from there until it has what was asked for: an engine under load starts commands slowly.
+/// How long the agent may then take to become ready. A container runtime under load starts commands slowly.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Messages of an agent on a tunnel.
 pub(crate) type Incoming = BoxStream<'static, Result<TunnelRequest, tonic::Status>>;
-/// What is to be sent to the agent on a tunnel: it ends when the client goes away.
+/// The frames to send to the agent. The channel closes when the client disconnects.
 pub(crate) type Outgoing = mpsc::Receiver<Frame>;
 
 /// The agent's side of an open tunnel.
@@ -51,83 +52,73 @@ struct Opened {
     to_agent: mpsc::Sender<Frame>,
 }
 
-struct Expected {
+struct PendingTunnel {
     node: Arc<str>,
     opened: oneshot::Sender<Opened>,
 }
 
-/// Tunnels of this replica.
+/// The tunnels that this replica has requested.
 pub(crate) struct Tunnels {
-    expected: Mutex<HashMap<String, Expected>>,
-    /// Each tunnel has one for as long as it lives.
-    pub(crate) places: Arc<Places>,
+    pending: Mutex<HashMap<String, PendingTunnel>>,
+    /// Each tunnel holds a permit for as long as it is open.
+    pub(crate) limiter: Arc<Places>,
 }
 
 impl Tunnels {
     pub(crate) fn new() -> Self {
-        let (all, of_user) = (limits::TUNNELS, limits::TUNNELS_PER_USER);
+        let (total, per_user) = (limits::TUNNELS, limits::TUNNELS_PER_USER);
         Self {
-            expected: Mutex::default(),
-            places: Places::new("tunnels", all, of_user, &METRICS.tunnels),
+            pending: Mutex::default(),
+            limiter: Places::new("tunnels", total, per_user, &METRICS.tunnels),
         }
     }
 
-    /// Takes an agent's tunnel to the one who asked for it.
+    /// Hands a tunnel that an agent has opened to the request that waits for it.
     pub(crate) fn accept(
         &self,
         hello: &TunnelHello,
         incoming: Incoming,
     ) -> Result<Outgoing, tonic::Status> {
-        let mut expected = self.expected.lock();
-        let known = expected
-            .get(&hello.tunnel_id)
-            .is_some_and(|e| *e.node == *hello.node_name);
-        let found = known.then(|| expected.remove(&hello.tunnel_id)).flatten();
-        drop(expected);
-        let nobody = || tonic::Status::not_found("nobody waits for this tunnel");
+        let not_found = || tonic::Status::not_found("no request is waiting for this tunnel");
+        let pending = match self.pending.lock().entry(hello.tunnel_id.clone()) {
+            Entry::Occupied(entry) if *entry.get().node == *hello.node_name => entry.remove(),
+            _ => return Err(not_found()),
+        };
         let (to_agent, outgoing) = mpsc::channel(TUNNEL_CHUNKS);
         let opened = Opened { incoming, to_agent };
-        found
-            .ok_or_else(nobody)?
-            .opened
-            .send(opened)
-            .map_err(|_| nobody())?;
+        pending.opened.send(opened).map_err(|_| not_found())?;
         Ok(outgoing)
     }
 }
 
-/// Forgets an expected tunnel when its asker gives up.
-struct Expecting<'a>(&'a Tunnels, String);
+/// Removes a pending tunnel when its request ends.
+struct PendingGuard<'a>(&'a Tunnels, String);
 
-impl Drop for Expecting<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.0.expected.lock().remove(&self.1);
+        self.0.pending.lock().remove(&self.1);
     }
 }
 
-/// Opens a tunnel of a node, whichever replica has its session.
+/// Opens a tunnel to a node, whichever replica has its session.
 pub(crate) async fn open(
-    inner: &Inner,
+    replica: &ReplicaState,
     node: &str,
-    place: Place,
+    permit: Place,
     request: Open,
 ) -> Result<Tunnel, Status> {
-    let tunnels = &inner.tunnels;
-    let tunnel_id = inner.options.random.uuid();
+    let tunnels = &replica.tunnels;
+    let tunnel_id = replica.options.random.uuid();
     let (sender, opened) = oneshot::channel();
-    let expected = Expected {
+    let pending = PendingTunnel {
         node: Arc::from(node),
         opened: sender,
     };
-    tunnels.expected.lock().insert(tunnel_id.clone(), expected);
-    let _expecting = Expecting(tunnels, tunnel_id.clone());
-    let own = inner.peers.id();
-    let members = inner.peers.members().into_iter();
-    let server_endpoint = members
-        .filter(|member| member.id == own)
-        .map(|member| member.api_endpoint)
-        .next()
-        .unwrap_or_default();
+    tunnels.pending.lock().insert(tunnel_id.clone(), pending);
+    let _guard = PendingGuard(tunnels, tunnel_id.clone());
+    let mut members = replica.peers.members().into_iter();
+    let local = members.find(|member| member.id == replica.peers.id());
+    let server_endpoint = local.map(|local| local.api_endpoint).unwrap_or_default();
     let waits_until_ready = !matches!(request, Open::Log(_));
     let message = OpenTunnel {
         tunnel_id,
@@ -135,9 +126,9 @@ pub(crate) async fn open(
         request: Some(request),
         traceparent: trace::header().unwrap_or_default(),
     };
-    match ask(inner, node, message.clone()) {
-        Some(asked) => asked?,
-        None => tunnel_calls::ask_others(inner, node, &message).await?,
+    match send_request(replica, node, message.clone()) {
+        Some(sent) => sent?,
+        None => forward::forward_request(replica, node, &message).await?,
     }
     let Ok(Ok(mut opened)) = timeout(OPEN_TIMEOUT, opened).await else {
         return Err(unreachable_node(node, "did not open the tunnel in time"));
@@ -145,21 +136,26 @@ pub(crate) async fn open(
     if waits_until_ready {
         wait_until_ready(node, &mut opened).await?;
     }
-    Ok(tunnel_of(opened, place))
+    Ok(into_tunnel(opened, permit))
 }
 
-/// Asks the agent through its session on this replica. None: the session is not here.
-pub(crate) fn ask(inner: &Inner, node: &str, message: OpenTunnel) -> Option<Result<(), Status>> {
-    let session = inner.sessions.outgoing(node)?;
+/// Sends the request through the node's session. Returns `None` if the session is not on this replica.
+pub(crate) fn send_request(
+    replica: &ReplicaState,
+    node: &str,
+    message: OpenTunnel,
+) -> Option<Result<(), Status>> {
+    let session = replica.sessions.outgoing(node)?;
     let message = SessionResponse {
         message: Some(ToAgent::OpenTunnel(message)),
     };
-    let asked = session.try_send(Ok(Box::new(message)));
-    Some(asked.map_err(|_| unreachable_node(node, "does not read its messages")))
+    let sent = session.try_send(Ok(Box::new(message)));
+    Some(sent.map_err(|_| unreachable_node(node, "does not read its messages")))
 }
 
-fn unreachable_node(node: &str, why: &str) -> Status {
-    Status::new(Reason::ServiceUnavailable, format!("node \"{node}\" {why}"))
+fn unreachable_node(node: &str, reason: &str) -> Status {
+    let message = format!("node \"{node}\" {reason}");
+    Status::new(Reason::ServiceUnavailable, message)
 }
 
 async fn wait_until_ready(node: &str, opened: &mut Opened) -> Result<(), Status> {
@@ -167,17 +163,17 @@ async fn wait_until_ready(node: &str, opened: &mut Opened) -> Result<(), Status>
     let first = first.map_err(|_| unreachable_node(node, "did not answer in time"))?;
     match first.map(|first| first.map(|request| request.message)) {
         Some(Ok(Some(Message::Ready(_)))) => Ok(()),
-        Some(Ok(Some(Message::End(end)))) => Err(status_of_end(&end)),
+        Some(Ok(Some(Message::End(end)))) => Err(end_status(&end)),
         Some(Err(error)) => Err(unreachable_node(node, error.message())),
         _ => Err(unreachable_node(node, "closed the tunnel")),
     }
 }
 
 /// The tunnel's frames up to its end. Dropping them ends the agent's stream too.
-fn tunnel_of(opened: Opened, place: Place) -> Tunnel {
-    let state = Some((opened.incoming, place));
+fn into_tunnel(opened: Opened, permit: Place) -> Tunnel {
+    let state = Some((opened.incoming, permit));
     let next = |state: Option<(Incoming, Place)>| async move {
-        let (mut incoming, place) = state?;
+        let (mut incoming, permit) = state?;
         loop {
             let message = match incoming.next().await? {
                 Ok(request) => request.message,
@@ -195,10 +191,10 @@ fn tunnel_of(opened: Opened, place: Place) -> Tunnel {
                     is_end: end,
                 },
                 Some(Message::End(end)) if end.error.is_empty() => return None,
-                Some(Message::End(end)) => return Some((Err(status_of_end(&end)), None)),
+                Some(Message::End(end)) => return Some((Err(end_status(&end)), None)),
                 Some(Message::Hello(_) | Message::Ready(_)) | None => continue,
             };
-            return Some((Ok(frame), Some((incoming, place))));
+            return Some((Ok(frame), Some((incoming, permit))));
         }
     };
     Tunnel {
@@ -207,30 +203,23 @@ fn tunnel_of(opened: Opened, place: Place) -> Tunnel {
     }
 }
 
-/// A frame on its way to the agent.
+/// Encodes a frame for the agent.
 pub(crate) fn response(frame: Frame) -> TunnelResponse {
-    let message = match frame {
-        Frame {
-            channel: 0,
-            data,
-            is_end: false,
-        } => Response::Data(data),
-        Frame {
-            channel,
-            data,
-            is_end,
-        } => Response::Channel(ChannelData {
-            channel: u32::from(channel),
-            data,
-            end: is_end,
-        }),
+    let message = if frame.channel == 0 && !frame.is_end {
+        Response::Data(frame.data)
+    } else {
+        Response::Channel(ChannelData {
+            channel: u32::from(frame.channel),
+            data: frame.data,
+            end: frame.is_end,
+        })
     };
     TunnelResponse {
         message: Some(message),
     }
 }
 
-fn status_of_end(end: &TunnelEnd) -> Status {
+fn end_status(end: &TunnelEnd) -> Status {
     let reason = match end.code {
         400 => Reason::BadRequest,
         404 => Reason::NotFound,
@@ -246,14 +235,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_asked_node_opens_an_expected_tunnel() {
+    fn tunnel_id_is_single_use_and_tied_to_the_node() {
         let tunnels = Tunnels::new();
         let (opened, mut receiver) = oneshot::channel();
-        let expected = Expected {
+        let pending = PendingTunnel {
             node: Arc::from("n1"),
             opened,
         };
-        tunnels.expected.lock().insert("t".into(), expected);
+        tunnels.pending.lock().insert("t".into(), pending);
         let hello = |node: &str| TunnelHello {
             tunnel_id: "t".into(),
             node_name: node.into(),

@@ -1,6 +1,12 @@
 //! Status updates on their way from an agent to the log. Updates of the same pod are merged while a commit is in progress, so
 //! the size of the queue is limited by the number of the node's pods, however fast the agent reports.
 
+pub(crate) mod events;
+pub(crate) mod node_object;
+pub(crate) mod pod;
+pub(crate) mod shedding;
+pub(crate) mod writer;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,31 +18,29 @@ use kontiki_proto::node::{PodStatusUpdate, StatusBatch};
 use kontiki_replication::Lane;
 use kontiki_state::{Op, OpResult};
 
-use crate::write::{NodeWriter, backoff};
-use crate::{events, node_object, pod_status};
+use crate::status::writer::{NodeWriter, backoff};
 
-/// Pods that may wait; a node runs far fewer.
-const WAITING_PODS: usize = 4096;
-/// Events that may wait; further ones are dropped.
-const WAITING_EVENTS: usize = 256;
+/// The limit of pods with a pending update. A node runs far fewer.
+const MAX_PENDING_PODS: usize = 4096;
+/// The limit of pending events. Further ones are dropped.
+const MAX_PENDING_EVENTS: usize = 256;
 
-/// Longest wait for what was said of events: the next statuses come after it.
+/// How long a write of events may hold up the next statuses.
 const EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is to be committed for one node.
+/// The pending updates of one node.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingUpdates {
     pods: BTreeMap<String, PodStatusUpdate>,
     node_status: Option<Bytes>,
     events: Vec<Bytes>,
     n_batches: u64,
     /// Whether `pods` has rejected updates that are due for another attempt.
-    retries: bool,
+    retry_due: bool,
 }
 
-/// The outcome of `commit`.
 #[derive(Debug, Default)]
-pub(crate) struct Committed {
+pub(crate) struct CommitOutcome {
     /// The number of the agent's batches that can be acknowledged.
     pub(crate) n_batches: u64,
     /// Updates that admission has rejected. A webhook may be down, so they are retried with each heartbeat.
@@ -44,8 +48,8 @@ pub(crate) struct Committed {
     pub(crate) node_was_rejected: bool,
 }
 
-impl Waiting {
-    /// Adds an agent's batch: the newest word on each pod counts, and an end stays an end. False when it is too much.
+impl PendingUpdates {
+    /// Merges a batch. The newest status of each pod wins, and `terminated` stays set. Returns false above the limit of pods.
     pub(crate) fn add(&mut self, batch: StatusBatch) -> bool {
         METRICS.statuses_total.add(batch.pods.len() as u64);
         for mut update in batch.pods {
@@ -57,10 +61,10 @@ impl Waiting {
         if batch.node_status_json.is_some() {
             self.node_status = batch.node_status_json;
         }
-        let room = WAITING_EVENTS - self.events.len().min(WAITING_EVENTS);
+        let room = MAX_PENDING_EVENTS - self.events.len().min(MAX_PENDING_EVENTS);
         self.events.extend(batch.events_json.into_iter().take(room));
         self.n_batches += 1;
-        self.pods.len() <= WAITING_PODS
+        self.pods.len() <= MAX_PENDING_PODS
     }
 
     /// Asks for the node's status to be proposed again.
@@ -81,62 +85,65 @@ impl Waiting {
 
     /// Makes the deferred updates due.
     pub(crate) fn retry(&mut self) {
-        self.retries = !self.pods.is_empty();
+        self.retry_due = !self.pods.is_empty();
     }
 
-    /// Takes all that waits; none when nothing does.
+    /// Takes all pending updates, or returns `None` if nothing is due.
     pub(crate) fn take(&mut self) -> Option<Self> {
-        let idle = self.n_batches == 0 && self.node_status.is_none() && !self.retries;
+        let idle = self.n_batches == 0 && self.node_status.is_none() && !self.retry_due;
         (!idle).then(|| std::mem::take(self))
     }
 }
 
-/// Commits the waiting updates. Returns `None` if this replica stops.
-pub(crate) async fn commit(writer: NodeWriter, mut waiting: Waiting) -> Option<Committed> {
-    let mut committed = Committed {
-        n_batches: waiting.n_batches,
-        ..Committed::default()
+/// Commits the pending updates. Returns `None` if this replica stops.
+pub(crate) async fn commit(
+    writer: NodeWriter,
+    mut pending: PendingUpdates,
+) -> Option<CommitOutcome> {
+    let mut committed = CommitOutcome {
+        n_batches: pending.n_batches,
+        ..CommitOutcome::default()
     };
-    let inner = &writer.inner;
+    let replica = &writer.replica;
     let mut backoff = backoff();
-    while !waiting.pods.is_empty() || waiting.node_status.is_some() {
-        let (ops, asked) = operations(&writer, &mut waiting, &mut committed).await;
+    while !pending.pods.is_empty() || pending.node_status.is_some() {
+        let (ops, sources) = operations(&writer, &mut pending, &mut committed).await;
         if ops.is_empty() {
             continue;
         }
-        let clock = &inner.options.clock;
-        let began = clock.monotonic();
-        let results = inner.propose(ops, Lane::System).await?;
-        inner.shedding.lock().note_commit(began, clock.monotonic());
-        debug_assert_eq!(results.len(), asked.len());
-        let lost = settle(&results, asked, &mut waiting);
-        if lost {
-            let pause = backoff.next_delay(&*inner.options.random);
+        let clock = &replica.options.clock;
+        let started = clock.monotonic();
+        let results = replica.propose(ops, Lane::System).await?;
+        let finished = clock.monotonic();
+        replica.shedder.lock().record_commit(started, finished);
+        debug_assert_eq!(results.len(), sources.len());
+        if requeue_conflicts(&results, sources, &mut pending) {
+            let pause = backoff.next_delay(&*replica.options.random);
             tokio::time::sleep(pause).await;
         }
     }
-    let events = events::record(&writer, &waiting.events);
+    let events = events::record(&writer, &pending.events);
     drop(tokio::time::timeout(EVENTS_TIMEOUT, events).await);
     Some(committed)
 }
 
-/// What an operation was for.
+/// The update that an operation came from.
 #[derive(Clone)]
-enum Asked {
+enum OpSource {
     Pod(PodStatusUpdate),
     Node(Bytes),
 }
 
-/// Takes from `waiting` as much as one entry should hold. What needs no operation is dropped.
+/// Turns pending updates into operations, as many as fit into one log entry. Updates that change nothing are dropped.
 async fn operations(
     writer: &NodeWriter,
-    waiting: &mut Waiting,
-    committed: &mut Committed,
-) -> (Vec<Op>, Vec<Asked>) {
+    pending: &mut PendingUpdates,
+    committed: &mut CommitOutcome,
+) -> (Vec<Op>, Vec<OpSource>) {
     let (mut agent, node) = (writer.component(), &*writer.node);
-    let (mut ops, mut asked) = (Vec::new(), Vec::new());
+    let (mut ops, mut sources) = (Vec::new(), Vec::new());
     let mut size_bytes = 0;
-    if let Some(status) = waiting.node_status.take() {
+    if let Some(status) = pending.node_status.take() {
         let op = node_object::status_ops(&mut agent, node, &status)
             .await
             .unwrap_or_else(|rejection| {
@@ -144,13 +151,13 @@ async fn operations(
                 committed.node_was_rejected = may_be_temporary(&rejection);
                 Vec::new()
             });
-        asked.extend(op.iter().map(|_| Asked::Node(status.clone())));
+        sources.extend(op.iter().map(|_| OpSource::Node(status.clone())));
         ops.extend(op);
     }
     while size_bytes < limits::ENTRY_SOFT_BYTES
-        && let Some((_, update)) = waiting.pods.pop_first()
+        && let Some((_, update)) = pending.pods.pop_first()
     {
-        let of_pod = match pod_status::ops(&mut agent, node, &update).await {
+        let pod_ops = match pod::ops(&mut agent, node, &update).await {
             Ok(ops) => ops,
             Err(rejection) => {
                 tracing::warn!(
@@ -160,17 +167,17 @@ async fn operations(
                     error = rejection.message,
                     "pod status rejected"
                 );
-                committed
-                    .rejected_pods
-                    .extend(may_be_temporary(&rejection).then_some(update));
+                if may_be_temporary(&rejection) {
+                    committed.rejected_pods.push(update);
+                }
                 continue;
             }
         };
-        size_bytes += of_pod.iter().map(Op::size_bytes).sum::<usize>();
-        asked.extend(of_pod.iter().map(|_| Asked::Pod(update.clone())));
-        ops.extend(of_pod);
+        size_bytes += pod_ops.iter().map(Op::size_bytes).sum::<usize>();
+        sources.extend(pod_ops.iter().map(|_| OpSource::Pod(update.clone())));
+        ops.extend(pod_ops);
     }
-    (ops, asked)
+    (ops, sources)
 }
 
 /// Whether the same update could be accepted later. An invalid or oversized one never is.
@@ -178,10 +185,14 @@ fn may_be_temporary(rejection: &Status) -> bool {
     !rejection.is_own(Reason::Invalid) && rejection.reason != Reason::RequestEntityTooLarge
 }
 
-/// Puts back what lost a race against another writer; true when something did.
-fn settle(results: &[OpResult], asked: Vec<Asked>, waiting: &mut Waiting) -> bool {
-    let mut lost = false;
-    for (result, asked) in results.iter().zip(asked) {
+/// Requeues the updates that conflicted with another writer, and returns whether there were any.
+fn requeue_conflicts(
+    results: &[OpResult],
+    sources: Vec<OpSource>,
+    pending: &mut PendingUpdates,
+) -> bool {
+    let mut has_conflict = false;
+    for (result, source) in results.iter().zip(sources) {
         let OpResult::Conflict {
             uid_mismatch: false,
             ..
@@ -189,11 +200,11 @@ fn settle(results: &[OpResult], asked: Vec<Asked>, waiting: &mut Waiting) -> boo
         else {
             continue;
         };
-        lost = true;
-        match asked {
-            Asked::Pod(update) => drop(waiting.pods.insert(update.uid.clone(), update)),
-            Asked::Node(status) => waiting.node_status = Some(status),
+        has_conflict = true;
+        match source {
+            OpSource::Pod(update) => drop(pending.pods.insert(update.uid.clone(), update)),
+            OpSource::Node(status) => pending.node_status = Some(status),
         }
     }
-    lost
+    has_conflict
 }

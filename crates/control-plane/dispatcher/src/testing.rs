@@ -1,4 +1,4 @@
-//! For tests: replicas that share one store in memory, and an agent whose messages the test sends itself.
+//! Test doubles: replicas that share one in-memory store, and an agent that the test drives.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -9,99 +9,95 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use kontiki_proto::node::session_request::Message as ToServer;
 use kontiki_proto::node::session_response::Message as ToAgent;
-use kontiki_proto::node::{Assignment, Hello, SessionRequest};
+use kontiki_proto::node::{Assignment, Hello, SessionRequest, StatusBatch};
 use kontiki_registry::testing::{create_op, update_op};
+use kontiki_registry::{Admission, AdmitAll};
 use kontiki_replication::{
     CallError, CallHandler, CallStream, Lane, Leadership, Member, Peers, ProposeError, ReadError,
     ReplicaId, ReplicatedStore,
 };
-use kontiki_state::{Command, Object, Op, OpResult, Proposal, Revision, Store};
+use kontiki_state::{Command, Key, Object, Op, OpResult, Precondition, Proposal, Revision, Store};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::dispatcher::SessionResponses;
-use crate::write::kind;
+use crate::identity::Caller;
+use crate::status::writer::kind;
 use crate::{Dispatcher, Options};
 
 type Handlers = Mutex<HashMap<(ReplicaId, &'static str), Arc<dyn CallHandler>>>;
 
-/// What the replicas of a test share.
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) store: Store,
     handlers: Handlers,
-    /// Errors that the next proposals meet.
+    /// The next proposals fail with these errors.
     pub(crate) errors: Mutex<VecDeque<ProposeError>>,
-    /// Run just before the next proposal is applied: another writer that comes first.
-    pub(crate) before: Mutex<Option<Op>>,
+    /// Applied just before the next proposal, to cause a conflict.
+    pub(crate) conflicting_op: Mutex<Option<Op>>,
     leadership: watch::Sender<Leadership>,
 }
 
-impl World {
+impl TestCluster {
     pub(crate) fn new() -> Arc<Self> {
         let leadership = Leadership {
             term: 1,
             leader: Some(1),
             is_leader: false,
         };
-        let world = Arc::new(Self {
+        let cluster = Arc::new(Self {
             store: Store::default(),
             handlers: Mutex::default(),
             errors: Mutex::default(),
-            before: Mutex::default(),
+            conflicting_op: Mutex::default(),
             leadership: watch::Sender::new(leadership),
         });
-        world.put("namespaces", "", "default", json!({}));
-        world
+        cluster.put("namespaces", "", "default", json!({}));
+        cluster
     }
 
     pub(crate) fn replica(self: &Arc<Self>, id: ReplicaId) -> Arc<Dispatcher> {
-        Dispatcher::new(
-            Replica {
-                id,
-                world: Arc::clone(self),
-            },
-            Options::default(),
-        )
+        let cluster = Arc::clone(self);
+        Dispatcher::new(Replica { id, cluster }, Options::default())
     }
 
     fn apply(&self, proposal: Proposal) -> Vec<OpResult> {
         let index = self.store.snapshot().index() + 1;
-        let applied = self.store.apply(
-            index,
-            1,
-            &Command::Batch {
-                proposals: vec![proposal],
-            },
-        );
+        let proposals = vec![proposal];
+        let applied = self.store.apply(index, 1, &Command::Batch { proposals });
         self.store.validate().unwrap();
         applied.results.into_iter().next().unwrap()
     }
 
-    pub(crate) fn op(&self, op: Op) {
+    fn op(&self, op: Op) {
         assert!(self.apply(Proposal::batch(vec![op]))[0].is_done());
+    }
+
+    pub(crate) fn delete(&self, resource: &str, namespace: &str, name: &str) {
+        let (key, pre) = (Key::new(resource, namespace, name), Precondition::NONE);
+        self.op(Op::Delete { key, pre });
     }
 
     pub(crate) fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
         self.store.snapshot().find(resource, namespace, name)
     }
 
-    /// Creates an object, or merges `fields` into it (top level).
+    pub(crate) fn pod(&self, name: &str) -> Arc<Object> {
+        self.get("pods", "default", name).unwrap()
+    }
+
+    /// Creates an object, or merges `fields` into its top level and its metadata.
     pub(crate) fn put(&self, resource: &str, namespace: &str, name: &str, fields: Value) {
         let kind = kind(resource);
         let old = self.get(resource, namespace, name);
-        let mut value = old.as_ref().map_or_else(
-            || {
-                let mut metadata = json!({"name": name, "uid": format!("uid-of-{name}")});
-                if !namespace.is_empty() {
-                    metadata["namespace"] = namespace.into();
-                }
-                let (version, kind) = (kind.api_version(), kind.kind());
-                json!({"apiVersion": version, "kind": kind, "metadata": metadata})
-            },
-            |old| old.value(),
-        );
+        let mut metadata = json!({"name": name, "uid": format!("uid-of-{name}")});
+        if !namespace.is_empty() {
+            metadata["namespace"] = namespace.into();
+        }
+        let new =
+            json!({"apiVersion": kind.api_version(), "kind": kind.kind(), "metadata": metadata});
+        let mut value = old.as_ref().map_or(new, |old| old.value());
         for (field, content) in fields.as_object().unwrap() {
             match (field.as_str(), content) {
                 ("metadata", Value::Object(content)) => {
@@ -121,12 +117,12 @@ impl World {
 
 struct Replica {
     id: ReplicaId,
-    world: Arc<World>,
+    cluster: Arc<TestCluster>,
 }
 
 impl ReplicatedStore for Replica {
     fn store(&self) -> &Store {
-        &self.world.store
+        &self.cluster.store
     }
 
     fn read_barrier(&self) -> BoxFuture<'_, Result<(), ReadError>> {
@@ -140,13 +136,13 @@ impl ReplicatedStore for Replica {
     ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         async move {
             proposal.admissible().map_err(|_| ProposeError::TooLarge)?;
-            if let Some(error) = self.world.errors.lock().pop_front() {
+            if let Some(error) = self.cluster.errors.lock().pop_front() {
                 return Err(error);
             }
-            if let Some(op) = self.world.before.lock().take() {
-                self.world.op(op);
+            if let Some(op) = self.cluster.conflicting_op.lock().take() {
+                self.cluster.op(op);
             }
-            Ok(self.world.apply(proposal))
+            Ok(self.cluster.apply(proposal))
         }
         .boxed()
     }
@@ -179,7 +175,7 @@ impl Peers for Replica {
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.world.leadership.subscribe()
+        self.cluster.leadership.subscribe()
     }
 
     fn call(
@@ -188,22 +184,16 @@ impl Peers for Replica {
         method: &'static str,
         payload: Bytes,
     ) -> BoxFuture<'_, Result<CallStream, CallError>> {
-        let handler = self.world.handlers.lock().get(&(to, method)).cloned();
-        let from = self.id;
-        async move {
-            handler
-                .ok_or(CallError::UnknownReplica(to))?
-                .call(from, payload)
-                .await
+        let handler = self.cluster.handlers.lock().get(&(to, method)).cloned();
+        match handler {
+            Some(handler) => handler.call(self.id, payload),
+            None => async move { Err(CallError::UnknownReplica(to)) }.boxed(),
         }
-        .boxed()
     }
 
     fn handle_calls(&self, method: &'static str, handler: Arc<dyn CallHandler>) {
-        self.world
-            .handlers
-            .lock()
-            .insert((self.id, method), handler);
+        let mut handlers = self.cluster.handlers.lock();
+        handlers.insert((self.id, method), handler);
     }
 }
 
@@ -214,22 +204,25 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Opens a session with the certificate of `certified` and says Hello as `claimed`.
+    /// Opens a session with the certificate of node `certified`, and sends a Hello that names `claimed`.
     pub(crate) async fn hello(dispatcher: &Dispatcher, certified: &str, claimed: &str) -> Self {
-        Self::hello_after_boot(dispatcher, certified, claimed, "").await
+        Self::connect(dispatcher, certified, claimed, "", Arc::new(AdmitAll)).await
     }
 
-    /// Like `hello`, with the boot id of the agent's machine.
-    pub(crate) async fn hello_after_boot(
+    /// Like `hello`, with the boot id of the agent's machine and with admission plugins.
+    pub(crate) async fn connect(
         dispatcher: &Dispatcher,
         certified: &str,
         claimed: &str,
         boot_id: &str,
+        admission: Arc<dyn Admission>,
     ) -> Self {
         let (to_server, requests) = mpsc::channel(16);
+        let caller = Caller::Node(certified.to_owned());
+        let requests = ReceiverStream::new(requests).boxed();
         let mut agent = Self {
             to_server,
-            responses: dispatcher.session(certified, ReceiverStream::new(requests)),
+            responses: dispatcher.open_session(caller, requests, admission),
         };
         let node = json!({
             "metadata": {"labels": {"zone": "a", "node-role.kubernetes.io/master": ""}},
@@ -258,10 +251,13 @@ impl Agent {
     }
 
     pub(crate) async fn send(&mut self, message: ToServer) {
-        let request = SessionRequest {
-            message: Some(message),
-        };
+        let message = Some(message);
+        let request = SessionRequest { message };
         self.to_server.send(Ok(request)).await.unwrap();
+    }
+
+    pub(crate) async fn report(&mut self, batch: StatusBatch) {
+        self.send(ToServer::Statuses(batch)).await;
     }
 
     pub(crate) async fn next(&mut self) -> Result<ToAgent, tonic::Status> {
@@ -279,12 +275,12 @@ impl Agent {
         }
     }
 
-    /// Reads assignments until all of `wanted` was named, in any order; `-` marks removals.
-    pub(crate) async fn expect(&mut self, wanted: &[&str]) {
-        let mut missing: Vec<&str> = wanted.to_vec();
+    /// Reads assignments until all of `expected` have arrived, in any order. A leading `-` marks a removal.
+    pub(crate) async fn expect(&mut self, expected: &[&str]) {
+        let mut missing = expected.to_vec();
         while !missing.is_empty() {
             for name in names(&self.assignment().await) {
-                missing.retain(|wanted| *wanted != name);
+                missing.retain(|entry| *entry != name);
             }
         }
     }
@@ -293,11 +289,8 @@ impl Agent {
 /// `resource/name` of each change; `-` before removals.
 pub(crate) fn names(assignment: &Assignment) -> Vec<String> {
     let name = |change: &kontiki_proto::node::AssignmentChange| {
-        let mark = if change.object_json.is_empty() {
-            "-"
-        } else {
-            ""
-        };
+        let is_removal = change.object_json.is_empty();
+        let mark = if is_removal { "-" } else { "" };
         format!("{mark}{}/{}", change.resource, change.name)
     };
     assignment.changes.iter().map(name).collect()

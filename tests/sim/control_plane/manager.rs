@@ -1,4 +1,4 @@
-//! What the product runs on a replica above consensus: the dispatcher, and its controllers and scheduler while it leads.
+//! Runs the product's dispatcher on a replica, and its controllers and scheduler while the replica leads.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use kontiki_controllers::Settings;
 use kontiki_dispatcher::Dispatcher;
 
 use super::WallClock;
-use super::local::{LOOK, Local};
+use super::local::{LocalReplica, POLL_INTERVAL};
 use crate::world::{Id, World};
 
-/// The controllers that this plane has work for.
-const RUNNING: &[&str] = &[
+/// The controllers that this scenario needs.
+const CONTROLLERS: &[&str] = &[
     "node-controller",
     "taint-eviction-controller",
     "statefulset-controller",
@@ -22,14 +22,14 @@ const RUNNING: &[&str] = &[
     "garbage-collector-controller",
 ];
 
-/// Runs over all lives of a replica, to the end of the simulation.
+/// Runs until the end of the simulation, across restarts of the replica.
 pub async fn run(world: Arc<World>, id: Id) {
-    while !world.is_over() {
-        tokio::time::sleep(LOOK).await;
-        let Some(local) = Local::of(&world, id) else {
+    while !world.is_finished() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(local) = LocalReplica::current(&world, id) else {
             continue;
         };
-        let clock = Arc::new(WallClock::of_replica(&world, id));
+        let clock = Arc::new(WallClock::for_replica(&world, id));
         let random = Arc::new(SeededRandom::new(world.below(u64::MAX)));
         let options = kontiki_dispatcher::Options {
             clock: clock.clone(),
@@ -46,16 +46,16 @@ pub async fn run(world: Arc<World>, id: Id) {
             admission: Arc::new(kontiki_registry::AdmitAll),
             service_ranges: Default::default(),
             profiles: Vec::new(),
-            ask: Arc::new(|_| std::future::ready(Err("nobody answers".to_owned())).boxed()),
-            only: Some(RUNNING),
+            ask: Arc::new(|_| std::future::ready(Err("no API server".to_owned())).boxed()),
+            only: Some(CONTROLLERS),
         };
         let leadership = local.consensus().leadership();
         let running = kontiki_controller_manager::run(local.clone(), leadership, options);
         tokio::select! {
             biased;
-            () = local.until_over() => {}
+            () = local.until_ended() => {}
             () = running => {}
         }
     }
-    world.fronts.lock().remove(&id);
+    world.endpoints.lock().remove(&id);
 }

@@ -1,20 +1,21 @@
 //! Keeps two machines with the same node certificate, such as clones of a disk, from taking the session from each other.
 //!
 //! The Node object names the machine that opened the last session. Another machine is refused as long as that one answers,
-//! whichever replica it is connected to. A machine that rebooted or got a new address is admitted, because its former self
-//! does not answer.
+//! whichever replica it is connected to. A machine that rebooted or got a new address is admitted, because its previous agent
+//! no longer answers.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
+use kontiki_base::resources::NODES;
 use kontiki_proto::node::open_tunnel::Request as Open;
 use kontiki_proto::node::{Hello, NodeHttpRequest};
-use kontiki_state::{Object, Snapshot};
+use kontiki_state::Snapshot;
 use serde_json::Value;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::dispatcher::Inner;
+use crate::replica::ReplicaState;
 use crate::tunnel;
 
 /// The annotation of a Node that names its machine.
@@ -46,16 +47,16 @@ pub(crate) fn describe(hello: &Hello) -> Option<String> {
 }
 
 /// Refuses `machine` if another one holds the node's name and answers.
-pub(crate) async fn admit(inner: &Inner, node: &str, machine: &str) -> Result<(), Status> {
-    let Err(refusal) = check(&inner.backend.store().snapshot(), node, machine) else {
+pub(crate) async fn admit(replica: &ReplicaState, node: &str, machine: &str) -> Result<(), Status> {
+    let Err(refusal) = check(&replica.snapshot(), node, machine) else {
         return Ok(());
     };
-    let Ok(place) = inner.tunnels.places.take(None) else {
+    let Ok(permit) = replica.tunnels.limiter.take(None) else {
         return Err(Status::resource_exhausted(
-            "this replica has its limit of tunnels; try another one",
+            "this replica has reached its tunnel limit; try another one",
         ));
     };
-    let probe = tunnel::open(inner, node, place, Open::NodeHttp(NodeHttpRequest {}));
+    let probe = tunnel::open(replica, node, permit, Open::NodeHttp(NodeHttpRequest {}));
     match timeout(PROBE_TIMEOUT, probe).await {
         Ok(Ok(_)) => Err(refusal),
         _ => Ok(()),
@@ -64,10 +65,13 @@ pub(crate) async fn admit(inner: &Inner, node: &str, machine: &str) -> Result<()
 
 /// Fails if the Node names another machine than `machine`.
 pub(crate) fn check(snapshot: &Snapshot, node: &str, machine: &str) -> Result<(), Status> {
-    let Some(object) = snapshot.find("nodes", "", node) else {
+    let Some(object) = snapshot.find(NODES, "", node) else {
         return Ok(());
     };
-    let Ok(holder) = object.project(|object| Ok::<_, Infallible>(Holder::of(object)));
+    let Ok(holder) = object.project(|node| {
+        let machine = node.value()["metadata"]["annotations"][ANNOTATION].take();
+        Ok::<_, Infallible>(Holder(machine.as_str().map(str::to_owned)))
+    });
     match &holder.0 {
         Some(holder) if holder != machine => Err(Status::already_exists(format!(
             "the node name {node:?} is in use by another machine, {holder}; to keep this machine in the cluster, give it \
@@ -80,14 +84,6 @@ pub(crate) fn check(snapshot: &Snapshot, node: &str, machine: &str) -> Result<()
 /// The annotation of a stored Node, decoded once for each revision.
 struct Holder(Option<String>);
 
-impl Holder {
-    fn of(node: &Object) -> Self {
-        let node = node.value();
-        let machine = node["metadata"]["annotations"][ANNOTATION].as_str();
-        Self(machine.map(str::to_owned))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::{StreamExt as _, stream};
@@ -97,17 +93,22 @@ mod tests {
     use kontiki_proto::node::{Heartbeat, TunnelHello, TunnelRequest};
     use tonic::Code;
 
-    use crate::fake::{Agent, World};
+    use crate::testing::{Agent, TestCluster};
+
+    async fn boot(dispatcher: &crate::Dispatcher, boot_id: &str) -> Agent {
+        let admission = std::sync::Arc::new(kontiki_registry::AdmitAll);
+        Agent::connect(dispatcher, "n1", "n1", boot_id, admission).await
+    }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_stays_with_the_machine_that_answers() {
-        let world = World::new();
-        let (near, far) = (world.replica(1), world.replica(2));
-        let mut first = Agent::hello_after_boot(&far, "n1", "n1", "boot-1").await;
+    async fn cloned_machine_is_rejected_while_the_original_responds() {
+        let cluster = TestCluster::new();
+        let (local, remote) = (cluster.replica(1), cluster.replica(2));
+        let mut first = boot(&remote, "boot-1").await;
         assert!(matches!(first.next().await, Ok(ToAgent::Welcome(_))));
         first.assignment().await;
 
-        let mut clone = Agent::hello_after_boot(&near, "n1", "n1", "boot-2").await;
+        let mut clone = boot(&local, "boot-2").await;
         let ToAgent::OpenTunnel(probe) = first.next().await.unwrap() else {
             panic!("the holder was not probed")
         };
@@ -119,13 +120,13 @@ mod tests {
             message: Some(ToTunnel::Ready(Default::default())),
         };
         let answer = stream::iter([Ok(ready)]).boxed();
-        let _tunnel = near.0.tunnels.accept(&hello, answer).unwrap();
+        let _tunnel = local.replica.tunnels.accept(&hello, answer).unwrap();
         let refusal = clone.next().await.unwrap_err();
         assert_eq!(refusal.code(), Code::AlreadyExists);
         assert!(refusal.message().contains("10.0.0.7 (boot boot-1)"));
 
         // Once the holder stays silent, the other machine takes over, and the holder's session ends with its next message.
-        let mut second = Agent::hello_after_boot(&near, "n1", "n1", "boot-2").await;
+        let mut second = boot(&local, "boot-2").await;
         assert!(matches!(second.next().await, Ok(ToAgent::Welcome(_))));
         first.send(ToServer::Heartbeat(Heartbeat::default())).await;
         let refusal = loop {

@@ -1,4 +1,4 @@
-//! One life of a replica: the product's `Consensus` on a simulated disk and network, from a start to the next crash.
+//! The process of a replica: the product's `Consensus` on a simulated disk and network, from a start to the next crash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,59 +14,59 @@ use crate::disk::{self, Durable};
 use crate::network::Network;
 use crate::world::{Id, LEASE, World};
 
-/// Identifies a life and tells whether it has ended. The disk and the network of an ended life do nothing any more.
+/// One incarnation of a replica. Once it has ended, its disk and network do nothing.
 #[derive(Clone)]
-pub struct Life {
+pub struct Process {
     pub world: Arc<World>,
     pub id: Id,
-    pub number: u64,
+    pub generation: u64,
     pub ended: CancellationToken,
 }
 
 /// A replica that has started.
 #[derive(Clone)]
-pub struct Running {
-    pub life: Life,
+pub struct RunningReplica {
+    pub process: Process,
     pub consensus: Consensus,
     state: Arc<dyn StateStorage>,
 }
 
-impl Life {
-    pub fn is_over(&self) -> bool {
+impl Process {
+    pub fn has_ended(&self) -> bool {
         self.ended.is_cancelled()
     }
 
-    /// The result of some work, unless this life ends first: a process that has ended answers nobody.
-    pub async fn until_over<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs `work`. Returns `None` if this process ends first.
+    pub async fn unless_ended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             () = self.ended.cancelled() => None,
-            result = work => Some(result).filter(|_| !self.is_over()),
+            result = work => Some(result).filter(|_| !self.has_ended()),
         }
     }
 
-    /// Starts the replica on what its earlier lives left on the disk. Returns `None` if it crashes meanwhile.
-    pub async fn start(self, durable: Arc<Mutex<Durable>>) -> Option<Running> {
+    /// Starts the replica from what earlier processes left on the disk. Returns `None` if it crashes meanwhile.
+    pub async fn start(self, durable: Arc<Mutex<Durable>>) -> Option<RunningReplica> {
         let (disk, state) = disk::open(&self, durable);
         let network = Arc::new(Network(self.clone()));
         let starting = Consensus::start_with_disk(config(self.id), network, disk);
-        let started = self.until_over(starting).await?;
-        Some(Running {
+        let started = self.unless_ended(starting).await?;
+        Some(RunningReplica {
             consensus: started.unwrap_or_else(|error| panic!("replica {}: {error}", self.id)),
-            life: self,
+            process: self,
             state,
         })
     }
 }
 
-impl Running {
+impl RunningReplica {
     /// The last log index that this replica has applied.
     pub fn applied_index(&self) -> Option<u64> {
         self.state.meta().applied.map(|id| id.index)
     }
 }
 
-/// A replica as an operator would name it. The simulated network only looks at the id.
+/// The membership entry of a replica. The simulated network only uses the id.
 pub fn member(id: Id) -> Member {
     Member {
         id,

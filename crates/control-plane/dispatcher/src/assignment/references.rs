@@ -6,105 +6,102 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, Pod, Volume};
 use kontiki_apimachinery::volumes::claims_of;
+use kontiki_base::resources::{CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, SECRETS};
 use kontiki_kinds::resource::devices;
 use kontiki_kinds::resource::devices::{Behind, behind, entries};
 use kontiki_state::{Key, Object, Revision};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// Resource id of claims.
-pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
-
-/// What each pod of a node names, kept from one revision to the next: most are statuses, which name nothing new.
+/// Caches the references of a node's pods across revisions, because most updates only change the status.
 #[derive(Default)]
-pub(crate) struct Named(BTreeMap<Key, Known>);
+pub(crate) struct ReferenceCache(BTreeMap<Key, CacheEntry>);
 
-struct Known {
+struct CacheEntry {
     revision: Revision,
     source: Option<u64>,
     references: Arc<References>,
 }
 
-impl Named {
-    /// What a pod names.
-    pub(crate) fn by(&mut self, pod: &Object) -> Arc<References> {
-        let known = self.0.get(&pod.key);
-        if let Some(known) = known.filter(|known| known.revision == pod.revision) {
-            return Arc::clone(&known.references);
+impl ReferenceCache {
+    pub(crate) fn get(&mut self, pod: &Object) -> Arc<References> {
+        let cached = self.0.get(&pod.key);
+        if let Some(cached) = cached.filter(|cached| cached.revision == pod.revision) {
+            return Arc::clone(&cached.references);
         }
         let source = source(pod);
-        let same = known.filter(|known| source.is_some() && known.source == source);
+        let same = cached.filter(|cached| source.is_some() && cached.source == source);
         let references = match same {
-            Some(known) => Arc::clone(&known.references),
-            None => Arc::new(References::of(pod)),
+            Some(cached) => Arc::clone(&cached.references),
+            None => Arc::new(References::from_pod(pod)),
         };
-        let known = Known {
+        let cached = CacheEntry {
             revision: pod.revision,
             source,
             references: Arc::clone(&references),
         };
-        self.0.insert(pod.key.clone(), known);
+        self.0.insert(pod.key.clone(), cached);
         references
     }
 
-    /// Forgets the pods that are not the node's any more.
-    pub(crate) fn retain(&mut self, is_here: impl Fn(&Key) -> bool) {
-        self.0.retain(|pod, _| is_here(pod));
+    /// Drops the entries of pods that have left the node.
+    pub(crate) fn retain(&mut self, is_on_node: impl Fn(&Key) -> bool) {
+        self.0.retain(|pod, _| is_on_node(pod));
     }
 }
 
-/// The parts of a pod that say what it names, as text.
+/// The parts of a pod that can hold references, as raw JSON.
 #[derive(Deserialize)]
-struct Source<'a> {
+struct RawPod<'a> {
     #[serde(borrow)]
     spec: &'a RawValue,
     #[serde(borrow, default)]
-    status: Made<'a>,
+    status: RawStatus<'a>,
 }
 
-/// Claims that were made from its templates.
+/// Names the resource claims that were created from templates.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase")]
-struct Made<'a> {
+struct RawStatus<'a> {
     #[serde(borrow)]
     resource_claim_statuses: Option<&'a RawValue>,
 }
 
-/// A number that changes when the references of a pod may have changed; `None` if unknown.
+/// A hash that changes when the references of a pod may have changed; `None` if the pod cannot be decoded.
 fn source(pod: &Object) -> Option<u64> {
     let bytes = pod.bytes();
-    let Source { spec, status } = serde_json::from_slice(&bytes).ok()?;
-    let made = status.resource_claim_statuses.map(RawValue::get);
+    let RawPod { spec, status } = serde_json::from_slice(&bytes).ok()?;
+    let claim_statuses = status.resource_claim_statuses.map(RawValue::get);
     let mut hasher = DefaultHasher::new();
-    (spec.get(), made).hash(&mut hasher);
+    (spec.get(), claim_statuses).hash(&mut hasher);
     Some(hasher.finish())
 }
 
-/// Keys of the ConfigMaps, Secrets and claims that a pod names.
+/// The keys of the ConfigMaps, Secrets and claims that a pod refers to.
 pub(crate) struct References(pub(crate) BTreeSet<Key>);
 
 impl References {
-    fn of(object: &Object) -> Self {
-        let mut found = Found {
+    fn from_pod(object: &Object) -> Self {
+        let mut collector = Collector {
             namespace: Arc::clone(&object.key.namespace),
             keys: BTreeSet::new(),
         };
         if let Ok(pod) = object.typed::<Pod>() {
-            found.pod(&pod);
+            collector.pod(&pod);
         }
-        Self(found.keys)
+        Self(collector.keys)
     }
 }
 
-struct Found {
+struct Collector {
     namespace: Arc<str>,
     keys: BTreeSet<Key>,
 }
 
-impl Found {
+impl Collector {
     fn pod(&mut self, pod: &Pod) {
         for name in claims_of(pod) {
-            self.add(CLAIMS, &name);
+            self.add(PERSISTENT_VOLUME_CLAIMS, &name);
         }
         for entry in entries(pod) {
             if let Behind::Claim(name) = behind(pod, entry) {
@@ -131,11 +128,8 @@ impl Found {
         if let Some(source) = &volume.config_map {
             self.config_map(&source.name);
         }
-        if let Some(name) = volume
-            .secret
-            .as_ref()
-            .and_then(|it| it.secret_name.as_ref())
-        {
+        let secret = volume.secret.as_ref();
+        if let Some(name) = secret.and_then(|it| it.secret_name.as_ref()) {
             self.secret(name);
         }
         let csi = volume.csi.as_ref();
@@ -178,11 +172,11 @@ impl Found {
     }
 
     fn config_map(&mut self, name: &str) {
-        self.add("configmaps", name);
+        self.add(CONFIG_MAPS, name);
     }
 
     fn secret(&mut self, name: &str) {
-        self.add("secrets", name);
+        self.add(SECRETS, name);
     }
 
     fn add(&mut self, resource: &str, name: &str) {
@@ -202,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_to_name_a_config_map_or_secret_is_found() {
+    fn all_kinds_of_references_are_found() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {
             "imagePullSecrets": [{"name": "pull"}],
             "volumes": [
@@ -222,7 +216,8 @@ mod tests {
         }});
         let bytes = Bytes::from(serde_json::to_vec(&pod).unwrap());
         let pod = Object::new(Key::new("pods", "web", "p"), 1, 1, Header::default(), bytes);
-        let names: Vec<String> = References::of(&pod).0.iter().map(Key::to_string).collect();
+        let References(keys) = References::from_pod(&pod);
+        let names: Vec<String> = keys.iter().map(Key::to_string).collect();
         assert_eq!(
             names.join(" "),
             "configmaps/web/c1 configmaps/web/c2 configmaps/web/c3 \
@@ -231,25 +226,25 @@ mod tests {
         );
     }
     #[test]
-    fn what_a_pod_names_is_found_again_only_where_it_may_differ() {
-        let mut named = Named::default();
-        let mut by = |revision, pod: serde_json::Value| {
+    fn references_are_recomputed_only_if_they_may_have_changed() {
+        let mut cache = ReferenceCache::default();
+        let mut get = |revision, pod: serde_json::Value| {
             let bytes = Bytes::from(serde_json::to_vec(&pod).unwrap());
             let key = Key::new("pods", "web", "p");
-            named.by(&Object::new(key, revision, 1, Header::default(), bytes))
+            cache.get(&Object::new(key, revision, 1, Header::default(), bytes))
         };
         let volume = |name: &str| json!({"volumes": [{"name": "a", "configMap": {"name": name}}]});
-        let first = by(1, json!({"spec": volume("c1")}));
+        let first = get(1, json!({"spec": volume("c1")}));
         let status = json!({"phase": "Running"});
-        let second = by(2, json!({"spec": volume("c1"), "status": status}));
-        assert!(Arc::ptr_eq(&first, &second), "a status names nothing");
-        let third = by(3, json!({"spec": volume("c2"), "status": status}));
+        let second = get(2, json!({"spec": volume("c1"), "status": status}));
+        assert!(Arc::ptr_eq(&first, &second), "only the phase changed");
+        let third = get(3, json!({"spec": volume("c2"), "status": status}));
         assert!(third.0.contains(&Key::new("configmaps", "web", "c2")));
         let spec = json!({"resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]});
-        assert!(by(4, json!({"spec": spec, "status": status})).0.is_empty());
-        let made =
-            json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "p-gpu"}]});
-        let made = by(5, json!({"spec": spec, "status": made}));
-        assert!(made.0.contains(&Key::new(devices::CLAIMS, "web", "p-gpu")));
+        assert!(get(4, json!({"spec": spec, "status": status})).0.is_empty());
+        let claims = json!([{"name": "gpu", "resourceClaimName": "p-gpu"}]);
+        let status = json!({"resourceClaimStatuses": claims});
+        let fifth = get(5, json!({"spec": spec, "status": status}));
+        assert!(fifth.0.contains(&Key::new(devices::CLAIMS, "web", "p-gpu")));
     }
 }

@@ -1,18 +1,20 @@
 //! Translates an agent's report about a pod into operations: an update of its status, or its removal.
 //!
-//! Only the status may change, only of a pod of this very uid that is bound to this very node.
+//! Only the status may change, and only if the pod has the reported uid and is bound to the reporting node.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodStatus;
+use kontiki_apimachinery::pod::PodPhase;
+use kontiki_base::resources::PODS;
 use kontiki_base::status::Status;
 use kontiki_proto::node::PodStatusUpdate;
 use kontiki_registry::Component;
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::Value;
 
-/// Conditions that begin so are the agent's, and are gone when it does not say them.
-const RESIZE: &str = "PodResize";
+/// The agent owns conditions with this prefix, so they are removed when it stops reporting them.
+const RESIZE_PREFIX: &str = "PodResize";
 
 /// The operations that bring a pod up to date. There are none if it is, or if it is gone or belongs to another node.
 pub(crate) async fn ops(
@@ -38,10 +40,10 @@ pub(crate) async fn ops(
     Ok(ops)
 }
 
-fn find(snapshot: &Snapshot, node: &str, change: &PodStatusUpdate) -> Option<Arc<Object>> {
-    let key = Key::new("pods", change.namespace.as_str(), change.name.as_str());
+fn find(snapshot: &Snapshot, node: &str, update: &PodStatusUpdate) -> Option<Arc<Object>> {
+    let key = Key::new(PODS, update.namespace.as_str(), update.name.as_str());
     let pod = snapshot.get(&key)?;
-    if *pod.header.uid != *change.uid {
+    if *pod.header.uid != *update.uid {
         return None;
     }
     if pod.header.field("spec.nodeName") != Some(node) {
@@ -51,28 +53,21 @@ fn find(snapshot: &Snapshot, node: &str, change: &PodStatusUpdate) -> Option<Arc
     Some(pod)
 }
 
-/// The new status: the agent's, with what it does not own kept. None when it says nothing usable.
+/// The reported status plus the stored fields that the agent does not own. `None` if the report must be ignored.
 fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
     if sent.is_empty() {
         return None;
     }
     let status: PodStatus = serde_json::from_slice(sent)
-        .inspect_err(
-            |error| tracing::warn!(pod = %pod.key, %error, "the status of a pod is malformed"),
-        )
+        .inspect_err(|error| tracing::warn!(pod = %pod.key, %error, "malformed pod status"))
         .ok()?;
     let mut new = serde_json::to_value(status).ok()?;
-    if is_terminal(old) && old["phase"] != new["phase"] {
-        // A pod that ended stays ended, whatever an agent finds after a restart.
+    if PodPhase::parse(old["phase"].as_str()).is_terminal() && old["phase"] != new["phase"] {
+        // A terminal phase is final, whatever an agent finds after a restart.
         return None;
     }
     let fields = new.as_object_mut()?;
-    for kept in [
-        "qosClass",
-        "startTime",
-        "nominatedNodeName",
-        "resourceClaimStatuses",
-    ] {
+    for kept in ["qosClass", "nominatedNodeName", "resourceClaimStatuses"] {
         if let Some(value) = old.get(kept).filter(|_| !fields.contains_key(kept)) {
             fields.insert(kept.to_owned(), value.clone());
         }
@@ -89,28 +84,25 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
     Some(new)
 }
 
-fn is_terminal(status: &Value) -> bool {
-    matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"))
-}
-
-/// The sent conditions, each with its old transition time unless its status changed, after those of other owners.
+/// The conditions of other owners, then the reported ones. A condition keeps its transition time unless its status changed.
 pub(crate) fn merged_conditions(old: &Value, sent: Value) -> Vec<Value> {
     let old = old.as_array().map_or(&[][..], Vec::as_slice);
     let Value::Array(mut sent) = sent else {
         return old.to_vec();
     };
     for condition in &mut sent {
-        let before = old.iter().find(|o| o["type"] == condition["type"]);
+        let before = old.iter().find(|old| old["type"] == condition["type"]);
         if let Some(before) = before.filter(|before| before["status"] == condition["status"])
             && let Some(since) = before.get("lastTransitionTime")
         {
             condition["lastTransitionTime"] = since.clone();
         }
     }
-    let is_past = |o: &Value| o["type"].as_str().is_some_and(|it| it.starts_with(RESIZE));
-    let is_sent = |o: &Value| sent.iter().any(|condition| condition["type"] == o["type"]);
-    let foreign = |o: &&Value| !is_sent(o) && !is_past(o);
-    let mut merged: Vec<Value> = old.iter().filter(foreign).cloned().collect();
+    let is_resize =
+        |old: &Value| matches!(&old["type"], Value::String(it) if it.starts_with(RESIZE_PREFIX));
+    let is_sent = |old: &Value| sent.iter().any(|new| new["type"] == old["type"]);
+    let is_foreign = |old: &&Value| !is_sent(old) && !is_resize(old);
+    let mut merged: Vec<Value> = old.iter().filter(is_foreign).cloned().collect();
     merged.append(&mut sent);
     merged
 }

@@ -8,7 +8,7 @@ use kontiki_proto::node::SessionResponse;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-/// Towards one agent. Messages are boxed, because even an empty channel has room for 32 of them.
+/// The channel to one agent. Messages are boxed, because even an empty channel allocates room for 32 of them.
 pub(crate) type Outgoing = mpsc::Sender<Result<Box<SessionResponse>, tonic::Status>>;
 
 struct Entry {
@@ -24,14 +24,13 @@ struct Table {
     next_id: u64,
 }
 
-/// All sessions of this replica.
-pub(crate) struct Sessions {
+pub(crate) struct SessionTable {
     table: Arc<Mutex<Table>>,
     limit: usize,
 }
 
-/// A session's place; dropping it leaves.
-pub(crate) struct Ticket {
+/// A session's entry in the table. Dropping it removes the entry.
+pub(crate) struct Registration {
     table: Arc<Mutex<Table>>,
     node: Arc<str>,
     id: u64,
@@ -39,7 +38,7 @@ pub(crate) struct Ticket {
     pub(crate) replaced: oneshot::Receiver<()>,
 }
 
-impl Sessions {
+impl SessionTable {
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             table: Arc::default(),
@@ -47,8 +46,8 @@ impl Sessions {
         }
     }
 
-    /// Takes the node's place; none when the replica is full.
-    pub(crate) fn enter(&self, node: &Arc<str>, outgoing: Outgoing) -> Option<Ticket> {
+    /// Registers a session, replacing the node's previous one. Returns `None` if the table is full.
+    pub(crate) fn register(&self, node: &Arc<str>, outgoing: Outgoing) -> Option<Registration> {
         let mut table = self.table.lock();
         if table.entries.len() >= self.limit && !table.entries.contains_key(node) {
             return None;
@@ -63,7 +62,7 @@ impl Sessions {
         };
         table.entries.insert(Arc::clone(node), entry);
         METRICS.sessions.set(table.entries.len() as u64);
-        Some(Ticket {
+        Some(Registration {
             table: Arc::clone(&self.table),
             node: Arc::clone(node),
             id,
@@ -75,13 +74,9 @@ impl Sessions {
         self.table.lock().entries.len()
     }
 
-    /// The way to a node's agent, when its session is here.
+    /// The channel to a node's agent, if its session is on this replica.
     pub(crate) fn outgoing(&self, node: &str) -> Option<Outgoing> {
-        self.table
-            .lock()
-            .entries
-            .get(node)
-            .map(|entry| entry.outgoing.clone())
+        Some(self.table.lock().entries.get(node)?.outgoing.clone())
     }
 
     pub(crate) fn nodes(&self) -> Vec<Arc<str>> {
@@ -89,14 +84,11 @@ impl Sessions {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut table = self.table.lock();
-        if table
-            .entries
-            .get(&self.node)
-            .is_some_and(|entry| entry.id == self.id)
-        {
+        let current = table.entries.get(&self.node);
+        if current.is_some_and(|entry| entry.id == self.id) {
             table.entries.remove(&self.node);
         }
         METRICS.sessions.set(table.entries.len() as u64);
@@ -108,25 +100,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_session_replaces_the_first_and_the_limit_holds() {
-        let sessions = Sessions::new(1);
+    fn new_session_replaces_the_old_one_within_the_limit() {
+        let sessions = SessionTable::new(1);
         let (n1, n2): (Arc<str>, Arc<str>) = ("n1".into(), "n2".into());
         let (outgoing, _incoming) = mpsc::channel(1);
-        let mut first = sessions.enter(&n1, outgoing.clone()).unwrap();
-        assert!(sessions.enter(&n2, outgoing.clone()).is_none());
-        let second = sessions.enter(&n1, outgoing).unwrap();
-        assert!(
-            first
-                .replaced
-                .try_recv()
-                .is_err_and(|e| e == oneshot::error::TryRecvError::Closed)
+        let mut first = sessions.register(&n1, outgoing.clone()).unwrap();
+        assert!(sessions.register(&n2, outgoing.clone()).is_none());
+        let second = sessions.register(&n1, outgoing).unwrap();
+        assert_eq!(
+            first.replaced.try_recv(),
+            Err(oneshot::error::TryRecvError::Closed)
         );
         drop(first);
-        assert_eq!(
-            sessions.len(),
-            1,
-            "the first one's end does not end the second"
-        );
+        assert_eq!(sessions.len(), 1, "the second session remains");
         drop(second);
         assert!(sessions.outgoing("n1").is_none());
     }

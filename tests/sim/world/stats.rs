@@ -1,23 +1,21 @@
-//! What happened in a run, in numbers.
+//! Counters of what happened in a run.
 
-/// Each with what it counts.
 macro_rules! counts {
     ($($name:ident $what:literal,)*) => {
-        /// What happened in a run; also whether faults fired at all.
+        /// They show whether each kind of fault was injected at all.
         #[derive(Debug, Clone, Default, PartialEq, Eq)]
-        pub struct Outcome {
+        pub struct Stats {
             $(#[doc = $what] pub $name: u64,)*
-            /// Changes with whatever is different between two runs.
+            /// A hash that differs between any two different runs.
             pub trace: u64,
         }
 
-        impl Outcome {
-            /// Sums up.
+        impl Stats {
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
             }
 
-            /// What never happened.
+            /// The names of the counters that are zero.
             pub fn missing(&self) -> Vec<&'static str> {
                 let all = [$((stringify!($name), self.$name),)*];
                 let missing = all.into_iter().filter(|(_, count)| *count == 0);
@@ -28,28 +26,28 @@ macro_rules! counts {
 }
 
 counts! {
-    acknowledged "Writes that were told as done.",
-    unknown "Writes without answer.",
+    acknowledged "Acknowledged writes.",
+    unknown "Writes with an unknown result.",
     reads "Linearizable reads.",
-    forwarded "Requests that took proposals to a leader.",
-    stops "Replicas that were asked to stop.",
+    forwarded "Requests that forwarded proposals to a leader.",
+    stops "Graceful shutdowns.",
     transfers "Transfers of leadership.",
     crashes "Processes that ended.",
     dropped "Messages that did not arrive.",
     duplicated "Messages that arrived twice.",
-    partitions "Times that replicas were cut off from one another.",
+    partitions "Network partitions.",
     snapshots "Snapshots that a replica received.",
-    stalls "Times that replicas stood still.",
+    stalls "Times that replicas were stalled.",
     slow_disks "Times that disks were slow.",
-    full_disks "Times that disks had no room.",
+    full_disks "Times that disks were full.",
     refused "Proposals that a full disk refused.",
-    disk_errors "Writes that failed, each the end of its process.",
-    torn "Log records of which a crash left a part.",
-    clock_jumps "Wall clocks that were set.",
+    disk_errors "Failed disk writes, each of which ended its process.",
+    torn "Log records that a crash left partly written.",
+    clock_jumps "Jumps of wall clocks.",
     replaced "Replicas that left the membership, each for a new one.",
-    lost_nodes "Nodes that nobody heard until their pods were evicted.",
-    watched "Events that watchers got.",
-    governed "Writes of leaders that took effect.",
+    lost_nodes "Nodes that were unreachable until their pods were evicted.",
+    watched "Events that watchers received.",
+    fenced_writes "Fenced writes that took effect.",
     containers "Containers that ran.",
     revision "The last revision.",
 }

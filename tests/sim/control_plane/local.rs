@@ -1,4 +1,4 @@
-//! One life of a replica as the product's parts see it that run there: its store, the way into the log, the other replicas.
+//! A replica as the dispatcher and the controllers on it see it: `ReplicatedStore` and `Peers`, with injected faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,29 +17,29 @@ use tokio::sync::watch;
 
 use crate::bug::Bug;
 use crate::client::commit;
-use crate::life::Running;
+use crate::process::RunningReplica;
 use crate::world::{Id, World, spawn};
 
-/// One proposal in so many has no answer in time.
-const UNHEARD_ONE_IN: u64 = 8;
-/// Longest delay of such a proposal.
-const UNHEARD_DELAY_MS: u64 = 300;
-/// How often the simulation looks whether a replica has started, or whether the run is over.
-pub const LOOK: Duration = Duration::from_millis(50);
+/// One in this many proposals times out.
+const TIMEOUT_ONE_IN: u64 = 8;
+/// The longest delay of such a proposal.
+const MAX_DELAY_MS: u64 = 300;
+/// How often to check whether a replica has started or the run has ended.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What nodes find at a replica; of its last life, until the next one begins.
-pub struct Front {
-    life: u64,
+/// The dispatcher that nodes connect to, from a replica's latest process.
+pub struct Endpoint {
+    generation: u64,
     pub dispatcher: Arc<Dispatcher>,
 }
 
-/// The `Consensus` of one life, with answers that get lost and with the known bugs of its callers. Cloning is cheap.
+/// The `Consensus` of one process, with lost responses and the known bugs of its callers. Cloning is cheap.
 #[derive(Clone)]
-pub struct Local(Running);
+pub struct LocalReplica(RunningReplica);
 
-impl Local {
-    /// The present life of a replica, if it has one.
-    pub fn of(world: &World, id: Id) -> Option<Self> {
+impl LocalReplica {
+    /// The current process of a replica, if it runs.
+    pub fn current(world: &World, id: Id) -> Option<Self> {
         world.running(id).map(Self)
     }
 
@@ -48,59 +48,59 @@ impl Local {
     }
 
     fn world(&self) -> &World {
-        &self.0.life.world
+        &self.0.process.world
     }
 
-    /// Lets nodes reach what runs here.
+    /// Makes the dispatcher reachable for nodes.
     pub fn open(&self, dispatcher: Arc<Dispatcher>) {
-        let life = &self.0.life;
-        let front = Front {
-            life: life.number,
+        let process = &self.0.process;
+        let endpoint = Endpoint {
+            generation: process.generation,
             dispatcher,
         };
-        self.world().fronts.lock().insert(life.id, front);
+        self.world().endpoints.lock().insert(process.id, endpoint);
     }
 
-    /// Waits until this life or the simulation is over.
-    pub async fn until_over(&self) {
+    /// Waits until this process or the run has ended.
+    pub async fn until_ended(&self) {
         let simulation = async {
-            while !self.world().is_over() {
-                tokio::time::sleep(LOOK).await;
+            while !self.world().is_finished() {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        self.0.life.until_over(simulation).await;
+        self.0.process.unless_ended(simulation).await;
     }
 
-    /// Never returns once this life or the simulation is over.
+    /// Never returns once this process or the run has ended.
     async fn commit(self, proposal: Proposal, lane: Lane) -> Result<Vec<OpResult>, ProposeError> {
         let world = self.world();
-        if world.is_over() {
+        if world.is_finished() {
             return pending().await;
         }
-        let answer = if world.one_in(UNHEARD_ONE_IN) {
-            // The caller gives up, and the proposal arrives all the same, perhaps after later ones.
-            let (replica, delay) = (self.0.clone(), world.below(UNHEARD_DELAY_MS));
+        let result = if world.one_in(TIMEOUT_ONE_IN) {
+            // The caller times out, but the proposal still arrives, perhaps after later ones.
+            let (replica, delay) = (self.0.clone(), world.below(MAX_DELAY_MS));
             spawn(async move {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
                 commit(&replica, proposal, lane, None).await;
             });
-            let patience = tokio::time::sleep(Duration::from_millis(world.below(15)));
-            let given_up = self.0.life.until_over(patience).await;
-            given_up.map(|()| Err(ProposeError::Unknown))
+            let timeout = tokio::time::sleep(Duration::from_millis(world.below(15)));
+            let timed_out = self.0.process.unless_ended(timeout).await;
+            timed_out.map(|()| Err(ProposeError::Unknown))
         } else {
             commit(&self.0, proposal, lane, None).await
         };
-        match answer {
+        match result {
             None => pending().await,
             Some(Err(ProposeError::Unknown)) if world.has(Bug::RoomGivenTwice) => {
                 Err(ProposeError::NoLeader)
             }
-            Some(answer) => answer,
+            Some(result) => result,
         }
     }
 }
 
-impl ReplicatedStore for Local {
+impl ReplicatedStore for LocalReplica {
     fn store(&self) -> &Store {
         self.consensus().store()
     }
@@ -110,7 +110,7 @@ impl ReplicatedStore for Local {
             if self.world().has(Bug::SessionWithoutBarrier) {
                 return Ok(());
             }
-            let barrier = self.0.life.until_over(self.consensus().read_barrier());
+            let barrier = self.0.process.unless_ended(self.consensus().read_barrier());
             barrier.await.unwrap_or(Err(ReadError::Stopping))
         }
         .boxed()
@@ -133,7 +133,7 @@ impl ReplicatedStore for Local {
     }
 }
 
-impl Peers for Local {
+impl Peers for LocalReplica {
     fn id(&self) -> Id {
         self.consensus().id()
     }
@@ -164,12 +164,12 @@ impl Peers for Local {
     }
 }
 
-impl Front {
-    /// The dispatcher of a replica's present life.
+impl Endpoint {
+    /// The generation and dispatcher of a replica's current process.
     pub fn dispatcher(world: &World, id: Id) -> Option<(u64, Arc<Dispatcher>)> {
-        let life = world.life(id);
-        let fronts = world.fronts.lock();
-        let front = fronts.get(&id).filter(|front| front.life == life)?;
-        Some((life, front.dispatcher.clone()))
+        let generation = world.generation(id);
+        let endpoints = world.endpoints.lock();
+        let endpoint = endpoints.get(&id)?;
+        (endpoint.generation == generation).then(|| (generation, endpoint.dispatcher.clone()))
     }
 }

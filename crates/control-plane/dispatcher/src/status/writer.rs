@@ -9,14 +9,14 @@ use kontiki_replication::{Lane, ProposeError};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{Op, OpResult, Proposal};
 
-use crate::dispatcher::Inner;
+use crate::replica::ReplicaState;
 
-/// A kind that this crate relies on.
+/// Looks up a built-in kind.
 pub(crate) fn kind(resource: &str) -> &'static Kind {
     kontiki_kinds::by_resource(resource).expect("the core kinds are served")
 }
 
-/// The pause between attempts of what must get through.
+/// The backoff for writes that are retried until they succeed.
 pub(crate) fn backoff() -> Backoff {
     Backoff::new(Duration::from_millis(50), Duration::from_secs(5))
 }
@@ -24,7 +24,7 @@ pub(crate) fn backoff() -> Backoff {
 /// Writes on behalf of one node's agent.
 #[derive(Clone)]
 pub(crate) struct NodeWriter {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) replica: Arc<ReplicaState>,
     pub(crate) node: Arc<str>,
     pub(crate) admission: Arc<dyn Admission>,
 }
@@ -32,22 +32,16 @@ pub(crate) struct NodeWriter {
 impl NodeWriter {
     /// The write path, on the current state of the local store.
     pub(crate) fn component(&self) -> Component {
-        let inner = &self.inner;
-        let registry = Registry::new(
-            inner.backend.store().snapshot(),
-            inner.now_unix_ms(),
-            Arc::clone(&inner.options.random),
-        );
-        Component::new(
-            registry,
-            Actor::Node(Arc::clone(&self.node)),
-            Arc::clone(&self.admission),
-        )
+        let replica = &self.replica;
+        let random = Arc::clone(&replica.options.random);
+        let registry = Registry::new(replica.snapshot(), replica.now_unix_ms(), random);
+        let actor = Actor::Node(Arc::clone(&self.node));
+        Component::new(registry, actor, Arc::clone(&self.admission))
     }
 }
 
-impl Inner {
-    /// Proposes until there is an answer. None: never will be (too large, stopping).
+impl ReplicaState {
+    /// Proposes until there is a result. Returns `None` if the proposal is too large or this replica is stopping.
     pub(crate) async fn propose(&self, ops: Vec<Op>, lane: Lane) -> Option<Vec<OpResult>> {
         let mut backoff = backoff();
         let mut proposal = Proposal::batch(ops);
@@ -56,13 +50,13 @@ impl Inner {
             match self.backend.propose(proposal.clone(), lane).await {
                 Ok(results) => return Some(results),
                 Err(error @ ProposeError::TooLarge) => {
-                    tracing::error!(%error, n_ops = proposal.ops.len(), "a write for a node has failed");
+                    tracing::error!(%error, n_ops = proposal.ops.len(), "failed to write for a node");
                     return None;
                 }
                 Err(ProposeError::Stopping) => return None,
-                // Unknown too: preconditions and uids make a second attempt harmless.
+                // An unknown outcome is retried too: preconditions and uids make a second attempt harmless.
                 Err(error) => {
-                    tracing::debug!(%error, "proposing again");
+                    tracing::debug!(%error, "proposal failed; retrying");
                     let pause = backoff.next_delay(&*self.options.random);
                     tokio::time::sleep(pause).await;
                 }

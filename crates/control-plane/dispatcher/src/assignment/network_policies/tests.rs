@@ -1,9 +1,9 @@
-//! What a node is sent of policies.
+//! Tests of the network policies that agents are sent.
 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::fake::{Agent, World, names};
+use crate::testing::{Agent, TestCluster, names};
 
 fn pod(node: &str, app: &str, ip: &str) -> Value {
     let port = json!({"name": "http", "containerPort": 8080, "protocol": "TCP"});
@@ -15,11 +15,11 @@ fn pod(node: &str, app: &str, ip: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_node_gets_the_policies_of_its_pods_with_the_addresses_of_peers() {
-    let world = World::new();
-    let dispatcher = world.replica(1);
-    world.put("pods", "default", "db", pod("n1", "db", "10.244.1.2"));
-    world.put("pods", "default", "web", pod("n2", "web", "10.244.2.2"));
+async fn node_gets_the_policies_of_its_pods_with_peer_addresses() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    cluster.put("pods", "default", "db", pod("n1", "db", "10.244.1.2"));
+    cluster.put("pods", "default", "web", pod("n2", "web", "10.244.2.2"));
     let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
     let selector = |app: &str| json!({"matchLabels": {"app": app}});
     let policy = |app: &str| {
@@ -30,7 +30,7 @@ async fn a_node_gets_the_policies_of_its_pods_with_the_addresses_of_peers() {
             "egress": [{"to": [{"podSelector": selector("web")}], "ports": [{"port": "http"}]}],
         }})
     };
-    world.put(RESOURCE, "default", "of-db", policy("db"));
+    cluster.put(RESOURCE, "default", "of-db", policy("db"));
     let first = agent.assignment().await;
     assert_eq!(names(&first), ["networkpolicies.networking.k8s.io/of-db"]);
     let sent: Policy = serde_json::from_slice(&first.changes[0].object_json).unwrap();
@@ -49,9 +49,9 @@ async fn a_node_gets_the_policies_of_its_pods_with_the_addresses_of_peers() {
     assert_eq!(sent.egress, Some(vec![rule(To::At(vec![(web, 8080)]))]));
 
     // Policies and pods that don't affect this node are not sent, but a new peer is.
-    world.put(RESOURCE, "default", "of-web", policy("web"));
-    world.put("pods", "default", "other", pod("n2", "other", "10.244.2.3"));
-    world.put("pods", "default", "web-2", pod("n2", "web", "10.244.2.4"));
+    cluster.put(RESOURCE, "default", "of-web", policy("web"));
+    cluster.put("pods", "default", "other", pod("n2", "other", "10.244.2.3"));
+    cluster.put("pods", "default", "web-2", pod("n2", "web", "10.244.2.4"));
     let more = agent.assignment().await;
     assert_eq!(names(&more), ["networkpolicies.networking.k8s.io/of-db"]);
     let sent: Policy = serde_json::from_slice(&more.changes[0].object_json).unwrap();

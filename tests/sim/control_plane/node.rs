@@ -1,5 +1,5 @@
-//! A machine: containers that outlive the agent, and the product's agent with its pod workers over an engine in memory. Only its
-//! connection is a model: sessions break, agents are started again, and machines lose their power.
+//! A node: the product's agent with its pod workers, on an in-memory container runtime that outlives it. Only the connection
+//! is simulated. Sessions break, agents restart and machines lose power.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,39 +21,38 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::absence::Absence;
-use super::local::Front;
+use super::local::Endpoint;
+use super::node_fault::NodeFault;
 use super::{CPU_MILLI, NODES, WallClock};
 use crate::bug::Bug;
-use crate::history::{Container, History};
+use crate::history::Container;
 use crate::world::{Id, World};
 
-/// One message in so many is the last of its session, while there are faults.
-const BREAKS_ONE_IN: u64 = 30;
-/// One broken session in so many means that the agent has ended, or the machine with its containers.
-const AGENT_ENDS_ONE_IN: u64 = 3;
-const MACHINE_ENDS_ONE_IN: u64 = 6;
-/// Containers of one node in so many end only when they are killed.
-const STUBBORN_ONE_IN: u64 = 3;
-/// Messages towards a replica that wait.
-const OUTGOING: usize = 16;
+/// While there are faults, a session breaks after one in this many messages.
+const DISCONNECT_ONE_IN: u64 = 30;
+/// After one in this many sessions the agent restarts, or the whole machine with its containers.
+const AGENT_RESTART_ONE_IN: u64 = 3;
+const REBOOT_ONE_IN: u64 = 6;
+/// On one in this many nodes, containers ignore SIGTERM.
+const IGNORE_SIGTERM_ONE_IN: u64 = 3;
+/// The capacity of the channel to a replica.
+const REQUEST_QUEUE: usize = 16;
 
-/// Runs to the end of the simulation.
 pub async fn run(world: Arc<World>, name: &'static str) {
-    let clock = Arc::new(WallClock::of_node(&world, name));
-    let engine = Fake::new(clock.clone(), once_ends);
-    engine.set_ignores_sigterm(world.below(STUBBORN_ONE_IN) == 0);
-    observe(&engine, &world);
-    let config = config(name, &engine);
+    let clock = Arc::new(WallClock::for_node(&world, name));
+    let runtime = Fake::new(clock.clone(), once_ends);
+    runtime.set_ignores_sigterm(world.below(IGNORE_SIGTERM_ONE_IN) == 0);
+    observe(&runtime, &world);
+    let config = config(name, &runtime);
     let mut agent = None;
-    while !world.is_over() {
+    while !world.is_finished() {
         tokio::time::sleep(Duration::from_millis(20 + world.below(60))).await;
-        match world.absence(name) {
-            Some(Absence::Dead) => {
+        match world.node_fault(name) {
+            Some(NodeFault::PoweredOff) => {
                 agent = None;
-                end_all(&engine, &world);
+                power_off(&runtime, &world);
             }
-            Some(Absence::Silent) => {}
+            Some(NodeFault::Partitioned) => {}
             None => {
                 if agent.is_none() {
                     let random = Arc::new(SeededRandom::new(world.below(u64::MAX)));
@@ -66,17 +65,17 @@ pub async fn run(world: Arc<World>, name: &'static str) {
                 }
             }
         }
-        if world.one_in(AGENT_ENDS_ONE_IN) {
+        if world.one_in(AGENT_RESTART_ONE_IN) {
             agent = None;
         }
-        if world.one_in(MACHINE_ENDS_ONE_IN) {
+        if world.one_in(REBOOT_ONE_IN) {
             agent = None;
-            end_all(&engine, &world);
+            power_off(&runtime, &world);
         }
     }
 }
 
-fn config(name: &str, engine: &Fake) -> AgentConfig {
+fn config(name: &str, runtime: &Fake) -> AgentConfig {
     let tls = TlsConfig {
         ca_pem: Default::default(),
         cert_pem: Default::default(),
@@ -86,7 +85,7 @@ fn config(name: &str, engine: &Fake) -> AgentConfig {
     let host = Host::new("simulation".to_owned(), name.to_owned(), Duration::ZERO);
     AgentConfig {
         node_name: name.to_owned(),
-        runtime: Arc::new(engine.clone()),
+        runtime: Arc::new(runtime.clone()),
         capacity: Some(Capacity {
             cpu_milli: CPU_MILLI,
             memory_bytes: 16 << 30,
@@ -97,41 +96,35 @@ fn config(name: &str, engine: &Fake) -> AgentConfig {
     }
 }
 
-/// Tells the history of all containers but those that only hold a pod's network.
-fn observe(engine: &Fake, world: &Arc<World>) {
-    let (world, known) = (Arc::downgrade(world), Mutex::new(BTreeMap::new()));
-    engine.observe(Box::new(
+/// Records the runs of all containers except pause containers.
+fn observe(runtime: &Fake, world: &Arc<World>) {
+    let (world, indices) = (Arc::downgrade(world), Mutex::new(BTreeMap::new()));
+    runtime.observe(Box::new(
         move |container: &kontiki_runtime::Container, kind| {
             let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
-            let Some(world) = world
-                .upgrade()
-                .filter(|_| label(labels::CONTAINER) != labels::PAUSE)
-            else {
+            let is_pause = label(labels::CONTAINER) == labels::PAUSE;
+            let Some(world) = world.upgrade().filter(|_| !is_pause) else {
                 return;
             };
-            let (id, now) = (container.id.clone(), world.history.now());
+            let (id, now) = (container.id.clone(), world.history().tick());
             match kind {
                 EventKind::Started => {
+                    let (namespace, name) = (label(labels::POD_NAMESPACE), label(labels::POD_NAME));
                     let container = Container {
-                        pod: Key::new(
-                            "pods",
-                            label(labels::POD_NAMESPACE),
-                            label(labels::POD_NAME),
-                        ),
+                        pod: Key::new("pods", namespace, name),
                         uid: label(labels::POD_UID),
-                        begun: now,
-                        ended: None,
-                        by_machine: false,
+                        started_at: now,
+                        ended_at: None,
+                        lost_power: false,
                     };
-                    let at = world.history.begin(container);
-                    known.lock().insert(id, at);
+                    let containers = &mut world.history().containers;
+                    indices.lock().insert(id, containers.len());
+                    containers.push(container);
                 }
                 EventKind::Died | EventKind::Removed => {
-                    // An ended one is removed long after its successor in the same pod has begun.
-                    if let Some(at) = known.lock().remove(&id) {
-                        world
-                            .history
-                            .note(|seen| seen.containers[at].ended = Some(now));
+                    // Only the first event counts: a container is removed long after its successor has started.
+                    if let Some(index) = indices.lock().remove(&id) {
+                        world.history().containers[index].ended_at = Some(now);
                     }
                 }
             }
@@ -139,23 +132,21 @@ fn observe(engine: &Fake, world: &Arc<World>) {
     ));
 }
 
-/// The machine has no power any more.
-fn end_all(engine: &Fake, world: &World) {
-    let begun = world.history.now();
-    while engine.finish("", 137) {}
-    let ended = |container: &&mut Container| container.ended.is_some_and(|at| at > begun);
-    world.history.note(|seen| {
-        let ended = seen.containers.iter_mut().filter(ended);
-        ended.for_each(|container| container.by_machine = true);
-    });
+/// Cuts the machine's power, which kills all containers.
+fn power_off(runtime: &Fake, world: &World) {
+    let now = world.history().tick();
+    while runtime.finish("", 137) {}
+    for container in &mut world.history().containers {
+        container.lost_power |= container.ended_at.is_some_and(|time| time > now);
+    }
 }
 
-/// With one life of one replica: a connection does not outlive the process at its other end.
+/// A session with one process of a replica. It breaks when that process ends.
 struct Session<'a> {
     world: &'a Arc<World>,
     node: &'static str,
     replica: Id,
-    life: u64,
+    generation: u64,
     requests: mpsc::Sender<Result<SessionRequest, tonic::Status>>,
     responses: SessionResponses,
 }
@@ -167,18 +158,18 @@ impl<'a> Session<'a> {
         agent: &Unconnected,
     ) -> Option<Session<'a>> {
         let replica = world.any_replica();
-        let (life, dispatcher) = Front::dispatcher(world, replica)?;
-        let (requests, incoming) = mpsc::channel(OUTGOING);
+        let (generation, dispatcher) = Endpoint::dispatcher(world, replica)?;
+        let (requests, incoming) = mpsc::channel(REQUEST_QUEUE);
         let mut session = Self {
             world,
             node,
             replica,
-            life,
+            generation,
             requests,
             responses: dispatcher.session(node, ReceiverStream::new(incoming)),
         };
         let hello = Hello {
-            // It has no use for Services and the like, but the dispatcher for somebody to tell.
+            // The agent needs no Services, but this exercises the dispatcher's feed.
             without_network: false,
             ..agent.hello().await
         };
@@ -188,28 +179,28 @@ impl<'a> Session<'a> {
 
     async fn send(&mut self, message: Request) -> Option<()> {
         let message = Some(message);
-        self.requests
-            .send(Ok(SessionRequest { message }))
-            .await
-            .ok()
+        let request = Ok(SessionRequest { message });
+        self.requests.send(request).await.ok()
     }
 
-    /// Works until the session breaks.
+    /// Exchanges messages until the session breaks.
     async fn serve(mut self, agent: &Unconnected) -> Option<()> {
         let (mut assignments, mut n_beats) = (Assignments::default(), 0);
         let (mut beat_at, mut period) = (Instant::now(), Duration::from_secs(10));
-        while !self.world.is_over() && self.world.absence(self.node).is_none() {
-            let turn = Duration::from_millis(20 + self.world.below(60));
+        while !self.world.is_finished() && self.world.node_fault(self.node).is_none() {
+            let flush_delay = Duration::from_millis(20 + self.world.below(60));
             self.world.stalled(self.replica).await;
-            if self.world.life(self.replica) != self.life || self.world.one_in(BREAKS_ONE_IN) {
+            if self.world.generation(self.replica) != self.generation
+                || self.world.one_in(DISCONNECT_ONE_IN)
+            {
                 return None;
             }
             tokio::select! {
                 biased;
                 message = self.responses.next() => match message?.ok()?.message? {
                     Response::Assignment(assignment) => {
-                        if let Some(news) = assignments.take(assignment).ok()? {
-                            agent.assigned(news).await;
+                        if let Some(update) = assignments.take(assignment).ok()? {
+                            agent.assigned(update).await;
                         }
                     }
                     Response::StatusAck(ack) => agent.outbox().committed(ack.n_batches),
@@ -228,9 +219,9 @@ impl<'a> Session<'a> {
                     self.send(Request::Heartbeat(Heartbeat { sequence: n_beats })).await?;
                     beat_at = Instant::now() + period;
                 }
-                () = tokio::time::sleep(turn) => {
+                () = tokio::time::sleep(flush_delay) => {
                     while let Some(batch) = agent.outbox().take() {
-                        self.send(Request::Statuses(self.told(batch))).await?;
+                        self.send(Request::Statuses(self.filter_batch(batch))).await?;
                     }
                 }
             }
@@ -238,9 +229,8 @@ impl<'a> Session<'a> {
         None
     }
 
-    /// What arrives of a batch.
-    fn told(&self, mut batch: StatusBatch) -> StatusBatch {
-        // They are for people, and as many entries as all the rest.
+    fn filter_batch(&self, mut batch: StatusBatch) -> StatusBatch {
+        // Events affect no invariant, and would double the number of log entries.
         batch.events_json.clear();
         if self.world.has(Bug::RemovedBeforeEnded) {
             batch.pods.iter_mut().for_each(|pod| pod.terminated = true);
@@ -249,20 +239,8 @@ impl<'a> Session<'a> {
     }
 }
 
-impl History {
-    /// A container runs; answers its place.
-    fn begin(&self, container: Container) -> usize {
-        let mut at = 0;
-        self.note(|seen| {
-            at = seen.containers.len();
-            seen.containers.push(container);
-        });
-        at
-    }
-}
-
-/// The number of a node, for its clock.
-pub fn number(name: &str) -> u64 {
-    let at = NODES.iter().position(|node| *node == name);
-    100 + at.unwrap_or_default() as u64
+/// The id of a node's machine, for its clock.
+pub fn machine_id(name: &str) -> u64 {
+    let index = NODES.iter().position(|node| *node == name);
+    100 + index.unwrap_or_default() as u64
 }

@@ -1,6 +1,4 @@
-//! Creates core/v1 Events from the events that agents report. They are the first to be dropped under high load.
-
-mod shedding;
+//! Creates core/v1 Events from the events that agents report. They are the first writes to be dropped under high load.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -15,27 +13,26 @@ use kontiki_replication::Lane;
 use kontiki_state::{Op, Proposal};
 use serde_json::json;
 
-pub(crate) use self::shedding::Shedding;
-use crate::write::NodeWriter;
+use crate::status::writer::NodeWriter;
 
-/// Proposes events without retries: they are lost under high load.
+/// Proposes events once, without retries.
 pub(crate) async fn record(writer: &NodeWriter, events: &[Bytes]) {
-    let (inner, node) = (&writer.inner, &*writer.node);
+    let (replica, node) = (&writer.replica, &*writer.node);
     let ops = ops(writer, events).await;
     if ops.is_empty() {
         return;
     }
     let proposal = Proposal {
-        id: inner.options.random.bits(),
+        id: replica.options.random.bits(),
         ..Proposal::batch(ops)
     };
-    if let Err(error) = inner.backend.propose(proposal, Lane::Events).await {
-        tracing::debug!(node, %error, "events are dropped");
+    if let Err(error) = replica.backend.propose(proposal, Lane::Events).await {
+        tracing::debug!(node, %error, "failed to store events; dropping them");
     }
 }
 
 async fn ops(writer: &NodeWriter, events: &[Bytes]) -> Vec<Op> {
-    let (inner, node) = (&writer.inner, &*writer.node);
+    let (replica, node) = (&writer.replica, &*writer.node);
     let mut ops = Vec::new();
     for json in events {
         let event: Event = match serde_json::from_slice(json) {
@@ -46,17 +43,13 @@ async fn ops(writer: &NodeWriter, events: &[Bytes]) -> Vec<Op> {
             }
         };
         let is_warning = event.type_.as_deref() == Some("Warning");
-        if !is_warning
-            && !inner
-                .shedding
-                .lock()
-                .admits(inner.options.clock.monotonic())
-        {
+        let now = replica.options.clock.monotonic();
+        if !is_warning && !replica.shedder.lock().admits(now) {
             METRICS.events_shed_total.inc();
             continue;
         }
-        match write(&mut writer.component(), node, &event).await {
-            Ok(more) => ops.extend(more),
+        match create_or_update(&mut writer.component(), node, &event).await {
+            Ok(event_ops) => ops.extend(event_ops),
             Err(status) => tracing::debug!(node, error = status.message, "event rejected"),
         }
     }
@@ -64,18 +57,16 @@ async fn ops(writer: &NodeWriter, events: &[Bytes]) -> Vec<Op> {
 }
 
 /// Creates the Event, or updates the count of the existing one.
-async fn write(agent: &mut Component, node: &str, event: &Event) -> Result<Vec<Op>, Status> {
+async fn create_or_update(
+    agent: &mut Component,
+    node: &str,
+    event: &Event,
+) -> Result<Vec<Op>, Status> {
     let involved = &event.involved_object;
-    let namespace = involved
-        .namespace
-        .as_deref()
-        .filter(|namespace| !namespace.is_empty())
-        .unwrap_or("default");
-    let name = format!(
-        "{}.{:016x}",
-        involved.name.as_deref().unwrap_or(node),
-        fingerprint(event)
-    );
+    let namespace = involved.namespace.as_deref().filter(|it| !it.is_empty());
+    let namespace = namespace.unwrap_or("default");
+    let prefix = involved.name.as_deref().unwrap_or(node);
+    let name = format!("{prefix}.{:016x}", fingerprint(event));
     let mut reported = json!(event);
     if let Some(stored) = agent.snapshot().find(resources::EVENTS, namespace, &name) {
         let mut new = stored.value();
@@ -96,17 +87,14 @@ async fn write(agent: &mut Component, node: &str, event: &Event) -> Result<Vec<O
         .await
 }
 
-/// The same for each repetition that an agent counts, so that these update one object.
+/// A hash that all repetitions of an event share, so that they update one object.
 fn fingerprint(event: &Event) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let about = &event.involved_object;
-    (&about.uid, &about.field_path).hash(&mut hasher);
+    let involved = &event.involved_object;
+    (&involved.uid, &involved.field_path).hash(&mut hasher);
     (&event.type_, &event.reason, &event.message).hash(&mut hasher);
-    let first = event
-        .first_timestamp
-        .as_ref()
-        .map(|time| time.0.to_string());
-    first.hash(&mut hasher);
+    let first = event.first_timestamp.as_ref();
+    first.map(|time| time.0.to_string()).hash(&mut hasher);
     hasher.finish()
 }
 
@@ -115,21 +103,21 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::fake::World;
+    use crate::testing::TestCluster;
 
     #[tokio::test]
     async fn warnings_are_recorded_while_other_events_are_shed() {
-        let dispatcher = World::new().replica(1);
-        let inner = &dispatcher.0;
+        let dispatcher = TestCluster::new().replica(1);
+        let replica = &dispatcher.replica;
         let writer = NodeWriter {
-            inner: inner.clone(),
+            replica: replica.clone(),
             node: "n1".into(),
             admission: std::sync::Arc::new(kontiki_registry::AdmitAll),
         };
-        // Congested, and in debt for longer than this test takes.
-        let later = inner.options.clock.monotonic() + Duration::from_secs(3600);
-        inner.shedding.lock().note_commit(Duration::ZERO, later);
-        assert!(inner.shedding.lock().admits(later));
+        // Congested, with the rate limit used up for longer than this test takes.
+        let later = replica.options.clock.monotonic() + Duration::from_secs(3600);
+        replica.shedder.lock().record_commit(Duration::ZERO, later);
+        assert!(replica.shedder.lock().admits(later));
         for (kind, n_ops) in [("Normal", 0), ("Warning", 1)] {
             let event = json!({"metadata": {}, "involvedObject": {"name": "web"}, "type": kind});
             let events = [Bytes::from(event.to_string())];
@@ -138,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn repetitions_share_a_name_and_later_series_do_not() {
+    fn fingerprint_is_shared_only_within_a_series() {
         let event = |first: &str, count: u32, message: &str| -> u64 {
             let value = json!({"metadata": {}, "involvedObject": {"uid": "u"}, "message": message,
                 "firstTimestamp": first, "lastTimestamp": first, "count": count});

@@ -1,7 +1,7 @@
 //! NetworkPolicies with the addresses of the pods that they select. They are computed once for all sessions, and only sent to
 //! nodes that run a pod which they isolate.
 //!
-//! Without a policy, pods cost nothing here.
+//! While there is no policy, pod changes cause no work here.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,43 +16,36 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, RESOURCE, Rule, To};
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_base::resources::{NAMESPACES, PODS};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::AssignmentChange;
-use kontiki_state::{Interest, Key, Object, Snapshot, Store, Subscription, Waker};
+use kontiki_state::{Key, Object, Snapshot, Store, Subscription};
 use tokio::sync::{Notify, watch};
 
-use crate::assignment::{change, removal};
+use crate::assignment::{change, removals, subscribe_all};
 
-/// Changes that come together are worked out together.
-const GATHER: Duration = Duration::from_millis(50);
-/// What a resolved policy depends on.
-const RESOURCES: [&str; 3] = [RESOURCE, "pods", "namespaces"];
+/// Changes within this time are handled together.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+const RESOURCES: [&str; 3] = [RESOURCE, PODS, NAMESPACES];
 
-/// One policy as nodes get it.
-pub(crate) struct Resolved {
+/// A policy whose peer selectors have been resolved to addresses.
+pub(crate) struct ResolvedPolicy {
     object: Arc<Object>,
     pods: LabelSelector,
     json: Bytes,
 }
 
-/// All policies of one moment.
-pub(crate) type All = BTreeMap<Key, Arc<Resolved>>;
+pub(crate) type PolicySet = BTreeMap<Key, Arc<ResolvedPolicy>>;
 
-/// Follows a store until nobody asks any more.
-pub(crate) fn start(store: Store) -> watch::Receiver<Arc<All>> {
+/// Follows a store until the last receiver is dropped.
+pub(crate) fn start(store: Store) -> watch::Receiver<Arc<PolicySet>> {
     let (sender, receiver) = watch::channel(Arc::default());
-    let changed = Arc::new(Notify::new());
-    let subscriptions = RESOURCES.map(|resource| {
-        let changed = Arc::clone(&changed);
-        let waker: Waker = Arc::new(move || changed.notify_one());
-        store.subscribe(&Interest::resource(resource), waker)
-    });
+    let (changed, subscriptions) = subscribe_all(&store, RESOURCES);
     changed.notify_one();
-    spawn(
-        TaskKind::Session,
-        follow(store, changed, subscriptions, sender),
-    );
+    let following = follow(store, changed, subscriptions, sender);
+    spawn(TaskKind::Session, following);
     receiver
 }
 
@@ -60,7 +53,7 @@ async fn follow(
     store: Store,
     changed: Arc<Notify>,
     _subscriptions: [Subscription; RESOURCES.len()],
-    sender: watch::Sender<Arc<All>>,
+    sender: watch::Sender<Arc<PolicySet>>,
 ) {
     loop {
         tokio::select! {
@@ -73,31 +66,28 @@ async fn follow(
             continue;
         }
         let before = Arc::clone(&sender.borrow());
-        let all = resolve(&snapshot, &before);
-        let same = all.len() == before.len()
-            && all
-                .iter()
-                .all(|(key, it)| before.get(key).is_some_and(|old| Arc::ptr_eq(old, it)));
-        if !same {
-            sender.send_replace(Arc::new(all));
+        let policies = resolve(&snapshot, &before);
+        let is_unchanged = |(key, new)| before.get(key).is_some_and(|old| Arc::ptr_eq(old, new));
+        if policies.len() != before.len() || !policies.iter().all(is_unchanged) {
+            sender.send_replace(Arc::new(policies));
         }
-        tokio::time::sleep(GATHER).await;
+        tokio::time::sleep(DEBOUNCE).await;
     }
 }
 
-/// The policies of a snapshot; what comes to the same as before is the same.
-fn resolve(snapshot: &Snapshot, before: &All) -> All {
-    let mut all = All::new();
+/// Resolves all policies. An unchanged one keeps its `Arc` from `before`, so that sessions can compare pointers.
+fn resolve(snapshot: &Snapshot, before: &PolicySet) -> PolicySet {
+    let mut all = PolicySet::new();
     for object in snapshot.list(RESOURCE, None, None) {
-        let Some((pods, json)) = of_policy(snapshot, &object) else {
+        let Some((pods, json)) = resolve_policy(snapshot, &object) else {
             continue;
         };
-        let same = before.get(&object.key);
-        let same =
-            same.filter(|old| old.json == json && old.object.header.uid == object.header.uid);
+        let same = before
+            .get(&object.key)
+            .filter(|old| old.json == json && old.object.header.uid == object.header.uid);
         let resolved = match same {
             Some(same) => Arc::clone(same),
-            None => Arc::new(Resolved {
+            None => Arc::new(ResolvedPolicy {
                 object: Arc::clone(&object),
                 pods,
                 json,
@@ -108,34 +98,31 @@ fn resolve(snapshot: &Snapshot, before: &All) -> All {
     all
 }
 
-fn of_policy(snapshot: &Snapshot, object: &Object) -> Option<(LabelSelector, Bytes)> {
+fn resolve_policy(snapshot: &Snapshot, object: &Object) -> Option<(LabelSelector, Bytes)> {
     let policy = object.typed::<NetworkPolicy>().ok()?;
     let spec = policy.spec.clone().unwrap_or_default();
     let selector = spec.pod_selector.clone().unwrap_or_default();
     let pods = LabelSelector::from_object(&selector).ok()?;
-    let within = Within {
+    let resolver = Resolver {
         snapshot,
         namespace: &object.key.namespace,
     };
-    let resolved = within.policy(spec);
-    let json = serde_json::to_vec(&Policy {
-        pods: selector,
-        ..resolved
-    });
-    Some((pods, json.ok()?.into()))
+    let mut resolved = resolver.policy(spec);
+    resolved.pods = selector;
+    Some((pods, serde_json::to_vec(&resolved).ok()?.into()))
 }
 
-/// What a policy's namespace sees.
-struct Within<'a> {
+/// Resolves selectors relative to a policy's namespace.
+struct Resolver<'a> {
     snapshot: &'a Snapshot,
     namespace: &'a str,
 }
 
-impl Within<'_> {
+impl Resolver<'_> {
     fn policy(&self, spec: NetworkPolicySpec) -> Policy {
         let types = spec.policy_types.unwrap_or_default();
-        // Defaulting fills the types in; a policy without them isolates what comes in.
-        let has = |word: &str| types.iter().any(|it| it == word);
+        // Defaulting sets the types. A policy without any isolates ingress.
+        let has = |policy_type: &str| types.iter().any(|it| it == policy_type);
         let ingress = (types.is_empty() || has("Ingress")).then(|| {
             let rules = spec.ingress.into_iter().flatten();
             rules
@@ -159,13 +146,13 @@ impl Within<'_> {
         &self,
         peers: Option<Vec<NetworkPolicyPeer>>,
         ports: Option<Vec<NetworkPolicyPort>>,
-        outward: bool,
+        is_egress: bool,
     ) -> Rule {
         let peers = peers.filter(|peers| !peers.is_empty());
         let ports = ports.filter(|ports| !ports.is_empty());
         let pods = || match &peers {
             Some(peers) => peers.iter().flat_map(|peer| self.pods(peer)).collect(),
-            None => self.all(None, &LabelSelector::everything()),
+            None => self.select(None, &LabelSelector::everything()),
         };
         let port = |port: &NetworkPolicyPort| {
             let number = |number: &i32| u16::try_from(*number).unwrap_or(0);
@@ -176,13 +163,13 @@ impl Within<'_> {
                     number(first),
                     number(port.end_port.as_ref().unwrap_or(first)),
                 ),
-                Some(IntOrString::String(name)) if outward => {
-                    let at = |pod: Arc<Address>| {
+                Some(IntOrString::String(name)) if is_egress => {
+                    let endpoint = |pod: Arc<PodEndpoint>| {
                         let port = pod.port(&protocol, name)?;
                         Some((pod.ip?, port))
                     };
-                    let pods: Vec<Arc<Address>> = pods();
-                    let mut named: Vec<_> = pods.into_iter().filter_map(at).collect();
+                    let pods: Vec<Arc<PodEndpoint>> = pods();
+                    let mut named: Vec<_> = pods.into_iter().filter_map(endpoint).collect();
                     named.sort();
                     named.dedup();
                     To::At(named)
@@ -208,7 +195,7 @@ impl Within<'_> {
     }
 
     /// Pods that a peer selects.
-    fn pods(&self, peer: &NetworkPolicyPeer) -> Vec<Arc<Address>> {
+    fn pods(&self, peer: &NetworkPolicyPeer) -> Vec<Arc<PodEndpoint>> {
         let parsed = |selector| LabelSelector::from_object(selector).ok();
         let pods = match &peer.pod_selector {
             Some(selector) => parsed(selector),
@@ -218,53 +205,56 @@ impl Within<'_> {
             return Vec::new();
         };
         let Some(namespaces) = &peer.namespace_selector else {
-            return self.all(Some(self.namespace), &pods);
+            return self.select(Some(self.namespace), &pods);
         };
         let Some(namespaces) = parsed(namespaces) else {
             return Vec::new();
         };
-        let all = self.snapshot.list("namespaces", None, None);
-        let chosen = all.filter(|namespace| namespaces.matches(&namespace.header.labels[..]));
-        chosen
-            .flat_map(|namespace| self.all(Some(&namespace.key.name), &pods))
+        self.snapshot
+            .list(NAMESPACES, None, None)
+            .filter(|namespace| namespaces.matches(&namespace.header.labels[..]))
+            .flat_map(|namespace| self.select(Some(&namespace.key.name), &pods))
             .collect()
     }
 
-    fn all(&self, namespace: Option<&str>, selector: &LabelSelector) -> Vec<Arc<Address>> {
-        let pods = self.snapshot.list("pods", namespace, None);
-        let chosen = pods.filter(|pod| selector.matches(&pod.header.labels[..]));
-        chosen
+    fn select(&self, namespace: Option<&str>, selector: &LabelSelector) -> Vec<Arc<PodEndpoint>> {
+        self.snapshot
+            .list(PODS, namespace, None)
+            .filter(|pod| selector.matches(&pod.header.labels[..]))
             .map(|pod| address(&pod))
             .filter(|pod| pod.ip.is_some())
             .collect()
     }
 }
 
-/// Where a pod is found.
-#[derive(Default)]
-struct Address {
-    /// None for pods without an address of their own, or with none any more.
+/// The IP address and named ports of a pod.
+struct PodEndpoint {
+    /// `None` if the pod has no address yet, uses the host's network or has terminated.
     ip: Option<Ipv4Addr>,
     /// Protocol, name and number.
     ports: Vec<(String, String, u16)>,
 }
 
-impl Address {
+impl PodEndpoint {
     fn port(&self, protocol: &str, name: &str) -> Option<u16> {
-        let found = self.ports.iter();
-        let mut found = found.filter(|port| port.0 == protocol && port.1 == name);
-        found.next().map(|port| port.2)
+        self.ports
+            .iter()
+            .find(|port| port.0 == protocol && port.1 == name)
+            .map(|port| port.2)
     }
 }
 
-fn address(pod: &Object) -> Arc<Address> {
-    let make = |pod: &Object| {
-        let pod: Pod = serde_json::from_slice(&pod.lean_json()).unwrap_or_default();
+fn address(pod: &Object) -> Arc<PodEndpoint> {
+    let Ok(address) = pod.project(|object| {
+        let pod: Pod = serde_json::from_slice(&object.lean_json()).unwrap_or_else(|error| {
+            tracing::warn!(pod = %object.key, %error, "network policies skip a malformed pod");
+            Pod::default()
+        });
+        let is_terminal = pod.phase().is_terminal();
         let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
-        let over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let ip = status
             .pod_ip
-            .filter(|_| !over && spec.host_network != Some(true));
+            .filter(|_| !is_terminal && spec.host_network != Some(true));
         let ports = spec
             .containers
             .into_iter()
@@ -274,59 +264,49 @@ fn address(pod: &Object) -> Arc<Address> {
             let number = u16::try_from(port.container_port).ok()?;
             Some((protocol, port.name?, number))
         });
-        Ok::<_, Infallible>(Address {
+        Ok::<_, Infallible>(PodEndpoint {
             ip: ip.and_then(|ip| ip.parse().ok()),
             ports: named.collect(),
         })
-    };
-    match pod.project(make) {
-        Ok(address) => address,
-        Err(never) => match never {},
-    }
+    });
+    address
 }
 
-/// What a node has been sent.
+/// The policies that an agent has been sent.
 #[derive(Default)]
-pub(crate) struct Sent(BTreeMap<Key, Arc<Resolved>>);
+pub(crate) struct SentPolicies(BTreeMap<Key, Arc<ResolvedPolicy>>);
 
-impl Sent {
-    /// Notes what a node needs now, and returns how that differs from what it has.
-    pub(crate) fn difference(
+impl SentPolicies {
+    /// Records the policies that select a pod on the node as sent, and returns the changes that lead to them.
+    pub(crate) fn diff(
         &mut self,
-        all: &All,
+        all: &PolicySet,
         snapshot: &Snapshot,
         node: &str,
     ) -> Vec<AssignmentChange> {
         if all.is_empty() && self.0.is_empty() {
             return Vec::new();
         }
-        let pods = snapshot.by_field("pods", "spec.nodeName", node);
-        let concerns = |(key, policy): &(&Key, &Arc<Resolved>)| {
+        let pods = snapshot.by_field(PODS, "spec.nodeName", node);
+        let selects_local_pod = |(key, policy): &(&Key, &Arc<ResolvedPolicy>)| {
             pods.iter().any(|pod| {
                 pod.key.namespace == key.namespace && policy.pods.matches(&pod.header.labels[..])
             })
         };
-        let wanted = all.iter().filter(concerns);
-        let wanted: All = wanted
+        let desired: PolicySet = all
+            .iter()
+            .filter(selects_local_pod)
             .map(|(key, policy)| (key.clone(), Arc::clone(policy)))
             .collect();
-        let gone = self.0.keys().filter(|key| !wanted.contains_key(*key));
-        let mut changes: Vec<AssignmentChange> = gone
-            .map(|key| removal(key, "", snapshot.revision()))
-            .collect();
-        for (key, policy) in &wanted {
-            let known = self.0.get(key);
-            if !known.is_some_and(|known| Arc::ptr_eq(known, policy)) {
+        let mut changes = removals(self.0.keys(), &desired, snapshot.revision());
+        for (key, policy) in &desired {
+            let sent = self.0.get(key);
+            if !sent.is_some_and(|sent| Arc::ptr_eq(sent, policy)) {
                 changes.push(change(&policy.object, policy.json.clone()));
             }
         }
-        self.0 = wanted;
+        self.0 = desired;
         changes
-    }
-
-    /// Forgets everything: the next difference is complete.
-    pub(crate) fn clear(&mut self) {
-        self.0.clear();
     }
 }
 

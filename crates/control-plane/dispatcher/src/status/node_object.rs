@@ -1,6 +1,6 @@
 //! The Node object of an agent: created at its first session, and its status updated as the agent reports it.
 //!
-//! An agent describes its machine and no more: spec, taints, owners and reserved labels are not its to set.
+//! An agent only describes its machine. It cannot set the spec, taints, owners or reserved labels.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -20,9 +20,9 @@ use kontiki_state::{Object, Op, OpResult};
 use serde_json::{Map, Value, json};
 use tonic::Status;
 
-use crate::machine;
-use crate::pod_status::merged_conditions;
-use crate::write::NodeWriter;
+use crate::session::machine;
+use crate::status::pod::merged_conditions;
+use crate::status::writer::NodeWriter;
 
 /// Creates the node's object or brings it up to date.
 pub(crate) async fn register(
@@ -30,33 +30,30 @@ pub(crate) async fn register(
     hello: &Hello,
     machine: Option<&str>,
 ) -> Result<(), Status> {
-    let (inner, node) = (&writer.inner, &*writer.node);
-    let sent: Node = serde_json::from_slice(&hello.node_json)
-        .map_err(|error| Status::invalid_argument(format!("node_json is no v1.Node: {error}")))?;
+    let (replica, node) = (&writer.replica, &*writer.node);
+    let sent: Node = serde_json::from_slice(&hello.node_json).map_err(|error| {
+        Status::invalid_argument(format!("node_json is not a valid v1.Node: {error}"))
+    })?;
     let labels = sent.metadata.labels.unwrap_or_default().into_iter();
     let labels: Map<String, Value> = labels
         .filter(|(name, _)| may_set_label(name))
         .map(|(k, v)| (k, v.into()))
         .collect();
-    let status = serde_json::to_value(sent.status.unwrap_or_default())
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let status = json!(sent.status.unwrap_or_default());
     for _ in 0..limits::UPDATE_RETRIES {
         let mut agent = writer.component();
         let ops = match agent.snapshot().find(resources::NODES, "", node) {
             None => create_node(&mut agent, node, &labels, machine, &status).await,
             Some(stored) => update_node(&mut agent, &stored, &labels, machine, &status).await,
         };
-        // Agents retry this code, so that a node joins once a webhook is back or a policy has been corrected.
-        let ops = ops.map_err(|rejection| {
-            Status::unavailable(format!(
-                "failed to register the node: {}",
-                rejection.message
-            ))
+        // Agents retry on `Unavailable`, so a node joins once a webhook is back or a policy has been corrected.
+        let ops = ops.map_err(|ApiStatus { message, .. }| {
+            Status::unavailable(format!("failed to register the node: {message}"))
         })?;
         if ops.is_empty() {
             return Ok(());
         }
-        let results = inner.propose(ops, Lane::System).await;
+        let results = replica.propose(ops, Lane::System).await;
         match results.as_deref() {
             Some([OpResult::Done { .. }]) => return Ok(()),
             Some(_) => {}
@@ -64,7 +61,7 @@ pub(crate) async fn register(
         }
     }
     Err(Status::aborted(format!(
-        "node {node:?} is changed by others all the time"
+        "failed to register node {node:?}: too many conflicts with other writers"
     )))
 }
 
@@ -90,7 +87,7 @@ async fn create_node(
     status: &Value,
 ) -> Result<Vec<Op>, ApiStatus> {
     let mut new = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
-    note_machine(&mut new, machine);
+    set_machine_annotation(&mut new, machine);
     new["status"] = merged_status(&Value::Null, status, &agent.registry.timestamp());
     agent.create(&node::KIND, new, Ownership::AllFields).await
 }
@@ -112,25 +109,25 @@ async fn update_node(
             merged[name] = value.clone();
         }
     }
-    note_machine(&mut new, machine);
+    set_machine_annotation(&mut new, machine);
     let now = agent.registry.timestamp();
     new["status"] = merged_status(&before["status"], status, &now);
-    if same_but_heartbeat(&new, &before) {
+    if equal_except_heartbeat(&new, &before) {
         return Ok(Vec::new());
     }
-    // Labels too come by way of the status, which lets a node set both, as a kubelet's do.
+    // As for a kubelet, the status subresource lets a node set its labels too.
     agent
         .update(&node::KIND, old, new, Some(Subresource::Status))
         .await
 }
 
-fn note_machine(node: &mut Value, machine: Option<&str>) {
+fn set_machine_annotation(node: &mut Value, machine: Option<&str>) {
     if let Some(machine) = machine {
         node["metadata"]["annotations"][machine::ANNOTATION] = machine.into();
     }
 }
 
-/// The agent's fields over the old ones.
+/// Overlays the stored status with the reported fields.
 fn merged_status(old: &Value, sent: &Value, now: &str) -> Value {
     let mut merged = old.as_object().cloned().unwrap_or_default();
     for (field, value) in sent.as_object().into_iter().flatten() {
@@ -139,8 +136,8 @@ fn merged_status(old: &Value, sent: &Value, now: &str) -> Value {
     if let Some(Value::Array(addresses)) = merged.get_mut("addresses") {
         addresses.retain(|entry| is_reachable(entry["address"].as_str().unwrap_or_default()));
     }
-    keep_extended(&mut merged, &old["capacity"]);
-    // Sent so that what was there goes, and kept out like other empty lists.
+    keep_extended_resources(&mut merged, &old["capacity"]);
+    // The agent sends an empty list to clear the stored one. Empty lists are not stored.
     for list in ["images", "runtimeHandlers", "volumesInUse"] {
         if merged.get(list) == Some(&json!([])) {
             merged.remove(list);
@@ -161,48 +158,43 @@ fn merged_status(old: &Value, sent: &Value, now: &str) -> Value {
 
 /// Keeps extended resources, which others add to a node by patching its capacity. They are also copied to the allocatable
 /// resources, which a kubelet would do a moment later.
-fn keep_extended(status: &mut Map<String, Value>, before: &Value) {
+fn keep_extended_resources(status: &mut Map<String, Value>, before: &Value) {
     for list in ["capacity", "allocatable"] {
         if let Some(Value::Object(amounts)) = status.get_mut(list) {
-            for (name, amount) in extended(before) {
+            for (name, amount) in extended_resources(before) {
                 amounts.entry(name).or_insert_with(|| amount.clone());
             }
         }
     }
 }
 
-fn extended(amounts: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn extended_resources(amounts: &Value) -> impl Iterator<Item = (&String, &Value)> {
     let amounts = amounts.as_object().into_iter().flatten();
     amounts.filter(|(name, _)| name.contains('/'))
 }
 
-/// Heartbeat times live in memory: alone they are not worth a proposal.
-fn same_but_heartbeat(new: &Value, old: &Value) -> bool {
-    let bare = |node: &Value| {
+/// Whether two nodes differ in heartbeat times at most. Those are kept in memory and are not worth a proposal.
+fn equal_except_heartbeat(new: &Value, old: &Value) -> bool {
+    let strip_heartbeats = |node: &Value| {
         let mut node = node.clone();
-        let conditions = node
-            .pointer_mut("/status/conditions")
-            .and_then(Value::as_array_mut);
-        for condition in conditions
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_object_mut)
-        {
-            condition.remove("lastHeartbeatTime");
+        if let Some(Value::Array(conditions)) = node.pointer_mut("/status/conditions") {
+            for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
+                condition.remove("lastHeartbeatTime");
+            }
         }
         node
     };
-    bare(new) == bare(old)
+    strip_heartbeats(new) == strip_heartbeats(old)
 }
 
-/// Whether others may be sent to this address: never to themselves, nor to a link's own services.
+/// Whether clients may be sent to this address. Loopback and link-local addresses would lead them to their own services.
 fn is_reachable(address: &str) -> bool {
     match address.parse::<IpAddr>() {
         Ok(IpAddr::V4(ip)) => {
             !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified() || ip.is_multicast())
         }
         Ok(IpAddr::V6(ip)) => {
-            let link_local = ip.segments()[0] & 0xffc0 == 0xfe80;
+            let link_local = ip.is_unicast_link_local();
             !(ip.is_loopback() || link_local || ip.is_unspecified() || ip.is_multicast())
         }
         Err(_) => !address.is_empty(),
@@ -210,20 +202,19 @@ fn is_reachable(address: &str) -> bool {
 }
 
 /// The fields of a stored node whose change makes another status update necessary.
-struct Stored {
+struct StoredStatus {
     ready: String,
-    /// Whether pods may have the extended resources of its capacity.
-    offers_all: bool,
+    /// Whether all extended resources in its capacity are allocatable.
+    all_allocatable: bool,
 }
 
-/// An agent's last word on its node. What it says of readiness is read once, not with each heartbeat.
-pub(crate) struct Reported {
-    /// The node's status.
+/// The last node status that an agent reported. Readiness is decoded once, not with each heartbeat.
+pub(crate) struct ReportedStatus {
     pub(crate) json: Bytes,
     ready: String,
 }
 
-impl Reported {
+impl ReportedStatus {
     pub(crate) fn new(json: Bytes) -> Self {
         let ready = ready(&serde_json::from_slice(&json).unwrap_or_default());
         Self { json, ready }
@@ -232,30 +223,23 @@ impl Reported {
     /// Whether the agent's last status has to be written again, because the stored node differs from it. This happens when the
     /// node was considered lost, or when others have changed its extended resources.
     pub(crate) fn differs_from(&self, node: &Object) -> bool {
-        let make = |node: &Object| {
+        let Ok(stored) = node.project(|node| {
             let status = &node.value()["status"];
-            Ok::<_, Infallible>(Stored {
+            Ok::<_, Infallible>(StoredStatus {
                 ready: ready(status),
-                offers_all: extended(&status["capacity"]).eq(extended(&status["allocatable"])),
+                all_allocatable: extended_resources(&status["capacity"])
+                    .eq(extended_resources(&status["allocatable"])),
             })
-        };
-        match node.project(make) {
-            Ok(stored) => {
-                !self.ready.is_empty() && (stored.ready != self.ready || !stored.offers_all)
-            }
-            Err(never) => match never {},
-        }
+        });
+        !self.ready.is_empty() && (stored.ready != self.ready || !stored.all_allocatable)
     }
 }
 
 fn ready(status: &Value) -> String {
-    let conditions = status["conditions"].as_array().into_iter().flatten();
-    let mut ready = conditions.filter(|condition| condition["type"] == "Ready");
-    ready
-        .next()
-        .and_then(|ready| ready["status"].as_str())
-        .unwrap_or_default()
-        .to_owned()
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    let ready = conditions.find(|condition| condition["type"] == "Ready");
+    let status = ready.and_then(|ready| ready["status"].as_str());
+    status.unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]
@@ -265,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserved_labels_and_unreachable_addresses_are_not_a_nodes_to_set() {
+    fn reserved_labels_and_unreachable_addresses_are_filtered() {
         for label in [
             "zone",
             "example.com/disk",
@@ -296,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn extended_resources_of_others_stay_and_are_offered() {
+    fn extended_resources_are_kept_and_made_allocatable() {
         let sent = json!({"capacity": {"cpu": "2"}, "allocatable": {"cpu": "1"}});
         let dongles = |capacity: &str, allocatable: &str| {
             json!({"capacity": {"cpu": "2", "example.com/dongle": capacity},
@@ -310,11 +294,8 @@ mod tests {
         let gone = merged_status(&gone, &sent, "t2");
         assert_eq!(gone["allocatable"], sent["allocatable"]);
 
-        let reported = Reported::new(
-            json!({"conditions": [{"type": "Ready", "status": "True"}]})
-                .to_string()
-                .into(),
-        );
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let reported = ReportedStatus::new(status.to_string().into());
         let stored = |capacity: &str, allocatable: &str| {
             let mut status = dongles(capacity, allocatable);
             status["conditions"] = json!([{"type": "Ready", "status": "True"}]);
@@ -327,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_that_have_become_empty_go() {
+    fn empty_lists_clear_stored_ones() {
         let sent = json!({"images": [{"names": ["web:v1"]}], "runtimeHandlers": [{"name": ""}],
             "volumesInUse": ["a"]});
         let old = merged_status(&Value::Null, &sent, "t1");
@@ -338,18 +319,18 @@ mod tests {
     }
 
     #[test]
-    fn a_status_without_news_changes_nothing() {
-        let condition = |status: &str, at: &str| {
+    fn heartbeat_time_alone_is_not_a_change() {
+        let condition = |status: &str, time: &str| {
             json!({"conditions": [{"type": "Ready", "status": status,
-                "lastHeartbeatTime": at, "lastTransitionTime": at}]})
+                "lastHeartbeatTime": time, "lastTransitionTime": time}]})
         };
         let old = merged_status(&Value::Null, &condition("True", "t1"), "t1");
         let node = |status: &Value| json!({"metadata": {"name": "n1"}, "status": status});
         let same = merged_status(&old, &condition("True", "t2"), "t2");
-        assert!(same_but_heartbeat(&node(&same), &node(&old)));
+        assert!(equal_except_heartbeat(&node(&same), &node(&old)));
         assert_eq!(same["conditions"][0]["lastTransitionTime"], "t1");
         let lost = merged_status(&old, &condition("False", "t3"), "t3");
-        assert!(!same_but_heartbeat(&node(&lost), &node(&old)));
+        assert!(!equal_except_heartbeat(&node(&lost), &node(&old)));
         assert_eq!(lost["conditions"][0]["lastTransitionTime"], "t3");
     }
 }

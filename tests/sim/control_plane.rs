@@ -1,49 +1,48 @@
-//! The control plane above the state: on each replica a manager that runs the product's controllers and scheduler while it
-//! leads, nodes that run what they are told, and a user who scales and deletes.
+//! The control plane scenario: controllers and the scheduler on the leader, agents on three nodes, and a user who scales
+//! workloads and deletes pods.
 //!
-//! Controllers, scheduler, dispatcher and agents are the product's own code, with their loops and workers. Only what connects
-//! them is a model, and its every choice follows from the seed.
+//! Controllers, scheduler, dispatcher and agents are the product's own code, with their loops and workers. Only the
+//! connections between them are simulated.
 
-mod absence;
 mod local;
 mod manager;
 mod node;
+mod node_fault;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-pub use absence::{Absence, lose_a_node};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::clock::Clock;
+use kontiki_base::resources::{REPLICA_SETS, STATEFUL_SETS};
 use kontiki_controllers::Write;
 use kontiki_controllers::commit::commit;
 use kontiki_kinds::Kinds;
 use kontiki_registry::Actor;
 use kontiki_registry::testing::{component, ready};
-use kontiki_state::{OpResult, Proposal, Snapshot};
-pub use local::Front;
+use kontiki_state::{Object, OpResult, Proposal, Snapshot};
+pub use local::Endpoint;
+pub use node_fault::{NodeFault, lose_node};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::client::{Answer, propose, read_linearizably};
+use crate::client::{ProposeResult, propose, read_linearizably};
 use crate::world::{Id, World};
 
-/// Machines.
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
-/// Pods for which each has room: just enough for all in the end, too little on the way there.
-pub const ROOM: usize = 2;
+/// Just enough for the final state, but too little while the user scales up.
+pub const PODS_PER_NODE: usize = 2;
 const CPU_MILLI: u64 = 500;
 const POD_CPU: &str = "250m";
-const SETS: &str = "statefulsets.apps";
-const REPLICA_SETS: &str = "replicasets.apps";
-/// Moment 0 of the simulation on its wall clock.
+/// The wall-clock time at the start of a run.
 const EPOCH_MS: u64 = 1_767_322_800_000;
 
-/// All that runs beside the replicas, until the faults end.
+/// The tasks that run besides the replicas.
 pub fn actors(world: &Arc<World>, until: Instant) -> Vec<BoxFuture<'static, ()>> {
-    let seats = world.seats().into_iter();
-    let managers = seats.map(|id| manager::run(world.clone(), id).boxed());
+    let slots = world.slots().into_iter();
+    let managers = slots.map(|id| manager::run(world.clone(), id).boxed());
     let nodes = NODES
         .iter()
         .map(|name| node::run(world.clone(), name).boxed());
@@ -53,65 +52,52 @@ pub fn actors(world: &Arc<World>, until: Instant) -> Vec<BoxFuture<'static, ()>>
         .collect()
 }
 
-/// The wall clock of a replica, which may be wrong.
-pub fn now_ms(world: &World, whose: u64) -> u64 {
-    let right = EPOCH_MS + world.begun.elapsed().as_millis() as u64;
-    right.saturating_add_signed(world.clock_error(whose))
+/// The wall clock of a machine, including its skew.
+pub fn now_ms(world: &World, machine_id: u64) -> u64 {
+    let true_ms = EPOCH_MS + world.start_time.elapsed().as_millis() as u64;
+    true_ms.saturating_add_signed(world.clock_offset_ms(machine_id))
 }
 
-/// The clocks of one machine: its own wall clock, and time since the simulation began.
+/// The clocks of one machine: its skewed wall clock, and the time since the start of the run.
 pub struct WallClock {
     world: Weak<World>,
-    begun: Instant,
-    whose: u64,
+    start_time: Instant,
+    machine_id: u64,
 }
 
 impl WallClock {
-    /// That of a replica's machine.
-    pub fn of_replica(world: &Arc<World>, id: Id) -> Self {
+    pub fn for_replica(world: &Arc<World>, id: Id) -> Self {
         Self {
             world: Arc::downgrade(world),
-            begun: world.begun,
-            whose: id,
+            start_time: world.start_time,
+            machine_id: id,
         }
     }
 
-    /// That of a node.
-    pub fn of_node(world: &Arc<World>, name: &str) -> Self {
-        Self::of_replica(world, node::number(name))
+    pub fn for_node(world: &Arc<World>, name: &str) -> Self {
+        Self::for_replica(world, node::machine_id(name))
     }
 }
 
 impl Clock for WallClock {
     fn unix_ms(&self) -> u64 {
         let world = self.world.upgrade();
-        world.map_or(EPOCH_MS, |world| now_ms(&world, self.whose))
+        world.map_or(EPOCH_MS, |world| now_ms(&world, self.machine_id))
     }
 
     fn monotonic(&self) -> Duration {
-        self.begun.elapsed()
+        self.start_time.elapsed()
     }
 }
 
-/// What becomes of writes, as the product makes operations of them.
-pub fn ops(
-    world: &World,
-    snapshot: &Snapshot,
-    writes: Vec<Write>,
-    manager: &'static str,
-    now_ms: u64,
-) -> Vec<kontiki_state::Op> {
+/// Turns the user's writes into operations, through the product's write path.
+fn to_ops(world: &World, snapshot: &Snapshot, writes: Vec<Write>) -> Vec<kontiki_state::Op> {
     let actor = Actor::Controller {
-        name: manager,
-        field_manager: manager,
+        name: "kubectl",
+        field_manager: "kubectl",
     };
-    ready(commit(
-        &Kinds::built_in(),
-        component(snapshot, now_ms, world.below(u64::MAX), actor),
-        writes,
-        false,
-    ))
-    .ops
+    let component = component(snapshot, now_ms(world, 0), world.below(u64::MAX), actor);
+    ready(commit(&Kinds::built_in(), component, writes, false)).ops
 }
 
 fn template(app: &str) -> Value {
@@ -123,7 +109,7 @@ fn template(app: &str) -> Value {
                     "resources": {"requests": {"cpu": POD_CPU}}},
             ],
             "terminationGracePeriodSeconds": 1,
-            // Not for five minutes, which is the default.
+            // The default is five minutes.
             "tolerations": [{
                 "key": "node.kubernetes.io/unreachable",
                 "operator": "Exists",
@@ -143,40 +129,29 @@ fn create(resource: &str, object: Value) -> Write {
     }
 }
 
-fn beginnings() -> Vec<Write> {
-    let spec = |app: &str, n: u64| json!({"replicas": n, "selector": {"matchLabels": {"app": app}}, "template": template(app)});
-    let named = |name: &str| json!({"name": name, "namespace": "default"});
-    vec![
-        create(
-            SETS,
-            json!({"metadata": named("db"), "spec": spec("db", 3)}),
-        ),
-        create(
-            REPLICA_SETS,
-            json!({"metadata": named("web"), "spec": spec("web", 3)}),
-        ),
-    ]
+fn workloads() -> Vec<Write> {
+    let workload = |resource: &str, app: &str| {
+        let selector = json!({"matchLabels": {"app": app}});
+        let spec = json!({"replicas": 3, "selector": selector, "template": template(app)});
+        let metadata = json!({"name": app, "namespace": "default"});
+        create(resource, json!({"metadata": metadata, "spec": spec}))
+    };
+    vec![workload(STATEFUL_SETS, "db"), workload(REPLICA_SETS, "web")]
 }
 
-/// Sees to it that some writes are made, wherever the leader is.
-async fn insist(world: &World, writes: impl Fn(&Snapshot) -> Vec<Write>) {
+/// Recomputes and proposes the writes until they succeed or there are none.
+async fn write_with_retries(world: &World, writes: impl Fn(&Snapshot) -> Vec<Write>) {
     loop {
         tokio::time::sleep(Duration::from_millis(20 + world.below(50))).await;
         let replica = world.leader().unwrap_or_else(|| world.any_replica());
         let Some(snapshot) = read_linearizably(world, replica).await else {
             continue;
         };
-        let ops = ops(
-            world,
-            &snapshot,
-            writes(&snapshot),
-            "kubectl",
-            now_ms(world, 0),
-        );
+        let ops = to_ops(world, &snapshot, writes(&snapshot));
         if ops.is_empty() {
             return;
         }
-        if let Answer::Results(results) = propose(world, replica, Proposal::batch(ops)).await
+        if let ProposeResult::Applied(results) = propose(world, replica, Proposal::batch(ops)).await
             && results.iter().all(OpResult::is_done)
         {
             return;
@@ -184,36 +159,34 @@ async fn insist(world: &World, writes: impl Fn(&Snapshot) -> Vec<Write>) {
     }
 }
 
-/// Scales and deletes, and in the end wants three of each.
+/// Scales the ReplicaSet and deletes pods at random. In the end, each workload has three replicas.
 async fn user(world: Arc<World>, until: Instant) {
-    // Nothing is created in a namespace that is not there yet.
-    insist(&world, |snapshot| {
+    // The namespace must exist first.
+    write_with_retries(&world, |snapshot| {
+        let namespace = json!({"metadata": {"name": "default"}});
         match snapshot.find("namespaces", "", "default") {
-            None => vec![create(
-                "namespaces",
-                json!({"metadata": {"name": "default"}}),
-            )],
+            None => vec![create("namespaces", namespace)],
             Some(_) => Vec::new(),
         }
     })
     .await;
-    insist(&world, |snapshot| {
-        match snapshot.find(SETS, "default", "db") {
-            None => beginnings(),
+    write_with_retries(&world, |snapshot| {
+        match snapshot.find(STATEFUL_SETS, "default", "db") {
+            None => workloads(),
             Some(_) => Vec::new(),
         }
     })
     .await;
     while Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(100 + world.below(600))).await;
-        let (sort, n) = (world.below(3), world.below(6));
-        insist(&world, |snapshot| match sort {
+        let (action, n) = (world.below(3), world.below(6));
+        write_with_retries(&world, |snapshot| match action {
             0 => scale(snapshot, 1 + n),
             _ => delete(snapshot, n as usize),
         })
         .await;
     }
-    insist(&world, |snapshot| scale(snapshot, 3)).await;
+    write_with_retries(&world, |snapshot| scale(snapshot, 3)).await;
 }
 
 fn scale(snapshot: &Snapshot, replicas: u64) -> Vec<Write> {
@@ -247,31 +220,28 @@ fn delete(snapshot: &Snapshot, nth: usize) -> Vec<Write> {
     deleted.into_iter().collect()
 }
 
-/// The state of a replica that runs.
-fn newest(world: &World) -> Option<Snapshot> {
+/// The state of any running replica.
+fn any_snapshot(world: &World) -> Option<Snapshot> {
     let mut replicas = world.replicas().into_iter();
     Some(replicas.find_map(|id| world.store(id))?.snapshot())
 }
 
-/// Whether a pod has ended. One that its node refused stays until somebody cleans up, and has a successor.
-fn is_over(pod: &kontiki_state::Object) -> bool {
-    matches!(
-        pod.header.field("status.phase"),
-        Some("Failed" | "Succeeded")
-    )
+/// A pod that its node has rejected is terminal too. It stays in the store, and is replaced by a new one.
+fn is_terminal(pod: &Object) -> bool {
+    PodPhase::parse(pod.header.field("status.phase")).is_terminal()
 }
 
-/// Whether all that was asked for runs, and nothing else, on nodes of which nothing bad is known.
+/// Whether exactly the desired pods run, and no node is tainted.
 pub fn has_converged(world: &World) -> bool {
-    let Some(snapshot) = newest(world) else {
+    let Some(snapshot) = any_snapshot(world) else {
         return false;
     };
     let pods = snapshot.list("pods", None, None);
-    let pods: Vec<_> = pods.filter(|pod| !is_over(pod)).collect();
-    let runs = |pod: &&Arc<kontiki_state::Object>| {
+    let pods: Vec<_> = pods.filter(|pod| !is_terminal(pod)).collect();
+    let runs = |pod: &&Arc<Object>| {
         pod.header.field("status.phase") == Some("Running") && !pod.header.deleting
     };
-    let is_tainted = |node: Arc<kontiki_state::Object>| {
+    let is_tainted = |node: Arc<Object>| {
         let taints = &node.value()["spec"]["taints"];
         taints.as_array().is_some_and(|taints| !taints.is_empty())
     };
@@ -281,22 +251,20 @@ pub fn has_converged(world: &World) -> bool {
         && !snapshot.list("nodes", None, None).any(is_tainted)
 }
 
-/// Containers that run, on all nodes.
+/// The number of running containers on all nodes.
 fn n_running(world: &World) -> usize {
-    world.history.look(|seen| {
-        let running = seen.containers.iter();
-        running.filter(|it| it.ended.is_none()).count()
-    })
+    let containers = &world.history().containers;
+    containers.iter().filter(|it| it.ended_at.is_none()).count()
 }
 
-/// Pods and nodes as they are, for whoever looks for a reason.
+/// Dumps pods and nodes for a failure message.
 pub fn describe(world: &World) -> String {
-    let snapshot = newest(world);
-    let listed = snapshot.iter().flat_map(|snapshot| {
+    let snapshot = any_snapshot(world);
+    let objects = snapshot.iter().flat_map(|snapshot| {
         let pods = snapshot.list("pods", None, None);
         pods.chain(snapshot.list("nodes", None, None))
     });
-    let objects: Vec<String> = listed.map(|object| object.value().to_string()).collect();
+    let objects: Vec<String> = objects.map(|object| object.value().to_string()).collect();
     let n_running = n_running(world);
     format!("{n_running} containers run\n{}", objects.join("\n"))
 }
