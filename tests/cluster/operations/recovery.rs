@@ -44,7 +44,7 @@ async fn lost_member_is_replaced_and_lost_quorum_is_recovered() {
     assert_eq!(summary["voters"], json!([1, 2, 4]));
     assert!(!summary["doubts"].as_array().unwrap().is_empty());
     let output = cluster.run_ok(&recover);
-    assert!(output.contains("what may be missing"), "{output}");
+    assert!(output.contains("Writes that may be lost"), "{output}");
     cluster.start_server("server-1");
     eventually("the recovered replica accepts writes", || async {
         (create(&cluster.kubeconfig(), "after-recovery").await? == 201).then_some(())

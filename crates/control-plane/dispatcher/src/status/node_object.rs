@@ -46,9 +46,9 @@ pub(crate) async fn register(
             None => create_node(&mut agent, node, &labels, machine, &status).await,
             Some(stored) => update_node(&mut agent, &stored, &labels, machine, &status).await,
         };
-        // Agents retry on `Unavailable`, so a node joins once a webhook is back or a policy has been corrected.
+        // The agent retries. `Unavailable` would mean that this replica cannot serve, and turn away all queued agents.
         let ops = ops.map_err(|ApiStatus { message, .. }| {
-            Status::unavailable(format!("failed to register the node: {message}"))
+            Status::failed_precondition(format!("failed to register the node: {message}"))
         })?;
         if ops.is_empty() {
             return Ok(());
