@@ -55,7 +55,7 @@ async fn commands_never_print_secret_values() {
     check(&["diff", "secret/db"], "data.password");
     check(&["history", "secret/db"], "data.password");
     check(&["history", "secret/db", "--json"], "password");
-    check(&["undo", "secret/db"], "as it was");
+    check(&["undo", "secret/db"], "was restored");
     let revealed = cluster.run_ok(&["history", "secret/db", "--json", "--show-secrets"]);
     assert!(revealed.contains(&STANDARD.encode(VALUES[1])), "{revealed}");
 
