@@ -1,13 +1,13 @@
 //! The audit log: decides what is recorded about a request and at which stages, and passes the records to the writer.
 //!
 //! ```text
-//! face: `Auditor::begin` ─▶ Trail in the request's Context ─▶ verbs note decisions, bodies and answers on it
-//!                                                   └ stage reached ─▶ bounded queue ─▶ `Entries` ─▶ lines of JSON
+//! REST or gRPC: `Auditor::begin` ─▶ AuditContext in the request's Context ─▶ verbs add decisions, bodies and responses
+//!                                                   └ stage reached ─▶ bounded queue ─▶ `AuditReceiver` ─▶ lines of JSON
 //! ```
-//! The records are upstream's `audit.k8s.io/v1` Events, the policy is `kontiki_kinds::audit`. A request never waits for the
-//! log: when the queue is full its record is dropped and counted. Objects that are sealed at rest do not go into the log,
-//! which is not. Not recorded are the writes of the built-in controllers and of agents, which are no requests. Not here:
-//! files (the binary).
+//! The records are upstream's `audit.k8s.io/v1` Events, and the policy is `kontiki_policy::audit`. A request never waits for the
+//! log: when the queue is full, its record is dropped and counted. Objects that are encrypted at rest are left out, because
+//! the log is not encrypted. Writes of the built-in controllers and of agents are not requests, and are not recorded. The
+//! caller writes the lines to a file.
 
 mod event;
 mod queue;
@@ -22,7 +22,7 @@ pub use queue::Entries;
 pub use record::Trail;
 pub(crate) use record::resource_of;
 
-use crate::options::{Target, User};
+use crate::request::{Target, User};
 
 /// Records requests as a policy says.
 #[derive(Clone)]
@@ -31,32 +31,33 @@ pub struct Auditor(Arc<Inner>);
 struct Inner {
     policy: Policy,
     /// Resources whose objects are not recorded, whatever the policy says.
-    sealed: Resources,
+    encrypted: Resources,
     clock: SharedClock,
     queue: queue::Queue,
 }
 
-/// A request as it came.
+/// What the transport knows about a request.
 #[derive(Debug, Clone, Default)]
+#[deprecated = "Received=>ReceivedRequest later 428910012"]
 pub struct Received {
-    /// Id of the request, as the `Audit-ID` header tells it.
+    /// The value of the `Audit-ID` header.
     pub audit_id: String,
     /// Path and query, or the gRPC method.
     pub uri: String,
-    /// Who sent it; none when nobody that we know.
+    /// `None` if authentication failed.
     pub user: Option<User>,
-    /// Where it came from: what proxies say, then the peer.
+    /// The addresses from proxy headers, followed by the peer's.
     pub source_ips: Vec<String>,
-    /// `User-Agent`.
     pub user_agent: String,
 }
 
-/// What a request is about.
+/// The verb and target of a request.
 #[derive(Clone, Default)]
+#[deprecated = "About=>AuditAttributes later 428910013"]
 pub struct About {
     /// `get`, `create`, ... or an HTTP method in lower case.
     pub verb: String,
-    /// The resource; none for a path that is no resource's.
+    /// `None` for a non-resource path.
     pub target: Option<Target>,
 }
 
@@ -67,18 +68,18 @@ impl Auditor {
         let (queue, entries) = queue::bounded();
         let inner = Inner {
             policy,
-            sealed,
+            encrypted: sealed,
             clock,
             queue,
         };
         (Self(Arc::new(inner)), entries)
     }
 
-    /// Starts the record of a request that is about something known.
+    /// Starts the record of a request whose verb and target are known.
     pub fn begin(&self, received: Received, about: &About) -> Trail {
         let trail = self.begin_unknown(received);
         trail.about(|| about.clone());
-        trail.if_recorded()
+        trail.or_disabled()
     }
 
     /// Starts the record of a request whose resource is only known to its handler.
@@ -118,7 +119,7 @@ pub fn source_ips(
     ips
 }
 
-/// Addresses that are taken from a header.
+/// Maximum number of addresses taken from `X-Forwarded-For`.
 const MAX_SOURCE_IPS: usize = 32;
 
 #[cfg(test)]

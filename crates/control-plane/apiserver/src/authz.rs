@@ -1,7 +1,7 @@
 //! Authorization: superusers may do everything, nodes what their pods need (`node`), and everyone what roles grant (`rbac`).
 //!
 //! Decisions are based on the local store, which may lag: another replica may just have committed a new grant. So before a
-//! request is refused, this replica catches up and decides again. Rights that depend on the content of an object are checked in
+//! request is denied, this replica catches up and decides again. Rights that depend on the content of an object are checked in
 //! `content`.
 
 pub(crate) mod content;
@@ -23,54 +23,51 @@ use kontiki_policy::rbac::Ask;
 use tokio::time::timeout;
 
 use crate::audit::About;
-use crate::options::{Context, Target, User};
+use crate::request::{AuthorizedVerb, Context, Target, User};
 use crate::server::ApiServer;
 
-/// Members may do everything, whatever roles there are.
+/// The group of superusers, who bypass RBAC.
 pub(crate) const MASTERS: &str = "system:masters";
 /// The group of requests without credentials.
-const STRANGERS: &str = "system:unauthenticated";
-/// Longest time to catch up before refusing a request. Without a quorum, the first decision stands.
-const SECOND_LOOK: Duration = Duration::from_secs(2);
-/// Keys of the audit log.
+const UNAUTHENTICATED: &str = "system:unauthenticated";
+/// Longest time to catch up before rejecting a request. Without a quorum, the first decision stands.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Keys of audit annotations.
 const DECISION: &str = "authorization.k8s.io/decision";
 const REASON: &str = "authorization.k8s.io/reason";
 
-/// A question to the authorizers.
+/// The input of an authorizer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attributes<'a> {
-    /// Who.
     pub(crate) user: &'a User,
-    /// Where; empty for the cluster.
+    /// Empty for cluster scope.
     pub(crate) namespace: &'a str,
-    /// What.
     pub(crate) ask: Ask<'a>,
     /// The node name that a list or watch selects by `spec.nodeName`.
     pub(crate) node_name: Option<&'a str>,
 }
 
-/// The decision of an authorizer. If it has no opinion, the next one is asked. If none allows the request, it is refused.
+/// The decision of an authorizer. If it has no opinion, the next one is asked. If none allows the request, it is rejected.
 #[derive(Debug, Clone)]
 pub(crate) enum Decision {
-    /// Yes.
-    Allow(Why),
+    Allow(AllowReason),
     /// Not allowed by this authorizer, with an explanation.
     NoOpinion(String),
 }
 
 /// Why a request is allowed. Only turned into text for access reviews and the audit log.
 #[derive(Debug, Clone)]
-pub(crate) enum Why {
-    /// A superuser, or a node on business of its own.
-    Nothing,
+pub(crate) enum AllowReason {
+    /// The user is a superuser, or the node authorizer allowed the request.
+    Implicit,
     /// A binding, and the index of the subject in it.
     Grant(Arc<Grant>, usize),
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for AllowReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nothing => Ok(()),
+            Self::Implicit => Ok(()),
             Self::Grant(grant, subject) => {
                 write!(f, "RBAC: allowed by {}", grant.describe(*subject))
             }
@@ -79,31 +76,16 @@ impl fmt::Display for Why {
 }
 
 impl Decision {
-    /// Whether it is a yes.
     pub(crate) fn is_allowed(&self) -> bool {
         matches!(self, Self::Allow(_))
     }
 }
 
-impl User {
-    /// Whether the user is in a group.
-    pub fn is_in(&self, group: &str) -> bool {
-        self.groups.iter().any(|other| other == group)
-    }
-}
-
 impl<'a> Attributes<'a> {
-    /// A verb on a target.
     pub(crate) fn new(user: &'a User, verb: &'a str, target: &'a Target) -> Self {
-        // A namespace counts as lying in itself, as in upstream's URLs, so roles in a namespace can allow reading it.
-        let is_namespace = target.kind.group().is_empty() && target.kind.plural() == "namespaces";
         Self {
             user,
-            namespace: if is_namespace {
-                &target.name
-            } else {
-                &target.namespace
-            },
+            namespace: target.effective_namespace(),
             ask: Ask {
                 verb,
                 group: target.kind.group(),
@@ -119,13 +101,10 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// The verb that the user is known to be allowed on the request's target; by default none.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Granted(Option<&'static str>);
-
 impl ApiServer {
     /// Checks the right to a request before anything else about it is examined. The verb itself does not repeat this check, but
     /// still checks any other rights that it needs.
+    #[deprecated = "authorize_ahead=>preauthorize later 428910048"]
     pub async fn authorize_ahead(
         &self,
         context: &mut Context,
@@ -135,11 +114,11 @@ impl ApiServer {
     ) -> Result<(), Status> {
         self.authorize_selection(context, verb, target, field_selector)
             .await?;
-        context.granted = Granted(Some(verb));
+        context.granted = AuthorizedVerb(Some(verb));
         Ok(())
     }
 
-    /// Refuses what the user may not do, in upstream's words.
+    /// Fails with upstream's 403 unless the user may perform `verb` on `target`.
     pub(crate) async fn authorize(
         &self,
         context: &Context,
@@ -182,7 +161,7 @@ impl ApiServer {
         self.require(context, &attributes, Some(target)).await
     }
 
-    /// Refuses a path that is no resource's unless the user may use it; `verb` is the HTTP method in lower case.
+    /// Authorizes a non-resource path. `verb` is the HTTP method in lower case.
     pub async fn authorize_path(
         &self,
         context: &Context,
@@ -202,7 +181,7 @@ impl ApiServer {
         self.require(context, &attributes, None).await
     }
 
-    /// Decides and notes the decision for the audit log.
+    /// Authorizes a request, and records the decision in the audit log.
     pub(crate) async fn require(
         &self,
         context: &Context,
@@ -213,21 +192,21 @@ impl ApiServer {
             verb: attributes.ask.verb.to_owned(),
             target: target.cloned(),
         });
-        let note = |decision: &str, reason: &dyn fmt::Display| {
+        let annotate_decision = |decision: &str, reason: &dyn fmt::Display| {
             context.audit.annotate(DECISION, || decision.to_owned());
             context.audit.annotate(REASON, || reason.to_string());
         };
         let mut decision = self.decide(attributes);
-        if !decision.is_allowed() && self.is_up_to_date(&context.user).await {
+        if !decision.is_allowed() && self.try_catch_up(&context.user).await {
             decision = self.decide(attributes);
         }
         match decision {
-            Decision::Allow(why) => {
-                note("allow", &why);
+            Decision::Allow(message) => {
+                annotate_decision("allow", &message);
                 Ok(())
             }
             Decision::NoOpinion(reason) => {
-                note("forbid", &reason);
+                annotate_decision("forbid", &reason);
                 Err(forbidden(attributes, &reason))
             }
         }
@@ -235,26 +214,26 @@ impl ApiServer {
 
     /// Waits until this replica is up to date; returns false if it cannot catch up. For unauthenticated users this does not
     /// wait.
-    pub(crate) async fn is_up_to_date(&self, user: &User) -> bool {
-        if user.is_in(STRANGERS) {
+    pub(crate) async fn try_catch_up(&self, user: &User) -> bool {
+        if user.is_in(UNAUTHENTICATED) {
             return false;
         }
         let barrier = self.backend().read_barrier();
-        matches!(timeout(SECOND_LOOK, barrier).await, Ok(Ok(())))
+        matches!(timeout(CATCH_UP_TIMEOUT, barrier).await, Ok(Ok(())))
     }
 
     /// Like `require`, for a part of a request, without an entry in the audit log.
-    pub(crate) fn require_part(&self, attributes: &Attributes<'_>) -> Result<(), Status> {
+    pub(crate) fn require_unaudited(&self, attributes: &Attributes<'_>) -> Result<(), Status> {
         match self.decide(attributes) {
             Decision::Allow(_) => Ok(()),
             Decision::NoOpinion(reason) => Err(forbidden(attributes, &reason)),
         }
     }
 
-    /// Asks the authorizers one after another.
+    /// Runs the authorizers in order: superuser, node, RBAC.
     pub(crate) fn decide(&self, attributes: &Attributes<'_>) -> Decision {
         if attributes.user.is_in(MASTERS) {
-            return Decision::Allow(Why::Nothing);
+            return Decision::Allow(AllowReason::Implicit);
         }
         let node = match node::node_of(attributes.user) {
             None => String::new(),
@@ -263,7 +242,7 @@ impl ApiServer {
                 allowed => return allowed,
             },
         };
-        let policies = self.0.policies.current(self.store());
+        let policies = self.0.policies.current();
         match rbac::decide(&policies, attributes) {
             Decision::NoOpinion(rbac) => {
                 let reasons = [node, rbac].into_iter().filter(|text| !text.is_empty());
@@ -284,7 +263,7 @@ fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
         path,
     } = attributes.ask;
     let user = kontiki_apimachinery::field_error::go_quote(&attributes.user.name);
-    let mut why = match path {
+    let mut message = match path {
         Some(path) => format!("User {user} cannot {verb} path {path:?}"),
         None => {
             let resource = if subresource.is_empty() {
@@ -292,24 +271,28 @@ fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
             } else {
                 format!("{resource}/{subresource}")
             };
-            let place = if attributes.namespace.is_empty() {
+            let scope = if attributes.namespace.is_empty() {
                 "at the cluster scope".to_owned()
             } else {
                 format!("in the namespace {:?}", attributes.namespace)
             };
             format!(
-                "User {user} cannot {verb} resource {resource:?} in API group {group:?} {place}"
+                "User {user} cannot {verb} resource {resource:?} in API group {group:?} {scope}"
             )
         }
     };
     if !reason.is_empty() {
-        why = format!("{why}: {reason}");
+        message = format!("{message}: {reason}");
     }
-    kontiki_registry::forbidden(group, resource, name, &why)
+    kontiki_registry::forbidden(group, resource, name, &message)
 }
 
-/// 403 with a reason of its own.
-pub(crate) fn forbidden_because(target: &Target, why: &str) -> Status {
-    kontiki_registry::forbidden(target.kind.group(), target.kind.plural(), &target.name, why)
+/// A 403 for `target` with a custom message.
+pub(crate) fn forbidden_target(target: &Target, message: &str) -> Status {
+    kontiki_registry::forbidden(
+        target.kind.group(),
+        target.kind.plural(),
+        &target.name,
+        message,
+    )
 }
-

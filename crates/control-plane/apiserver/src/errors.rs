@@ -10,11 +10,11 @@ use kontiki_replication::{Lane, ProposeError, ReadError};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{Op, OpResult, Proposal, Revision};
 
-use crate::options::{Context, Target};
+use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
 /// Longest time that a request waits for a leader.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LAST_RETRY: Duration = Duration::from_millis(250);
 
@@ -34,7 +34,7 @@ impl ApiServer {
             match self.backend().propose(proposal, lane).await {
                 Ok(results) => return Ok(results),
                 Err(ProposeError::NoLeader) if attempts.pause(self).await => {}
-                Err(error) => return Err(of_propose_error(&error)),
+                Err(error) => return Err(propose_error_status(&error)),
             }
         }
     }
@@ -46,7 +46,7 @@ impl ApiServer {
             match self.backend().read_barrier().await {
                 Ok(()) => return Ok(()),
                 Err(ReadError::NoLeader) if attempts.pause(self).await => {}
-                Err(error) => return Err(of_read_error(&error)),
+                Err(error) => return Err(read_error_status(&error)),
             }
         }
     }
@@ -59,33 +59,33 @@ impl ApiServer {
         }
         match self.backend().wait_revision(revision, WAIT).await {
             Ok(()) => Ok(()),
-            Err(ReadError::Stopping) => Err(of_read_error(&ReadError::Stopping)),
+            Err(ReadError::Stopping) => Err(read_error_status(&ReadError::Stopping)),
             Err(_) => Err(too_large_revision(revision, self.store().revision())),
         }
     }
 
-    fn attempts(&self, context: &Context) -> Attempts {
-        let patience = context
+    fn attempts(&self, context: &Context) -> Retries {
+        let wait = context
             .timeout
-            .map_or(PATIENCE, |timeout| timeout.min(PATIENCE));
-        let until = self.options().clock.monotonic() + patience;
-        Attempts {
+            .map_or(LEADER_TIMEOUT, |timeout| timeout.min(LEADER_TIMEOUT));
+        let deadline = self.options().clock.monotonic() + wait;
+        Retries {
             backoff: Backoff::new(FIRST_RETRY, LAST_RETRY),
-            until,
+            deadline,
         }
     }
 }
 
-struct Attempts {
+struct Retries {
     backoff: Backoff,
-    until: Duration,
+    deadline: Duration,
 }
 
-impl Attempts {
-    /// Waits before the next attempt; false when patience is at its end.
+impl Retries {
+    /// Waits before the next attempt. Returns false if that would exceed the deadline.
     async fn pause(&mut self, server: &ApiServer) -> bool {
         let delay = self.backoff.next_delay(&*server.options().random);
-        if server.options().clock.monotonic() + delay > self.until {
+        if server.options().clock.monotonic() + delay > self.deadline {
             return false;
         }
         tokio::time::sleep(delay).await;
@@ -93,7 +93,7 @@ impl Attempts {
     }
 }
 
-fn of_propose_error(error: &ProposeError) -> Status {
+fn propose_error_status(error: &ProposeError) -> Status {
     match error {
         ProposeError::NoLeader => no_leader(),
         ProposeError::LaneFull { retry_after } => {
@@ -117,7 +117,7 @@ fn of_propose_error(error: &ProposeError) -> Status {
     }
 }
 
-fn of_read_error(error: &ReadError) -> Status {
+fn read_error_status(error: &ReadError) -> Status {
     match error {
         ReadError::NoLeader => no_leader(),
         ReadError::Timeout => Status::new(
@@ -141,8 +141,8 @@ fn stopping() -> Status {
 }
 
 /// 504 for a resourceVersion that this store has not reached.
-pub(crate) fn too_large_revision(wanted: Revision, current: Revision) -> Status {
-    let message = format!("Timeout: Too large resource version: {wanted}, current: {current}");
+pub(crate) fn too_large_revision(requested: Revision, current: Revision) -> Status {
+    let message = format!("Timeout: Too large resource version: {requested}, current: {current}");
     let cause = Cause {
         reason: "ResourceVersionTooLarge".into(),
         message: "Too large resource version".into(),
@@ -155,9 +155,9 @@ pub(crate) fn too_large_revision(wanted: Revision, current: Revision) -> Status 
     })
 }
 
-/// 410 for a watch from before what is kept.
-pub(crate) fn too_old_revision(wanted: Revision, oldest: Revision) -> Status {
-    let message = format!("too old resource version: {wanted} ({oldest})");
+/// 410 for a watch that starts before the oldest retained event.
+pub(crate) fn too_old_revision(requested: Revision, oldest: Revision) -> Status {
+    let message = format!("too old resource version: {requested} ({oldest})");
     Status::new(Reason::Expired, message)
 }
 
@@ -166,7 +166,7 @@ pub(crate) fn not_found(target: &Target) -> Status {
 }
 
 /// The error for creating an object whose CustomResourceDefinition is being deleted or missing.
-pub(crate) fn undefined(found: &OpResult) -> Status {
+pub(crate) fn definition_unavailable(found: &OpResult) -> Status {
     match found {
         OpResult::Deleting => Status::new(
             Reason::MethodNotAllowed,
@@ -179,7 +179,7 @@ pub(crate) fn undefined(found: &OpResult) -> Status {
     }
 }
 
-/// 405 where the resource is there and the verb is not for it.
+/// 405 for a verb that the resource does not support.
 pub(crate) fn not_supported(kind: &Kind, verb: &str) -> Status {
     let message = format!(
         "{verb} is not supported on resources of kind {:?}",
@@ -200,12 +200,12 @@ pub(crate) fn namespace_not_found(namespace: &str) -> Status {
     Status::not_found("", "namespaces", namespace)
 }
 
-/// 403 for a create in a namespace that goes away.
+/// 403 for a create in a terminating namespace.
 pub(crate) fn namespace_terminating(target: &Target, namespace: &str) -> Status {
-    let why = format!(
+    let detail = format!(
         "unable to create new content in namespace {namespace} because it is being terminated"
     );
-    let mut status = crate::authz::forbidden_because(target, &why);
+    let mut status = crate::authz::forbidden_target(target, &detail);
     status.details.get_or_insert_default().causes.push(Cause {
         reason: "NamespaceTerminating".into(),
         message: format!("namespace {namespace} is being terminated"),
@@ -214,7 +214,7 @@ pub(crate) fn namespace_terminating(target: &Target, namespace: &str) -> Status 
     status
 }
 
-/// The result of the operation that failed its transaction, by index.
+/// The index and result of the operation that made a transaction fail.
 pub(crate) fn first_failure(results: &[OpResult]) -> Option<(usize, &OpResult)> {
     let mut failures = results
         .iter()

@@ -1,56 +1,61 @@
-//! [`ApiServer`], the handle that REST and gRPC share, and its options. The verbs are in `verbs/`.
+//! [`ApiServer`], the handle that REST and gRPC share, and its options. It owns the stateful components, none of which depends on
+//! it. The verbs are in `verbs/`.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use http::{Request, Response};
+use hyper::body::Incoming;
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::concurrency::Places;
 use kontiki_base::limits::REQUESTS_IN_FLIGHT;
 use kontiki_base::random::{Random, SystemRandom};
+use kontiki_base::status::Status;
+use kontiki_kinds::Kinds;
 use kontiki_registry::{Registry, ServiceRanges};
 use kontiki_replication::ReplicatedStore;
 use kontiki_state::{Op, Store};
 
-use crate::admission::resource_quota::Turns;
-use crate::aggregation::Aggregation;
+use crate::admission::namespace_locks::NamespaceLocks;
 use crate::audit::Auditor;
+use crate::authn::service_accounts::TokenIssuer;
 use crate::authn::{OidcIssuers, Tokens};
 use crate::authz::Policies;
 use crate::components::{Components, NoComponents};
-use crate::fairness::Fairness;
-use crate::history::History;
-use crate::kinds::Served;
-use crate::outbound::{OutboundOptions, Pool};
-use crate::service_accounts::TokenIssuer;
-use crate::tunnel::{NoNodes, NodeLiveness, NodeTunnel};
-use crate::verbs::watch;
+use crate::extensions::aggregation::Aggregation;
+use crate::extensions::outbound;
+use crate::extensions::outbound::{OutboundOptions, Peer};
+use crate::flow_control::{Classification, FlowControl, Seat};
+use crate::kinds::ServedKinds;
+use crate::nodes::tunnel::{NoNodes, NodeLiveness, NodeTunnel};
+use crate::request::{Context, Target};
+use crate::verbs::list::history::History;
+use crate::watch;
 
-/// What a server is made with.
+/// The settings and dependencies of a server.
 #[derive(Clone)]
 pub struct Options {
     /// Bearer tokens that are accepted; reloadable.
     pub tokens: Arc<Tokens>,
     /// OIDC providers whose tokens are accepted; reloadable.
     pub oidc: Arc<OidcIssuers>,
-    /// Issues and reads the tokens of ServiceAccounts.
+    /// Signs and verifies ServiceAccount tokens.
     pub issuer: Arc<TokenIssuer>,
-    /// The way to nodes' agents.
+    /// Opens streams to the agents of nodes.
     pub node_tunnel: Arc<dyn NodeTunnel>,
-    /// When nodes were last heard of.
     pub liveness: Arc<dyn NodeLiveness>,
     /// The health of the control plane's components, for `kubectl get componentstatuses`.
     pub components: Arc<dyn Components>,
-    /// The way to webhooks and aggregated API servers.
+    /// How to reach webhooks and aggregated API servers.
     pub outbound: OutboundOptions,
-    /// Time.
     pub clock: SharedClock,
-    /// Randomness, for generated names and addresses.
+    /// Used for generated names, uids and addresses.
     pub random: Arc<dyn Random>,
     pub service_ranges: ServiceRanges,
     /// Requests that are served simultaneously through REST and gRPC, not counting those that are exempt from flow control.
     pub requests_in_flight: u32,
-    /// Services may name addresses of their own (upstream: unless `DenyServiceExternalIPs` is on).
+    /// Turns off the admission plugin `DenyServiceExternalIPs`.
     pub allow_service_external_ips: bool,
-    /// Records requests; none for no audit log.
+    /// `None` turns off the audit log.
     pub auditor: Option<Auditor>,
 }
 
@@ -74,68 +79,60 @@ impl Default for Options {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct Inner {
     pub(crate) backend: Arc<dyn ReplicatedStore>,
     pub(crate) options: Options,
-    /// Roles and bindings, by subject.
     pub(crate) policies: Arc<Policies>,
-    /// What is known of aggregated API servers.
     pub(crate) aggregation: Arc<Aggregation>,
-    /// The kinds, as the store defines them.
-    pub(crate) served: Arc<Served>,
-    /// Connections to extensions.
-    pub(crate) outbound: Arc<Pool>,
-    /// Snapshots of lists that have further pages.
-    pub(crate) history: History,
-    /// Places for watches on this replica.
+    pub(crate) kinds: Arc<ServedKinds>,
+    pub(crate) outbound: Arc<outbound::Client>,
+    pub(crate) history: Arc<History>,
+    /// Limits the number of watches on this replica.
     pub(crate) watches: Arc<Places>,
-    /// Flow control; created for the first request.
-    pub(crate) fairness: OnceLock<Arc<Fairness>>,
-    /// Orders this replica's writes that change the usage of the same quotas.
-    pub(crate) quota_turns: Arc<Turns>,
+    pub(crate) flow_control: Arc<FlowControl>,
+    pub(crate) quota_locks: Arc<NamespaceLocks>,
     /// Operations on quotas by earlier writes of the same batch.
-    pub(crate) charged: Vec<Op>,
+    pub(crate) batch_quota_ops: Vec<Op>,
 }
 
-/// The API server.
+/// The API server. Clones share all state.
 #[derive(Clone)]
 pub struct ApiServer(pub(crate) Arc<Inner>);
 
 impl ApiServer {
-    /// A server over a store: a `Consensus`, or a test's backend.
+    /// `backend` is the Raft store, or an in-memory one in tests.
     pub fn new(backend: impl ReplicatedStore, options: Options) -> Self {
-        let backend = Arc::new(backend);
-        let policies = Arc::new(Policies::new(backend.store()));
-        let served = Arc::new(Served::new(backend.store()));
+        let (store, clock) = (backend.store().clone(), &options.clock);
+        let random = Arc::clone(&options.random);
+        let outbound = outbound::Client::new(
+            store.clone(),
+            clock.clone(),
+            random,
+            options.outbound.clone(),
+        );
+        let flow_control = FlowControl::new(&store, options.requests_in_flight, clock.clone());
         Self(Arc::new(Inner {
-            backend,
+            backend: Arc::new(backend),
             options,
-            policies,
+            policies: Arc::new(Policies::new(&store)),
             aggregation: Arc::default(),
-            served,
-            outbound: Arc::default(),
-            history: History::default(),
-            watches: watch::places(),
-            fairness: OnceLock::new(),
-            quota_turns: Arc::default(),
-            charged: Vec::new(),
+            kinds: Arc::new(ServedKinds::new(&store)),
+            outbound: Arc::new(outbound),
+            history: Arc::default(),
+            watches: watch::limiter(),
+            flow_control: Arc::new(flow_control),
+            quota_locks: Arc::default(),
+            batch_quota_ops: Vec::new(),
         }))
     }
 
     /// The same server with another backend, used for the writes of a batch. The store must be the same.
-    pub(crate) fn over(&self, backend: impl ReplicatedStore, charged: Vec<Op>) -> Self {
+    pub(crate) fn with_backend(&self, backend: impl ReplicatedStore, charged: Vec<Op>) -> Self {
         Self(Arc::new(Inner {
             backend: Arc::new(backend),
-            options: self.options().clone(),
-            policies: Arc::clone(&self.0.policies),
-            served: Arc::clone(&self.0.served),
-            aggregation: Arc::clone(&self.0.aggregation),
-            outbound: self.0.outbound.clone(),
-            history: History::default(),
-            watches: Arc::clone(&self.0.watches),
-            fairness: OnceLock::new(),
-            quota_turns: Arc::clone(&self.0.quota_turns),
-            charged,
+            batch_quota_ops: charged,
+            ..Inner::clone(&self.0)
         }))
     }
 
@@ -144,7 +141,37 @@ impl ApiServer {
         self.0.backend.store()
     }
 
-    /// The options it was made with.
+    /// The kinds that this replica currently serves.
+    pub fn kinds(&self) -> Kinds {
+        self.0.kinds.current()
+    }
+
+    /// Waits for a flow control seat, or fails with 429. The seat is `None` for an exempt request. `page_size` is a list's limit.
+    #[deprecated = "take_seat=>acquire_seat later 428910064"]
+    pub async fn take_seat(
+        &self,
+        context: &Context,
+        verb: &str,
+        path: &str,
+        target: Option<&Target>,
+        page_size: Option<u64>,
+    ) -> (Classification, Result<Option<Seat>, Status>) {
+        let seat = self
+            .0
+            .flow_control
+            .acquire(&context.user, verb, path, target, page_size);
+        seat.await
+    }
+
+    /// Sends a request to an extension, and returns the head of its response. The URI must be a path.
+    pub async fn exchange(
+        &self,
+        peer: &Peer,
+        request: Request<outbound::Body>,
+    ) -> Result<Response<Incoming>, outbound::Error> {
+        self.0.outbound.exchange(peer, request).await
+    }
+
     pub fn options(&self) -> &Options {
         &self.0.options
     }

@@ -15,50 +15,52 @@ use kontiki_registry::testing::{create_op, update_op};
 use kontiki_replication::{Lane, ProposeError, ReadError, ReplicatedStore};
 use kontiki_scheme::custom::{DEFINITIONS, conditions_of};
 use kontiki_scheme::kind::Subresource;
+use kontiki_state::resource_set::Resources;
 use kontiki_state::{Command, Op, OpResult, Proposal, Revision, Store};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::body::Body;
-use crate::options::{Context, Target, User, WriteOptions};
+use crate::request::body::Body;
+use crate::request::{Context, Target, User, WriteOptions};
 use crate::server::{ApiServer, Options};
 
 /// Bearer token of a user in `system:masters`.
 pub const ADMIN_TOKEN: &str = "admin-token";
 /// Bearer token of a user without rights.
 pub const PLAIN_TOKEN: &str = "plain-token";
-/// The moment at which the tests' clock stands.
+/// The time of the tests' clock.
 pub const NOW_UNIX_MS: u64 = 1_767_225_600_000;
 
-/// A store that applies what is proposed at once.
+/// A store that applies proposals immediately.
 #[derive(Clone, Default)]
+#[deprecated = "Memory=>MemoryStore later 428910071"]
 pub struct Memory(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
     store: Store,
     index: AtomicU64,
-    /// Failures that the next proposals meet.
+    /// Errors for the next proposals.
     failures: Mutex<Vec<ProposeError>>,
     lanes: Mutex<Vec<Lane>>,
-    /// What others commit before the next proposal.
+    /// A concurrent proposal that is committed before the next one.
     overtaking: Mutex<Option<Proposal>>,
-    /// What others committed and this replica has not applied yet.
+    /// A committed proposal that this replica has not applied yet.
     unapplied: Mutex<Option<Proposal>>,
 }
 
 impl Memory {
-    /// Lets the next proposal fail; the last one given comes first.
+    /// Makes the next proposal fail. Several errors are returned in reverse order.
     pub fn fail_next(&self, error: ProposeError) {
         self.0.failures.lock().push(error);
     }
 
-    /// Lets another's proposal win the race with the next one.
+    /// Commits `proposal` immediately before the next one, as if it had won a race.
     pub fn overtake_next(&self, proposal: Proposal) {
         *self.0.overtaking.lock() = Some(proposal);
     }
 
-    /// Lets others commit a proposal that this replica knows of after its next read barrier only.
+    /// Simulates replication lag: `proposal` is only applied at the next read barrier.
     pub fn lag_behind(&self, proposal: Proposal) {
         *self.0.unapplied.lock() = Some(proposal);
     }
@@ -79,7 +81,7 @@ impl ReplicatedStore for Memory {
             if let Some(error) = self.0.failures.lock().pop() {
                 return Err(error);
             }
-            // One at a time, as consensus does.
+            // The lock serializes proposals, as consensus does.
             let mut lanes = self.0.lanes.lock();
             lanes.push(lane);
             let index = self.0.index.fetch_add(1, Ordering::SeqCst) + 1;
@@ -121,17 +123,17 @@ impl ReplicatedStore for Memory {
     }
 }
 
-/// A server with the namespace `default` and its ServiceAccount, both tokens, and a clock that stands still.
+/// A server with the namespace `default` and its ServiceAccount, both tokens, and a stopped clock.
 pub async fn server() -> ApiServer {
     server_over(Memory::default()).await
 }
 
-/// The same over a backend that the test holds too.
+/// Like `server`, on a store that the test controls.
 pub async fn server_over(memory: Memory) -> ApiServer {
     server_with(memory, Arc::new(crate::NoNodes)).await
 }
 
-/// The same with nodes that have been heard of.
+/// Like `server_over`, with a source of node heartbeats.
 pub async fn server_with(memory: Memory, liveness: Arc<dyn crate::NodeLiveness>) -> ApiServer {
     let options = Options {
         liveness,
@@ -145,27 +147,21 @@ pub async fn server_audited(rules: Value) -> (ApiServer, crate::audit::Entries) 
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules});
     let policy = kontiki_policy::audit::Policy::read(policy).expect("the test's policy is valid");
     let clock = ManualClock::at(NOW_UNIX_MS);
-    let (auditor, entries) = crate::audit::Auditor::new(
-        policy,
-        clock,
-        kontiki_state::resource_set::Resources::default(),
-    );
+    let (auditor, entries) = crate::audit::Auditor::new(policy, clock, Resources::default());
     let options = Options {
         auditor: Some(auditor),
         ..Options::default()
     };
-    (
-        server_with_options(Memory::default(), options).await,
-        entries,
-    )
+    let server = server_with_options(Memory::default(), options).await;
+    (server, entries)
 }
 
-/// The same with options of the test's own; the clock stands still and the random generator is seeded, whatever they say.
+/// Like `server_over`, with custom options. Their clock and random generator are replaced by deterministic ones.
 pub async fn server_with_options(memory: Memory, options: Options) -> ApiServer {
     started(memory, options, ManualClock::at(NOW_UNIX_MS)).await
 }
 
-/// The same with a clock that the test moves.
+/// Like `server`, with a clock that the test advances.
 pub async fn server_timed() -> (ApiServer, Arc<ManualClock>) {
     let clock = ManualClock::at(NOW_UNIX_MS);
     let server = started(Memory::default(), Options::default(), Arc::clone(&clock)).await;
@@ -187,7 +183,7 @@ async fn started(memory: Memory, options: Options, clock: Arc<ManualClock>) -> A
     let server = ApiServer::new(memory, options);
     let namespace = json!({"metadata": {"name": "default"}});
     create(&server, "namespaces", "", namespace).await;
-    // What a controller would make: pods need it.
+    // Pods need the account, which a controller would normally create.
     let account = json!({"metadata": {"name": "default"}});
     create(&server, "serviceaccounts", "default", account).await;
     server
@@ -234,7 +230,7 @@ pub fn object(resource: &str, namespace: &str, name: &str) -> Target {
     }
 }
 
-/// Creates an object and answers its tree.
+/// Creates an object as the administrator, and returns it.
 pub async fn create(server: &ApiServer, resource: &str, namespace: &str, value: Value) -> Value {
     let target = collection(resource, namespace);
     let options = WriteOptions::default();
@@ -258,7 +254,7 @@ pub async fn define(server: &ApiServer, definition: Value) {
     written.expect("the test's definition is valid");
 }
 
-/// A pod that is valid as it is.
+/// A minimal valid pod.
 pub fn pod(name: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -268,7 +264,7 @@ pub fn pod(name: &str) -> Value {
     })
 }
 
-/// A deployment that is valid as it is.
+/// A minimal valid Deployment.
 pub fn deployment(name: &str, replicas: i64) -> Value {
     json!({
         "apiVersion": "apps/v1",
@@ -285,7 +281,7 @@ pub fn deployment(name: &str, replicas: i64) -> Value {
     })
 }
 
-/// The operation that creates an object.
+/// The operation that stores an object without defaults, admission or validation.
 pub fn creation(resource: &str, namespace: &str, mut value: Value) -> Op {
     let target = collection(resource, namespace);
     value["apiVersion"] = target.kind.api_version().into();

@@ -1,27 +1,51 @@
 //! Versions that are served but not stored: converts stored objects to the version of a request, and the result of a write
 //! back.
 //!
-//! Built-in kinds are worked on in the stored version, which most requests name: each function hands back what it got,
-//! untouched and undecoded. Kinds that users define are worked on in the request's version; objects that are older than
-//! the definition are read along it, and a webhook may have to convert them (`conversion`).
+//! Built-in kinds are processed in their storage version. Most requests use that version, and then these functions return their
+//! input without decoding it. Custom resources are processed in the request's version. Objects that are older than their
+//! definition are pruned and defaulted when read, and a webhook may have to convert them (`conversion`).
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use kontiki_base::status::Status;
+use kontiki_base::status::{Reason, Status};
+use kontiki_kinds::Kinds;
 use kontiki_registry::{Encoded, Validated, header_of, render};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::Object;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::feed::pieces_of;
-use crate::options::{Answer, Page, WatchEvent};
+use crate::request::{Answer, Context, Page, WatchEvent};
 use crate::server::ApiServer;
+use crate::watch::feed::chunk_by_size;
 
 impl ApiServer {
+    /// The current definition of a kind, which may change during a watch. Fails with 410 if it was deleted or recreated.
+    pub(crate) fn current_kind(&self, kind: &Kind) -> Result<Kind, Status> {
+        let Some(definition) = kind.definition() else {
+            return Ok(kind.clone());
+        };
+        self.kinds()
+            .by_path(kind.group(), kind.version(), kind.plural())
+            .filter(|current| {
+                current
+                    .definition()
+                    .is_some_and(|crd| crd.uid == definition.uid)
+            })
+            .cloned()
+            .ok_or_else(|| Status::new(Reason::Expired, "the kind is no longer served"))
+    }
+
+    /// The kinds that the leader serves, for a request whose kind is unknown here. This replica may lag behind the one that
+    /// committed the definition.
+    pub async fn kinds_of_leader(&self, context: &Context) -> Result<Kinds, Status> {
+        self.read_barrier(context).await?;
+        Ok(self.kinds())
+    }
+
     /// A stored object in the version of `kind`.
-    pub(crate) async fn shown(
+    pub(crate) async fn to_version(
         &self,
         kind: &Kind,
         object: Arc<Object>,
@@ -29,13 +53,13 @@ impl ApiServer {
         if kind.shows_as_stored(object.revision) {
             return Ok(object);
         }
-        let mut shown = self.shown_all(kind, vec![object]).await?;
-        let none = || Status::internal("a conversion lost its object");
-        shown.pop().ok_or_else(none)
+        let mut converted = self.to_version_all(kind, vec![object]).await?;
+        let none = || Status::internal("the conversion returned no object");
+        converted.pop().ok_or_else(none)
     }
 
-    /// Several of them.
-    pub(crate) async fn shown_all(
+    /// Like `to_version`, for several objects.
+    pub(crate) async fn to_version_all(
         &self,
         kind: &Kind,
         objects: Vec<Arc<Object>>,
@@ -44,36 +68,43 @@ impl ApiServer {
         if objects.iter().all(is_shown) {
             return Ok(objects);
         }
-        let mut shown = Vec::with_capacity(objects.len());
-        // A webhook is asked about as much at once as its reply may have.
-        for piece in pieces_of(objects, |object| object.size_bytes()) {
+        let mut converted = Vec::with_capacity(objects.len());
+        // Convert in chunks, so that each response of a webhook stays within its size limit.
+        for piece in chunk_by_size(objects, |object| object.size_bytes()) {
             let values = piece.iter().map(|object| object.value()).collect();
-            let values = self.converted(kind, values, kind.api_version()).await?;
-            shown.extend(piece.into_iter().zip(values).map(|(object, mut value)| {
+            let values = self
+                .convert_by_webhook(kind, values, kind.api_version())
+                .await?;
+            converted.extend(piece.into_iter().zip(values).map(|(object, mut value)| {
                 kind.from_stored(&mut value);
                 with_content(kind, &object, value)
             }));
         }
-        Ok(shown)
+        Ok(converted)
     }
 
-    /// The objects of a page in the version of `kind` if a webhook converts them. Others stay as they are stored, for
-    /// `shown_item`.
-    pub(crate) async fn shown_page(&self, kind: &Kind, mut page: Page) -> Result<Page, Status> {
+    /// Converts the objects of a page if `kind` has a webhook. Otherwise they are left for `convert_item`.
+    pub(crate) async fn convert_page(&self, kind: &Kind, mut page: Page) -> Result<Page, Status> {
         if !has_webhook(kind) {
             return Ok(page);
         }
-        page.items = self.shown_all(kind, page.items.to_vec()).await?.into();
+        page.items = self.to_version_all(kind, page.items.to_vec()).await?.into();
         Ok(page)
     }
 
-    /// An answer in the version of `kind`; a `Status` or a `Scale` has no other version.
-    pub(crate) async fn shown_answer(&self, kind: &Kind, answer: Answer) -> Result<Answer, Status> {
+    /// Converts a response to the version of `kind`. A `Status` or a `Scale` is left unchanged.
+    pub(crate) async fn convert_response(
+        &self,
+        kind: &Kind,
+        answer: Answer,
+    ) -> Result<Answer, Status> {
         match answer {
-            Answer::Object(stored) => Ok(Answer::Object(self.shown(kind, stored).await?)),
+            Answer::Object(stored) => Ok(Answer::Object(self.to_version(kind, stored).await?)),
             Answer::Rendered(value) if is_stored_form(kind, &value) => {
-                let wanted = kind.api_version();
-                let mut values = self.converted(kind, vec![value], wanted).await?;
+                let api_version = kind.api_version();
+                let mut values = self
+                    .convert_by_webhook(kind, vec![value], api_version)
+                    .await?;
                 let mut value = values.pop().unwrap_or_default();
                 kind.from_stored(&mut value);
                 Ok(Answer::Rendered(value))
@@ -83,28 +114,31 @@ impl ApiServer {
     }
 
     /// An event in the version of `kind`.
-    pub(crate) async fn shown_event(
+    pub(crate) async fn convert_event(
         &self,
         kind: &Kind,
         event: WatchEvent,
     ) -> Result<WatchEvent, Status> {
         Ok(match event {
-            WatchEvent::Added(stored) => WatchEvent::Added(self.shown(kind, stored).await?),
-            WatchEvent::Modified(stored) => WatchEvent::Modified(self.shown(kind, stored).await?),
-            WatchEvent::Deleted(stored) => WatchEvent::Deleted(self.shown(kind, stored).await?),
+            WatchEvent::Added(stored) => WatchEvent::Added(self.to_version(kind, stored).await?),
+            WatchEvent::Modified(stored) => {
+                WatchEvent::Modified(self.to_version(kind, stored).await?)
+            }
+            WatchEvent::Deleted(stored) => {
+                WatchEvent::Deleted(self.to_version(kind, stored).await?)
+            }
             bookmark @ WatchEvent::Bookmark { .. } => bookmark,
         })
     }
 
-    /// The tree that a change of a stored object starts from: as it is stored, or, of a kind that a user defines, in the
-    /// version of `kind`.
-    pub(crate) async fn working(&self, kind: &Kind, object: &Object) -> Result<Value, Status> {
+    /// The value that a change starts from: the stored one, or for a custom resource the one in the version of `kind`.
+    pub(crate) async fn working_copy(&self, kind: &Kind, object: &Object) -> Result<Value, Status> {
         let value = object.value();
         if kind.definition().is_none() || kind.shows_as_stored(object.revision) {
             return Ok(value);
         }
         let mut values = self
-            .converted(kind, vec![value], kind.api_version())
+            .convert_by_webhook(kind, vec![value], kind.api_version())
             .await?;
         let mut value = values.pop().unwrap_or_default();
         kind.from_stored(&mut value);
@@ -120,7 +154,7 @@ impl ApiServer {
         if kind.definition().is_some() {
             let object = std::mem::take(&mut validated.object);
             let mut converted = self
-                .converted(kind, vec![object], kind.stored().api_version())
+                .convert_by_webhook(kind, vec![object], kind.stored().api_version())
                 .await?;
             validated.object = converted
                 .pop()
@@ -132,11 +166,12 @@ impl ApiServer {
 }
 
 fn has_webhook(kind: &Kind) -> bool {
-    kind.definition().is_some_and(|it| it.webhook.is_some())
+    kind.definition().is_some_and(|crd| crd.webhook.is_some())
 }
 
-/// An item of a page in the version of `kind` and with today's defaults, if that differs from how it is stored. It is made when
-/// it is written: a list of any length takes the room of one item.
+/// An item of a page in the version of `kind` and with the current defaults, if that differs from the stored object. Items are
+/// converted one at a time while they are sent, so that a long list needs little memory.
+#[deprecated = "shown_item=>convert_item later 428910028"]
 pub fn shown_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
     let is_shown = has_webhook(kind) || kind.shows_as_stored(object.revision);
     (!is_shown).then(|| {
@@ -146,11 +181,11 @@ pub fn shown_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
     })
 }
 
-/// The size by which pages and pieces count an object. Defaults that its definition gained later can make a custom object far
+/// The size by which pages and chunks count an object. Defaults that its definition gained later can make a custom object far
 /// larger than it is stored.
-pub(crate) fn shown_bytes(kind: &Kind, object: &Object) -> usize {
-    let shown = kind.definition().and_then(|_| shown_item(kind, object));
-    shown.as_deref().unwrap_or(object).size_bytes()
+pub(crate) fn converted_size(kind: &Kind, object: &Object) -> usize {
+    let converted = kind.definition().and_then(|_| shown_item(kind, object));
+    converted.as_deref().unwrap_or(object).size_bytes()
 }
 
 /// The same object with other content. A webhook may have changed its labels too.
@@ -168,8 +203,8 @@ fn with_content(kind: &Kind, object: &Object, value: Value) -> Arc<Object> {
     )
 }
 
-/// What selectors and policies read of an object, in the version of `kind`. No webhook is asked: fields that only a
-/// conversion makes are empty here.
+/// An object in the version of `kind`, for selectors and limits. No webhook is called, so fields that only a conversion
+/// produces are missing.
 pub(crate) fn read(kind: &Kind, object: &Object) -> Value {
     let mut value = object.value();
     if !kind.shows_as_stored(object.revision) {
@@ -178,8 +213,8 @@ pub(crate) fn read(kind: &Kind, object: &Object) -> Value {
     value
 }
 
-/// Whether an object is stored in the version that is stored now. One that is not gets there by any write, also by one
-/// that changes nothing: so clients migrate the objects of a kind that they define.
+/// Whether an object is stored in the current storage version. Any write converts it, even one that changes nothing, which is
+/// how clients migrate custom resources.
 pub(crate) fn is_current(kind: &Kind, object: &Object) -> bool {
     kind.definition().is_none() || {
         let stored: Option<Arc<TypeOnly>> = object.typed().ok();
@@ -193,16 +228,16 @@ struct TypeOnly {
     api_version: String,
 }
 
-/// A tree that is worked on, in the version of `kind`.
-pub(crate) fn tree<'a>(kind: &Kind, working: &'a Value) -> Cow<'a, Value> {
+/// Converts a working copy to the version of `kind`.
+pub(crate) fn in_version<'a>(kind: &Kind, working_copy: &'a Value) -> Cow<'a, Value> {
     let is_shown = match kind.definition() {
-        Some(_) => working["apiVersion"] == kind.api_version(),
+        Some(_) => working_copy["apiVersion"] == kind.api_version(),
         None => kind.is_stored(),
     };
     if is_shown {
-        return Cow::Borrowed(working);
+        return Cow::Borrowed(working_copy);
     }
-    let mut value = working.clone();
+    let mut value = working_copy.clone();
     kind.from_stored(&mut value);
     Cow::Owned(value)
 }

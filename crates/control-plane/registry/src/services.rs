@@ -1,15 +1,15 @@
 //! ClusterIPs and NodePorts of Services.
 //!
-//! An address is taken by creating its claim object in the transaction that writes the Service, and given back in
-//! the one that no longer needs it: there is no allocator to repair. Claims are never served to clients.
+//! An address is allocated by creating a claim object in the transaction that writes the Service, and released in the
+//! transaction that stops using it, so there is no allocator state to repair. Claims are never served to clients.
 
 mod claims;
 mod families;
 mod fields;
 mod networks;
 
-use claims::Pool;
-use fields::Needs;
+use claims::Allocator;
+use fields::Allocations;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::Op;
@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::registry::Registry;
 
-/// Fills in the addresses that a Service needs, and says which claims that takes and gives back.
+/// Fills in the addresses that a Service needs. Returns the operations that create and delete their claims.
 pub(crate) fn allocate(
     registry: &Registry,
     kind: &Kind,
@@ -28,29 +28,29 @@ pub(crate) fn allocate(
     if !is_service(kind) || !new["spec"].is_object() {
         return Ok(Vec::new());
     }
-    let before = old.map(Needs::of).unwrap_or_default();
-    let mut pool = Pool::new(registry, kind, new);
+    let before = old.map(Allocations::from_service).unwrap_or_default();
+    let mut allocator = Allocator::new(registry, kind, new);
     if !registry.validates {
-        return Ok(pool.into_claims(&before, &Needs::of(new)));
+        return Ok(allocator.into_claims(&before, &Allocations::from_service(new)));
     }
     if let Some(old) = old {
         fields::carry_over(new, old);
     }
-    if fields::wants_ip(new) {
-        families::settle(new, old, &pool)?;
+    if fields::needs_cluster_ip(new) {
+        families::resolve(new, old, &allocator)?;
     }
-    fields::fill(new, &before, &mut pool)?;
-    let after = Needs::of(new);
-    Ok(pool.into_claims(&before, &after))
+    fields::fill(new, &before, &mut allocator)?;
+    let after = Allocations::from_service(new);
+    Ok(allocator.into_claims(&before, &after))
 }
 
-/// Gives back all that a Service had claimed.
+/// The operations that delete all claims of a Service.
 pub(crate) fn release_all(registry: &Registry, kind: &Kind, old: &Value) -> Vec<Op> {
     if !is_service(kind) {
         return Vec::new();
     }
-    let pool = Pool::new(registry, kind, old);
-    pool.into_claims(&Needs::of(old), &Needs::default())
+    let allocator = Allocator::new(registry, kind, old);
+    allocator.into_claims(&Allocations::from_service(old), &Allocations::default())
 }
 
 /// Whether objects of a kind need addresses.

@@ -1,81 +1,69 @@
 //! `CertificateApproval` and `CertificateSigning` (upstream `plugin/pkg/admission/certificates`): to approve or sign a
 //! certificate request, a user also needs that right for the signer that the request names.
 
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_policy::rbac::Ask;
 use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
-use super::{Effects, On, Plugin, Request};
+use super::{OperationMatcher, Plugin, Request};
 use crate::authz::Attributes;
 
 const GROUP: &str = "certificates.k8s.io";
-const REQUESTS: &str = "certificatesigningrequests.certificates.k8s.io";
 
-/// Approvals and denials.
+/// Checks who approves or denies a request.
 pub(super) struct Approval;
-/// Certificates and failures.
+/// Checks who issues a certificate or marks a request as failed.
 pub(super) struct Signing;
 
 impl Plugin for Approval {
-    fn name(&self) -> &'static str {
-        "CertificateApproval"
+    fn matchers(&self) -> &'static [OperationMatcher] {
+        const {
+            &[
+                OperationMatcher::update(resources::CERTIFICATE_SIGNING_REQUESTS)
+                    .with_subresource(Subresource::Approval),
+            ]
+        }
     }
 
-    fn on(&self) -> &'static [On] {
-        const { &[On::update(REQUESTS).by(Subresource::Approval)] }
-    }
-
-    fn validate<'a>(
-        &'a self,
-        request: &'a Request<'a>,
-        _: Option<&'a Value>,
-        _: &'a mut Effects,
-    ) -> BoxFuture<'a, Result<(), Status>> {
-        let judged = match request.old {
-            Some(old) => require(request, old, "approve"),
+    fn validate_sync(&self, request: &Request<'_>, _: &Value) -> Result<(), Status> {
+        match request.old {
+            Some(old) => authorize_signer(request, old, "approve"),
             None => Ok(()),
-        };
-        std::future::ready(judged).boxed()
+        }
     }
 }
 
 impl Plugin for Signing {
-    fn name(&self) -> &'static str {
-        "CertificateSigning"
+    fn matchers(&self) -> &'static [OperationMatcher] {
+        const {
+            &[
+                OperationMatcher::update(resources::CERTIFICATE_SIGNING_REQUESTS)
+                    .with_subresource(Subresource::Status),
+            ]
+        }
     }
 
-    fn on(&self) -> &'static [On] {
-        const { &[On::update(REQUESTS).by(Subresource::Status)] }
-    }
-
-    fn validate<'a>(
-        &'a self,
-        request: &'a Request<'a>,
-        new: Option<&'a Value>,
-        _: &'a mut Effects,
-    ) -> BoxFuture<'a, Result<(), Status>> {
-        let judged = match (request.old, new) {
-            (Some(old), Some(new)) if differ(old, new) => require(request, old, "sign"),
+    fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
+        match request.old {
+            Some(old) if status_changed(old, new) => authorize_signer(request, old, "sign"),
             _ => Ok(()),
-        };
-        std::future::ready(judged).boxed()
+        }
     }
 }
 
-fn differ(old: &Value, new: &Value) -> bool {
+fn status_changed(old: &Value, new: &Value) -> bool {
     ["certificate", "conditions"]
         .iter()
         .any(|field| old["status"].get(field) != new["status"].get(field))
 }
 
-/// The right to the signer itself, or to all of its domain.
-fn require(request: &Request<'_>, old: &Value, verb: &str) -> Result<(), Status> {
+/// Requires `verb` on the request's signer, or on all signers of its domain.
+fn authorize_signer(request: &Request<'_>, old: &Value, verb: &str) -> Result<(), Status> {
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
     let domain = signer.split('/').next().unwrap_or_default();
-    let may = |name: &str| {
+    let is_allowed = |name: &str| {
         let attributes = Attributes {
             user: &request.context.user,
             namespace: "",
@@ -90,9 +78,9 @@ fn require(request: &Request<'_>, old: &Value, verb: &str) -> Result<(), Status>
         };
         request.server.decide(&attributes).is_allowed()
     };
-    if may(signer) || may(&format!("{domain}/*")) {
+    if is_allowed(signer) || is_allowed(&format!("{domain}/*")) {
         return Ok(());
     }
-    let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
-    Err(request.forbidden(old, &why))
+    let message = format!("user not permitted to {verb} requests with signerName {signer:?}");
+    Err(request.forbidden(old, &message))
 }

@@ -7,7 +7,7 @@ use kontiki_state::Op;
 use serde_json::Value;
 
 use super::{Effects, Request};
-use crate::options::{Context, Target, User};
+use crate::request::{Context, Target, User};
 use crate::server::ApiServer;
 
 /// The owned parts of the `Request` for a component's write.

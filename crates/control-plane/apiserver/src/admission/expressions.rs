@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use kontiki_base::resources;
 use kontiki_cel::{
     Authorizer, Authz, Budget, Check, Decision, EvalError, Program, Type, Value as Cel, Variables,
 };
@@ -13,10 +14,10 @@ use serde_json::Value;
 use super::Request;
 use super::matching::{name_of, namespace_of};
 use super::review::{Versioned, request_json};
+use crate::authn::service_accounts;
 use crate::authz::{self, Attributes};
-use crate::options::User;
+use crate::request::User;
 use crate::server::ApiServer;
-use crate::service_accounts;
 
 /// Conditions that all have to hold.
 #[derive(Debug, Default)]
@@ -25,13 +26,12 @@ pub(super) struct Conditions(Vec<Condition>);
 #[derive(Debug)]
 struct Condition {
     name: String,
-    /// The compiled expression, or its error. Objects that were stored before expressions were checked may contain invalid
-    /// ones.
+    /// The compiled expression, or its compilation error.
     program: Result<Program, String>,
 }
 
 impl Conditions {
-    /// From `matchConditions`.
+    /// Compiles a `matchConditions` list.
     pub(super) fn new(conditions: &Value, environment: &kontiki_cel::Environment) -> Self {
         let conditions = conditions.as_array().into_iter().flatten();
         let compiled = conditions.map(|condition| {
@@ -39,31 +39,30 @@ impl Conditions {
             let program = kontiki_cel::admission::condition(source, environment);
             Condition {
                 name: condition["name"].as_str().unwrap_or_default().to_owned(),
-                program: program.map_err(|why| format!("compilation error: {why}")),
+                program: program.map_err(|error| format!("compilation error: {error}")),
             }
         });
         Self(compiled.collect())
     }
 
-    /// Whether there is none.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether all hold. One that does not decides, whatever became of the others.
-    pub(super) fn hold<'a>(&'a self, variables: &Variables<'a>) -> Result<bool, String> {
+    /// Whether all conditions are true. A false one decides the result even if others failed to evaluate.
+    pub(super) fn evaluate_all<'a>(&'a self, variables: &Variables<'a>) -> Result<bool, String> {
         let mut budget = Budget::units(kontiki_cel::MATCH_CONDITIONS_UNITS);
         let mut errors = Vec::new();
         for condition in &self.0 {
             match condition.evaluate(variables, &mut budget) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
-                Err(why) => errors.push(format!("{}: {why}", condition.name)),
+                Err(error) => errors.push(format!("{}: {error}", condition.name)),
             }
         }
         match errors.as_slice() {
             [] => Ok(true),
-            errors => Err(authz::rbac::aggregated(errors)),
+            errors => Err(authz::rbac::aggregate_errors(errors)),
         }
     }
 }
@@ -75,13 +74,13 @@ impl Condition {
         budget: &mut Budget,
     ) -> Result<bool, String> {
         let program = self.program.as_ref().map_err(Clone::clone)?;
-        let evaluated = limited(budget, |part| program.evaluate_bool(variables, part));
-        evaluated.map_err(|why| why.to_string())
+        let evaluated = evaluate_limited(budget, |part| program.evaluate_bool(variables, part));
+        evaluated.map_err(|error| error.to_string())
     }
 }
 
 /// Evaluates one expression within its own cost limit and the remaining total one.
-pub(super) fn limited<T>(
+pub(super) fn evaluate_limited<T>(
     budget: &mut Budget,
     evaluate: impl FnOnce(&mut Budget) -> Result<T, EvalError>,
 ) -> Result<T, EvalError> {
@@ -91,17 +90,17 @@ pub(super) fn limited<T>(
     value
 }
 
-/// What the variables of a request are read from.
-pub(super) struct Source<'a> {
+/// Owns the data that the CEL variables of a request borrow.
+pub(super) struct VariableSource<'a> {
     request: Value,
     namespace: Option<Value>,
     versioned: &'a Versioned<'a>,
-    asker: Asker<'a>,
+    authorizer: CelAuthorizer<'a>,
     check: Check,
 }
 
-impl<'a> Source<'a> {
-    /// A request in one version. `with_namespace` reads the namespace object too.
+impl<'a> VariableSource<'a> {
+    /// `with_namespace` also reads the Namespace object, for `namespaceObject`.
     pub(super) fn new(
         request: &Request<'a>,
         versioned: &'a Versioned<'a>,
@@ -126,13 +125,13 @@ impl<'a> Source<'a> {
                 .server
                 .store()
                 .snapshot()
-                .find("namespaces", "", namespace)
+                .find(resources::NAMESPACES, "", namespace)
         });
         Self {
             request: Value::Object(request_json(request, versioned)),
             namespace: found.flatten().map(|namespace| namespace.value()),
             versioned,
-            asker: Asker {
+            authorizer: CelAuthorizer {
                 server: request.server,
                 user: &request.context.user,
             },
@@ -140,33 +139,33 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The variables of every expression of admission.
+    /// The variables that all admission expressions can use.
     pub(super) fn variables<'s>(&'s self, request_type: &'s Type) -> Variables<'s> {
         let object = |object: Option<&'s Value>| object.map_or(Cel::Null, Cel::json);
-        let check = Authz::resource(&self.asker, self.check.clone());
+        let check = Authz::resource(&self.authorizer, self.check.clone());
         Variables::new()
             .with("object", object(self.versioned.new.as_deref()))
             .with("oldObject", object(self.versioned.old.as_deref()))
             .with("request", Cel::of(&self.request, request_type))
             .with("namespaceObject", object(self.namespace.as_ref()))
-            .with("authorizer", Cel::Authz(Authz::new(&self.asker)))
+            .with("authorizer", Cel::Authz(Authz::new(&self.authorizer)))
             .with("authorizer.requestResource", Cel::Authz(check))
     }
 }
 
-/// Asks the server's authorizers for the user of a request, or for a ServiceAccount.
-struct Asker<'a> {
+/// Backs the CEL variable `authorizer`. Authorizes the request's user, or a ServiceAccount that the expression names.
+struct CelAuthorizer<'a> {
     server: &'a ApiServer,
     user: &'a User,
 }
 
-impl fmt::Debug for Asker<'_> {
+impl fmt::Debug for CelAuthorizer<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Asker")
+        f.write_str("CelAuthorizer")
     }
 }
 
-impl Authorizer for Asker<'_> {
+impl Authorizer for CelAuthorizer<'_> {
     fn decide(&self, check: &Check) -> Decision {
         let account = check.service_account.as_ref();
         let account = account.map(|(namespace, name)| account_user(namespace, name));
@@ -184,9 +183,9 @@ impl Authorizer for Asker<'_> {
             node_name: None,
         };
         match self.server.decide(&attributes) {
-            authz::Decision::Allow(why) => Decision {
+            authz::Decision::Allow(message) => Decision {
                 is_allowed: true,
-                reason: why.to_string(),
+                reason: message.to_string(),
                 error: None,
             },
             authz::Decision::NoOpinion(reason) => Decision {
@@ -198,14 +197,11 @@ impl Authorizer for Asker<'_> {
 }
 
 fn account_user(namespace: &str, name: &str) -> User {
-    let groups = [
-        "system:serviceaccounts".to_owned(),
-        format!("system:serviceaccounts:{namespace}"),
-        "system:authenticated".to_owned(),
-    ];
+    let mut groups = service_accounts::groups(namespace);
+    groups.push("system:authenticated".to_owned());
     User {
         name: service_accounts::username(namespace, name),
-        groups: groups.into(),
+        groups,
         ..User::default()
     }
 }

@@ -1,45 +1,30 @@
 //! `DenyServiceExternalIPs`: prevents Services from intercepting traffic by claiming addresses of others (CVE-2020-8554).
 //!
-//! On unless the server is told otherwise (`docs/decisions/2026-11-25-external-ips.md`). Addresses that a Service has
-//! already may stay.
+//! Enabled by default (see `docs/security.md`). A Service may keep the addresses that it already has.
 
-use futures::future::BoxFuture;
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use serde_json::Value;
 
-use super::{Effects, On, Plugin, Request};
+use super::{OperationMatcher, Plugin, Request};
 
 pub(super) struct DenyServiceExternalIps;
 
 impl Plugin for DenyServiceExternalIps {
-    fn name(&self) -> &'static str {
-        "DenyServiceExternalIPs"
-    }
-
-    fn on(&self) -> &'static [On] {
-        const { &[On::write("services")] }
+    fn matchers(&self) -> &'static [OperationMatcher] {
+        const { &[OperationMatcher::write(resources::SERVICES)] }
     }
 
     fn handles(&self, request: &Request<'_>) -> bool {
-        request.is_on(self.on()) && !request.server.options().allow_service_external_ips
+        request.matches_any(self.matchers()) && !request.server.options().allow_service_external_ips
     }
 
-    fn validate<'a>(
-        &'a self,
-        request: &'a Request<'a>,
-        new: Option<&'a Value>,
-        _: &'a mut Effects,
-    ) -> BoxFuture<'a, Result<(), Status>> {
-        let known = request.old.map_or(&[][..], external_ips);
-        let adds = |new: &Value| external_ips(new).iter().any(|ip| !known.contains(ip));
-        let judged = match new {
-            Some(new) if adds(new) => {
-                let why = "Use of external IPs is denied by admission control";
-                Err(request.forbidden(new, why))
-            }
-            _ => Ok(()),
-        };
-        Box::pin(std::future::ready(judged))
+    fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
+        let existing = request.old.map_or(&[][..], external_ips);
+        if external_ips(new).iter().all(|ip| existing.contains(ip)) {
+            return Ok(());
+        }
+        Err(request.forbidden(new, "Use of external IPs is denied by admission control"))
     }
 }
 

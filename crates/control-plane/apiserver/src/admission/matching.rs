@@ -2,6 +2,7 @@
 //! other versions.
 
 use kontiki_apimachinery::selector::{LabelSelector, Lookup};
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::{Kind, Subresource};
 use serde::Deserialize;
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 use super::{Operation, Request};
 
-/// Kinds that no webhook or policy may hold back: who locked himself out could not undo it.
+/// Resources that webhooks and policies never see, so that an administrator can always remove a broken one.
 const EXEMPT: &[&str] = &[
     "mutatingwebhookconfigurations",
     "validatingwebhookconfigurations",
@@ -19,7 +20,7 @@ const EXEMPT: &[&str] = &[
     "mutatingadmissionpolicybindings",
 ];
 
-/// A rule: operations on resources.
+/// Upstream's `NamedRuleWithOperations`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Rule {
@@ -31,9 +32,9 @@ pub(super) struct Rule {
     resource_names: Option<Vec<String>>,
 }
 
-/// What is matched by rules.
+/// The attributes of a request that rules match.
 #[derive(Debug, Clone, Copy)]
-struct Place<'a> {
+struct RuleAttributes<'a> {
     group: &'a str,
     version: &'a str,
     resource: &'a str,
@@ -42,67 +43,66 @@ struct Place<'a> {
     name: &'a str,
 }
 
-fn names(list: Option<&Vec<String>>, wanted: &str) -> bool {
+fn names(list: Option<&Vec<String>>, expected: &str) -> bool {
     let mut entries = list.into_iter().flatten();
-    entries.any(|entry| entry == "*" || entry == wanted)
+    entries.any(|entry| entry == "*" || entry == expected)
 }
 
 impl Rule {
-    fn matches(&self, operation: Operation, place: &Place<'_>) -> bool {
+    fn matches(&self, operation: Operation, attributes: &RuleAttributes<'_>) -> bool {
         names(self.operations.as_ref(), operation.name())
-            && names(self.api_groups.as_ref(), place.group)
-            && names(self.api_versions.as_ref(), place.version)
-            && self.is_in_scope(place)
-            && self.has_resource(place)
-            && self.has_name(place.name)
+            && names(self.api_groups.as_ref(), attributes.group)
+            && names(self.api_versions.as_ref(), attributes.version)
+            && self.is_in_scope(attributes)
+            && self.has_resource(attributes)
+            && self.has_name(attributes.name)
     }
 
-    /// Namespaces count as objects of the cluster.
-    fn is_in_scope(&self, place: &Place<'_>) -> bool {
-        let is_namespace = place.group.is_empty() && place.resource == "namespaces";
-        let is_clusters = is_namespace || place.namespace.is_empty();
+    /// Namespaces count as cluster-scoped.
+    fn is_in_scope(&self, attributes: &RuleAttributes<'_>) -> bool {
+        let is_namespace = attributes.group.is_empty() && attributes.resource == "namespaces";
+        let is_cluster_scoped = is_namespace || attributes.namespace.is_empty();
         match self.scope.as_deref() {
-            Some("Namespaced") => !is_clusters,
-            Some("Cluster") => is_clusters,
+            Some("Namespaced") => !is_cluster_scoped,
+            Some("Cluster") => is_cluster_scoped,
             _ => true,
         }
     }
 
-    fn has_resource(&self, place: &Place<'_>) -> bool {
+    fn has_resource(&self, attributes: &RuleAttributes<'_>) -> bool {
         let mut resources = self.resources.iter().flatten();
         resources.any(|entry| {
             let (resource, subresource) = entry.split_once('/').unwrap_or((entry, ""));
-            let one_of = |wanted: &str, found: &str| wanted == "*" || wanted == found;
-            one_of(resource, place.resource) && one_of(subresource, place.subresource)
+            let one_of = |expected: &str, found: &str| expected == "*" || expected == found;
+            one_of(resource, attributes.resource) && one_of(subresource, attributes.subresource)
         })
     }
 
     fn has_name(&self, name: &str) -> bool {
         let names = self.resource_names.as_deref().unwrap_or_default();
-        names.is_empty() || names.iter().any(|known| known == name)
+        names.is_empty() || names.iter().any(|allowed| allowed == name)
     }
 }
 
-/// All that a configuration says about which requests it is about.
+/// The rules and selectors that decide which requests a webhook, policy or binding applies to.
 #[derive(Debug)]
-pub(super) struct Criteria {
+pub(super) struct MatchCriteria {
     rules: Vec<Rule>,
     excluded: Vec<Rule>,
     namespaces: LabelSelector,
     objects: LabelSelector,
     is_equivalent: bool,
-    /// No rules mean any request, as in a binding.
+    /// An empty list of rules matches every request, as in a binding.
     matches_without_rules: bool,
 }
 
-impl Criteria {
-    /// Of a webhook.
-    pub(super) fn of_webhook(webhook: &Value) -> Self {
+impl MatchCriteria {
+    pub(super) fn from_webhook(webhook: &Value) -> Self {
         Self::new(webhook, "rules", false)
     }
 
-    /// Of a policy's `matchConstraints` or a binding's `matchResources`.
-    pub(super) fn of_policy(constraints: &Value, matches_without_rules: bool) -> Self {
+    /// Parses a policy's `matchConstraints` or a binding's `matchResources`.
+    pub(super) fn from_policy(constraints: &Value, matches_without_rules: bool) -> Self {
         Self::new(constraints, "resourceRules", matches_without_rules)
     }
 
@@ -110,7 +110,7 @@ impl Criteria {
         let list = |field: &str| Vec::<Rule>::deserialize(&from[field]).unwrap_or_default();
         let selector = |field: &str| match &from[field] {
             Value::Null => LabelSelector::everything(),
-            // Validation lets no other through.
+            // Validation rejects selectors that do not parse.
             found => LabelSelector::from_value(found).unwrap_or_else(|_| LabelSelector::nothing()),
         };
         Self {
@@ -123,29 +123,37 @@ impl Criteria {
         }
     }
 
-    /// The version in which the request is to be judged, if it is to be.
+    /// The version in which the request matches, or `None` if it does not match.
     pub(super) fn matched(
         &self,
         request: &Request<'_>,
         new: Option<&Value>,
     ) -> Result<Option<Kind>, Status> {
-        if self.ruled(&self.excluded, request, new).is_some() {
+        if self.match_rules(&self.excluded, request, new).is_some() {
             return Ok(None);
         }
-        let ruled = if self.rules.is_empty() && self.matches_without_rules {
+        let match_rules = if self.rules.is_empty() && self.matches_without_rules {
             Some(request.target.kind.clone())
         } else {
-            self.ruled(&self.rules, request, new)
+            self.match_rules(&self.rules, request, new)
         };
-        let Some(kind) = ruled else { return Ok(None) };
-        let is_selected = self.selects_namespace(request, new)? && self.selects(request, new);
+        let Some(kind) = match_rules else {
+            return Ok(None);
+        };
+        let is_selected =
+            self.selects_namespace(request, new)? && self.selects_object(request, new);
         Ok(is_selected.then_some(kind))
     }
 
-    fn ruled(&self, rules: &[Rule], request: &Request<'_>, new: Option<&Value>) -> Option<Kind> {
+    fn match_rules(
+        &self,
+        rules: &[Rule],
+        request: &Request<'_>,
+        new: Option<&Value>,
+    ) -> Option<Kind> {
         let target = request.target;
         let matches = |kind: &Kind| {
-            let place = Place {
+            let attributes = RuleAttributes {
                 group: kind.group(),
                 version: kind.version(),
                 resource: kind.plural(),
@@ -154,7 +162,7 @@ impl Criteria {
                 name: name_of(request, new),
             };
             let mut rules = rules.iter();
-            rules.any(|rule| rule.matches(request.operation, &place))
+            rules.any(|rule| rule.matches(request.operation, &attributes))
         };
         if matches(&target.kind) {
             return Some(target.kind.clone());
@@ -169,7 +177,7 @@ impl Criteria {
         others.find(|kind| matches(kind)).cloned()
     }
 
-    /// Objects of the cluster are in no namespace that could be selected; a namespace is chosen by its own labels.
+    /// Cluster-scoped objects always match, except Namespaces, which are matched by their own labels.
     fn selects_namespace(
         &self,
         request: &Request<'_>,
@@ -192,14 +200,14 @@ impl Criteria {
         }
         let namespace = &request.target.namespace;
         let snapshot = request.server.store().snapshot();
-        match snapshot.find("namespaces", "", namespace) {
+        match snapshot.find(resources::NAMESPACES, "", namespace) {
             Some(found) => Ok(self.namespaces.matches(&found.header.labels)),
             None => Err(Status::not_found("", "namespaces", namespace)),
         }
     }
 
-    /// Either state of the object may be what is selected.
-    fn selects(&self, request: &Request<'_>, new: Option<&Value>) -> bool {
+    /// The object selector matches if it matches the old or the new object.
+    fn selects_object(&self, request: &Request<'_>, new: Option<&Value>) -> bool {
         let mut states = [new, request.old].into_iter().flatten();
         self.objects.is_everything() || states.any(|object| self.objects.matches(labels(object)))
     }
@@ -215,7 +223,7 @@ pub(super) fn is_exempt(request: &Request<'_>) -> bool {
     kind.group() == "admissionregistration.k8s.io" && EXEMPT.contains(&kind.plural())
 }
 
-/// The name, which a create's URL does not tell.
+/// The object's name. For a create it comes from the body.
 pub(super) fn name_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &'a str {
     let name = request.target.name.as_str();
     if name.is_empty() {
@@ -226,7 +234,7 @@ pub(super) fn name_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &
     }
 }
 
-/// The namespace; a namespace lies in itself.
+/// The request's namespace. For a Namespace object that is its own name.
 pub(super) fn namespace_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &'a str {
     let kind = &request.target.kind;
     if kind.group().is_empty() && kind.plural() == "namespaces" {

@@ -5,46 +5,44 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_policy::pod_security::{Checked, Level, Policy, Standard, Violations, evaluate};
 use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
 use super::{Effects, Operation, Plugin, Request};
+use crate::authz::rbac::aggregate_errors;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
-/// Pods that are looked at when a namespace gets a stricter standard (upstream `defaultNamespaceMaxPodsToCheck`).
+/// Maximum number of existing pods that are checked against a stricter standard (upstream's `defaultNamespaceMaxPodsToCheck`).
 const MAX_PODS_TO_CHECK: usize = 3000;
 
-/// Resources with pod templates, and where those are.
+/// Resources with pod templates, and the JSON pointer to the template.
 const TEMPLATES: [(&str, &str); 8] = [
-    ("replicationcontrollers", "/spec/template"),
-    ("podtemplates", "/template"),
-    ("replicasets.apps", "/spec/template"),
-    ("deployments.apps", "/spec/template"),
-    ("statefulsets.apps", "/spec/template"),
-    ("daemonsets.apps", "/spec/template"),
-    ("jobs.batch", "/spec/template"),
-    ("cronjobs.batch", "/spec/jobTemplate/spec/template"),
+    (resources::REPLICATION_CONTROLLERS, "/spec/template"),
+    (resources::POD_TEMPLATES, "/template"),
+    (resources::REPLICA_SETS, "/spec/template"),
+    (resources::DEPLOYMENTS, "/spec/template"),
+    (resources::STATEFUL_SETS, "/spec/template"),
+    (resources::DAEMON_SETS, "/spec/template"),
+    (resources::JOBS, "/spec/template"),
+    (resources::CRON_JOBS, "/spec/jobTemplate/spec/template"),
 ];
 
 pub(super) struct PodSecurity;
 
 impl Plugin for PodSecurity {
-    fn name(&self) -> &'static str {
-        "PodSecurity"
-    }
-
     fn handles(&self, request: &Request<'_>) -> bool {
         if !matches!(request.operation, Operation::Create | Operation::Update) {
             return false;
         }
         let subresource = request.target.subresource;
         match &**request.target.kind.resource() {
-            "namespaces" => subresource.is_none(),
-            "pods" => !is_ignored(subresource) && has_policy(request),
+            resources::NAMESPACES => subresource.is_none(),
+            resources::PODS => !is_ignored(subresource) && has_policy(request),
             resource => {
-                subresource.is_none() && template_at(resource).is_some() && has_policy(request)
+                subresource.is_none() && template_pointer(resource).is_some() && has_policy(request)
             }
         }
     }
@@ -58,26 +56,24 @@ impl Plugin for PodSecurity {
         let Some(new) = new else {
             return Box::pin(std::future::ready(Ok(())));
         };
-        let judged = match &**request.target.kind.resource() {
-            "namespaces" => namespace(request, new, effects),
-            "pods" => pod(request, new, effects),
+        let result = match &**request.target.kind.resource() {
+            resources::NAMESPACES => namespace(request, new, effects),
+            resources::PODS => pod(request, new, effects),
             resource => {
                 template(request, resource, new, effects);
                 Ok(())
             }
         };
-        Box::pin(std::future::ready(judged))
+        Box::pin(std::future::ready(result))
     }
 }
 
-fn template_at(resource: &str) -> Option<&'static str> {
-    let mut templates = TEMPLATES.iter();
-    templates
-        .find(|(known, _)| *known == resource)
-        .map(|(_, at)| *at)
+fn template_pointer(resource: &str) -> Option<&'static str> {
+    let (_, pointer) = TEMPLATES.iter().find(|(name, _)| *name == resource)?;
+    Some(pointer)
 }
 
-/// Parts of a pod that have nothing of its spec.
+/// Subresources that cannot change a pod's spec.
 fn is_ignored(subresource: Option<Subresource>) -> bool {
     subresource.is_some_and(|part| {
         matches!(
@@ -90,7 +86,7 @@ fn is_ignored(subresource: Option<Subresource>) -> bool {
 /// Only needs the labels in the stored header, so the namespace is not decoded.
 fn has_policy(request: &Request<'_>) -> bool {
     let snapshot = request.server.store().snapshot();
-    let namespace = snapshot.find("namespaces", "", &request.target.namespace);
+    let namespace = snapshot.find(resources::NAMESPACES, "", &request.target.namespace);
     namespace.is_some_and(|namespace| {
         let mut labels = namespace.header.labels.iter();
         labels.any(|(key, _)| key.starts_with(PREFIX))
@@ -99,14 +95,14 @@ fn has_policy(request: &Request<'_>) -> bool {
 
 fn policy_of_namespace(request: &Request<'_>, effects: &mut Effects) -> Option<Policy> {
     let snapshot = request.server.store().snapshot();
-    let namespace = snapshot.find("namespaces", "", &request.target.namespace)?;
+    let namespace = snapshot.find(resources::NAMESPACES, "", &request.target.namespace)?;
     let (policy, errors) = Policy::of_labels(&namespace.value());
     if !errors.is_empty() {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        note(
+        annotate(
             effects,
             "error",
-            format!("Failed to parse policy: {}", aggregated(&errors)),
+            format!("Failed to parse policy: {}", aggregate_errors(&errors)),
         );
     } else if policy.is_privileged() {
         return None;
@@ -114,15 +110,7 @@ fn policy_of_namespace(request: &Request<'_>, effects: &mut Effects) -> Option<P
     Some(policy)
 }
 
-/// As Go prints several errors.
-fn aggregated(errors: &[String]) -> String {
-    match errors {
-        [error] => error.clone(),
-        errors => format!("[{}]", errors.join(", ")),
-    }
-}
-
-fn note(effects: &mut Effects, key: &str, value: String) {
+fn annotate(effects: &mut Effects, key: &str, value: String) {
     effects.annotations.push((format!("{PREFIX}{key}"), value));
 }
 
@@ -133,46 +121,46 @@ fn pod(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), 
     let Some(policy) = policy_of_namespace(request, effects) else {
         return Ok(());
     };
-    let found = Found::new(new);
-    note(effects, "enforce-policy", policy.enforce.to_string());
-    let enforced = found.by(policy.enforce);
-    found.audit(policy.audit, effects);
+    let pod_view = PodView::new(new);
+    annotate(effects, "enforce-policy", policy.enforce.to_string());
+    let enforced = pod_view.violations(policy.enforce);
+    pod_view.audit(policy.audit, effects);
     if let Some(violations) = enforced {
         let (standard, details) = (policy.enforce, violations.details());
-        let why = format!("violates PodSecurity \"{standard}\": {details}");
-        return Err(request.forbidden(new, &why));
+        let message = format!("violates PodSecurity \"{standard}\": {details}");
+        return Err(request.forbidden(new, &message));
     }
-    found.warn(policy.warn, effects);
+    pod_view.warn(policy.warn, effects);
     Ok(())
 }
 
 fn template(request: &Request<'_>, resource: &str, new: &Value, effects: &mut Effects) {
-    let template = template_at(resource).and_then(|at| new.pointer(at));
+    let template = template_pointer(resource).and_then(|pointer| new.pointer(pointer));
     let (Some(template), Some(policy)) = (template, policy_of_namespace(request, effects)) else {
         return;
     };
-    let found = Found::new(template);
-    found.audit(policy.audit, effects);
-    found.warn(policy.warn, effects);
+    let pod_view = PodView::new(template);
+    pod_view.audit(policy.audit, effects);
+    pod_view.warn(policy.warn, effects);
 }
 
-/// A pod or a template, read for the checks.
-struct Found {
+/// The parts of a pod or template that the checks read.
+struct PodView {
     annotations: BTreeMap<String, String>,
     spec: k8s_openapi::api::core::v1::PodSpec,
 }
 
-impl Found {
+impl PodView {
     fn new(pod: &Value) -> Self {
-        let read = |at: &str| pod.pointer(at).cloned().unwrap_or_default();
+        let read = |pointer: &str| pod.pointer(pointer).cloned().unwrap_or_default();
         Self {
             annotations: serde_json::from_value(read("/metadata/annotations")).unwrap_or_default(),
-            // It has passed validation.
+            // The spec has passed validation, so it decodes.
             spec: serde_json::from_value(read("/spec")).unwrap_or_default(),
         }
     }
 
-    fn by(&self, standard: Standard) -> Option<Violations> {
+    fn violations(&self, standard: Standard) -> Option<Violations> {
         let checked = Checked {
             annotations: &self.annotations,
             spec: &self.spec,
@@ -181,8 +169,8 @@ impl Found {
     }
 
     fn audit(&self, standard: Standard, effects: &mut Effects) {
-        if let Some(violations) = self.by(standard) {
-            note(
+        if let Some(violations) = self.violations(standard) {
+            annotate(
                 effects,
                 "audit-violations",
                 would_violate(standard, &violations),
@@ -191,7 +179,7 @@ impl Found {
     }
 
     fn warn(&self, standard: Standard, effects: &mut Effects) {
-        if let Some(violations) = self.by(standard) {
+        if let Some(violations) = self.violations(standard) {
             effects.warnings.push(would_violate(standard, &violations));
         }
     }
@@ -202,7 +190,7 @@ fn would_violate(standard: Standard, violations: &Violations) -> String {
     format!("would violate PodSecurity \"{standard}\": {details}")
 }
 
-/// Whether an update may change what the checks find: images, and containers that come or go.
+/// Whether an update can change the result of the checks: it changes an image, or adds or removes a container.
 fn is_significant(new: &Value, old: &Value) -> bool {
     let containers = |pod: &Value, list: &str| -> Vec<Value> {
         let list = pod["spec"][list].as_array();
@@ -213,10 +201,10 @@ fn is_significant(new: &Value, old: &Value) -> bool {
         let mut pairs = new.iter().zip(&old);
         new.len() != old.len() || pairs.any(|(new, old)| new["image"] != old["image"])
     };
-    let known = containers(old, "ephemeralContainers");
+    let existing = containers(old, "ephemeralContainers");
     let is_new = |container: &Value| {
-        let mut known = known.iter();
-        let same = known.find(|known| known["name"] == container["name"]);
+        let mut existing = existing.iter();
+        let same = existing.find(|existing| existing["name"] == container["name"]);
         same.is_none_or(|same| same["image"] != container["image"])
     };
     differs("containers")
@@ -227,21 +215,23 @@ fn is_significant(new: &Value, old: &Value) -> bool {
 fn namespace(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), Status> {
     let (policy, errors) = Policy::of_labels(new);
     let Some(old) = request.old else {
-        return refuse(request, new, &errors);
+        return reject_invalid(request, new, &errors);
     };
     let (before, old_errors) = Policy::of_labels(old);
     if errors != old_errors {
-        refuse(request, new, &errors)?;
+        reject_invalid(request, new, &errors)?;
     }
     let (enforce, before) = (policy.enforce, before.enforce);
-    let is_laxer = enforce.version == before.version && enforce.level <= before.level;
-    if enforce != before && enforce.level != Level::Privileged && !is_laxer {
-        effects.warnings.extend(violators(request, enforce));
+    let is_less_strict = enforce.version == before.version && enforce.level <= before.level;
+    if enforce != before && enforce.level != Level::Privileged && !is_less_strict {
+        effects
+            .warnings
+            .extend(existing_pod_warnings(request, enforce));
     }
     Ok(())
 }
 
-fn refuse(
+fn reject_invalid(
     request: &Request<'_>,
     new: &Value,
     errors: &[kontiki_apimachinery::field_error::FieldError],
@@ -252,13 +242,15 @@ fn refuse(
     Err(request.target.kind.invalid(new, errors))
 }
 
-/// What to tell of the pods that a namespace has and that its new standard would refuse.
-fn violators(request: &Request<'_>, enforce: Standard) -> Vec<String> {
+/// Warnings about the existing pods of a namespace that violate its new standard.
+fn existing_pod_warnings(request: &Request<'_>, enforce: Standard) -> Vec<String> {
     let namespace = &request.target.name;
     let snapshot = request.server.store().snapshot();
-    let pods: Vec<_> = snapshot.list("pods", Some(namespace), None).collect();
+    let pods: Vec<_> = snapshot
+        .list(resources::PODS, Some(namespace), None)
+        .collect();
     let n_pods = pods.len();
-    // One of each owner first: the others are mostly like it.
+    // Check one pod of each owner first, because its siblings are usually identical.
     let mut owners = BTreeSet::new();
     let (first, later): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| {
         let owner = pod.header.owners.first();
@@ -268,7 +260,7 @@ fn violators(request: &Request<'_>, enforce: Standard) -> Vec<String> {
     let mut counts: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for pod in checked {
         let value = pod.value();
-        if let Some(violations) = Found::new(&value).by(enforce) {
+        if let Some(violations) = PodView::new(&value).violations(enforce) {
             let name = Meta::of(&value).name().to_owned();
             let first = (name.clone(), 0);
             let count = counts.entry(violations.reasons()).or_insert(first);
@@ -287,15 +279,15 @@ fn violators(request: &Request<'_>, enforce: Standard) -> Vec<String> {
             "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{enforce}\""
         ));
     }
-    let told = counts
+    let per_pod = counts
         .into_iter()
         .map(|(reasons, (name, count))| match count {
             1 => format!("{name}: {reasons}"),
             2 => format!("{name} (and 1 other pod): {reasons}"),
             count => format!("{name} (and {} other pods): {reasons}", count - 1),
         });
-    let mut told: Vec<String> = told.collect();
-    told.sort();
-    warnings.extend(told);
+    let mut per_pod: Vec<String> = per_pod.collect();
+    per_pod.sort();
+    warnings.extend(per_pod);
     warnings
 }

@@ -1,16 +1,17 @@
 //! `ValidatingAdmissionPolicy`: evaluates users' rules in CEL, where bindings apply them.
 //!
-//! A policy says what must hold, of which requests, with what kind of parameters; a binding says where, with which
-//! parameters, and what a failure brings: a refusal, a warning, a note for the audit log. Policies and bindings are
-//! compiled once for each of their revisions; an expression is evaluated within upstream's budget.
+//! A policy holds the expressions, the requests that they apply to, and the kind of their parameters. A binding selects the
+//! scope, the parameters, and the action on failure: deny, warn or audit. Policies and bindings are compiled once per revision,
+//! and expressions are evaluated within upstream's cost budget.
 //!
-//! Not here: whether expressions fit the kinds that are matched; a controller tells it in the policy's status.
+//! Type checking against the matched kinds is done by a controller, which reports in the policy's status.
 
 use std::sync::Arc;
 
 use binding::Binding;
-use decision::{Decision, Verdict};
+use decision::{Decision, Violation};
 use futures::future::BoxFuture;
+use kontiki_base::resources;
 use kontiki_base::status::{Cause, Reason, Status};
 use kontiki_cel::admission;
 use kontiki_scheme::kind::Kind;
@@ -18,12 +19,12 @@ use kontiki_state::Object;
 use policy::Policy;
 use serde_json::{Value, json};
 
-use super::expressions::Source;
+use super::expressions::VariableSource;
 use super::matching::{self, name_of};
 use super::review::Versioned;
 use super::{Effects, Plugin, Request};
-use crate::authz::forbidden_because;
-use crate::options::Target;
+use crate::authz::forbidden_target;
+use crate::request::Target;
 
 mod binding;
 mod decision;
@@ -32,21 +33,21 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-const POLICIES: &str = "validatingadmissionpolicies.admissionregistration.k8s.io";
-const BINDINGS: &str = "validatingadmissionpolicybindings.admissionregistration.k8s.io";
-/// The audit annotation of failures that are only noted.
+/// The audit annotation for failures under the `Audit` action.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// `ValidatingAdmissionPolicy`.
 pub(super) struct Policies;
 
 impl Plugin for Policies {
-    fn name(&self) -> &'static str {
-        "ValidatingAdmissionPolicy"
-    }
-
     fn handles(&self, request: &Request<'_>) -> bool {
-        request.server.store().snapshot().count(BINDINGS) > 0 && !matching::is_exempt(request)
+        request
+            .server
+            .store()
+            .snapshot()
+            .count(resources::VALIDATING_ADMISSION_POLICY_BINDINGS)
+            > 0
+            && !matching::is_exempt(request)
     }
 
     fn validate<'a>(
@@ -59,7 +60,7 @@ impl Plugin for Policies {
     }
 }
 
-/// A failure that refuses the request.
+/// A failure that rejects the request.
 struct Denial {
     policy: String,
     binding: Option<String>,
@@ -74,11 +75,13 @@ async fn validate(
 ) -> Result<(), Status> {
     let snapshot = request.server.store().snapshot();
     let bindings: Vec<Arc<Binding>> = snapshot
-        .list(BINDINGS, None, None)
+        .list(resources::VALIDATING_ADMISSION_POLICY_BINDINGS, None, None)
         .filter_map(|object| object.typed::<Binding>().ok())
         .collect();
     let mut denials = Vec::new();
-    let policies: Vec<Arc<Object>> = snapshot.list(POLICIES, None, None).collect();
+    let policies: Vec<Arc<Object>> = snapshot
+        .list(resources::VALIDATING_ADMISSION_POLICIES, None, None)
+        .collect();
     for object in policies {
         let bound = |binding: &&Arc<Binding>| *binding.policy == *object.key.name;
         let mut bindings = bindings.iter().filter(bound).peekable();
@@ -89,57 +92,57 @@ async fn validate(
             continue;
         };
         let matched = policy.criteria.matched(request, new);
-        let kind = match (matched, &policy.broken) {
+        let kind = match (matched, &policy.compile_error) {
             (Ok(None), _) => continue,
             (Ok(Some(kind)), None) => kind,
-            (Err(why), _) => {
-                denials.extend(policy.misconfigured(None, &why.message));
+            (Err(error), _) => {
+                denials.extend(policy.misconfigured(None, &error.message));
                 continue;
             }
-            (Ok(_), Some(why)) => {
-                denials.extend(policy.misconfigured(None, why));
+            (Ok(_), Some(error)) => {
+                denials.extend(policy.misconfigured(None, error));
                 continue;
             }
         };
         for binding in bindings {
-            let bound = Bound {
+            let bound = BoundPolicy {
                 policy: &policy,
                 binding,
                 kind: kind.clone(),
             };
             match bound.decide(request, new).await {
-                Ok(decisions) => bound.act(decisions, &mut denials, effects),
-                Err(why) => denials.extend(policy.misconfigured(Some(&binding.name), &why)),
+                Ok(decisions) => bound.apply_actions(decisions, &mut denials, effects),
+                Err(error) => denials.extend(policy.misconfigured(Some(&binding.name), &error)),
             }
         }
     }
     match denials.into_iter().next() {
         None => Ok(()),
-        Some(denial) => Err(refused(request, new, &denial)),
+        Some(denial) => Err(denial_status(request, new, &denial)),
     }
 }
 
 /// A policy under one of its bindings, for a request in one version.
-struct Bound<'p> {
+struct BoundPolicy<'p> {
     policy: &'p Policy,
     binding: &'p Binding,
     kind: Kind,
 }
 
-impl Bound<'_> {
-    /// What the policy says, for each of the binding's parameters.
+impl BoundPolicy<'_> {
+    /// Evaluates the policy once for each parameter object of the binding.
     async fn decide(
         &self,
         request: &Request<'_>,
         new: Option<&Value>,
     ) -> Result<Vec<Decision>, String> {
         let matched = self.binding.criteria.matched(request, new);
-        if matched.map_err(|why| why.message)?.is_none() {
+        if matched.map_err(|error| error.message)?.is_none() {
             return Ok(Vec::new());
         }
         let params = params::collect(self.policy, self.binding, request).await?;
         let versioned = Versioned::new(request, &self.kind, new);
-        let source = Source::new(request, &versioned, true);
+        let source = VariableSource::new(request, &versioned, true);
         let request_type = admission::request_type();
         let decided = params.iter().map(|params| {
             let variables = source.variables(&request_type);
@@ -148,11 +151,16 @@ impl Bound<'_> {
         Ok(decided.collect())
     }
 
-    fn act(&self, decisions: Vec<Decision>, denials: &mut Vec<Denial>, effects: &mut Effects) {
+    fn apply_actions(
+        &self,
+        decisions: Vec<Decision>,
+        denials: &mut Vec<Denial>,
+        effects: &mut Effects,
+    ) {
         let (policy, binding) = (&self.policy.name, &self.binding.name);
         for decision in decisions {
-            for (i, verdict) in decision.failures {
-                let Verdict { message, reason } = verdict;
+            for (i, violation) in decision.failures {
+                let Violation { message, reason } = violation;
                 if self.binding.audits {
                     let failure = json!([{
                         "message": message, "policy": policy, "binding": binding, "expressionIndex": i,
@@ -170,10 +178,10 @@ impl Bound<'_> {
                     denials.push(self.denial(message, reason));
                 }
             }
-            let broken = decision.broken_annotations.into_iter();
-            denials.extend(broken.map(|why| self.denial(why, Reason::Invalid)));
+            let compile_error = decision.annotation_errors.into_iter();
+            denials.extend(compile_error.map(|error| self.denial(error, Reason::Invalid)));
             for (key, value) in decision.annotations {
-                noted(effects, format!("{policy}/{key}"), value);
+                add_annotation(effects, format!("{policy}/{key}"), value);
             }
         }
     }
@@ -188,40 +196,40 @@ impl Bound<'_> {
     }
 }
 
-/// Values of one key, of several bindings, stand side by side.
-fn noted(effects: &mut Effects, key: String, value: String) {
-    let known = effects
+/// Adds an audit annotation. Distinct values from several bindings are joined with commas.
+fn add_annotation(effects: &mut Effects, key: String, value: String) {
+    let existing = effects
         .annotations
         .iter_mut()
-        .find(|(known, _)| *known == key);
-    match known {
+        .find(|(existing, _)| *existing == key);
+    match existing {
         None => effects.annotations.push((key, value)),
-        Some((_, known)) if known.split(", ").any(|part| part == value) => {}
-        Some((_, known)) => {
-            known.push_str(", ");
-            known.push_str(&value);
+        Some((_, existing)) if existing.split(", ").any(|part| part == value) => {}
+        Some((_, existing)) => {
+            existing.push_str(", ");
+            existing.push_str(&value);
         }
     }
 }
 
 impl Policy {
-    /// What it means that the policy or a binding makes no sense: a refusal, unless failures are ignored.
-    fn misconfigured(&self, binding: Option<&str>, why: &str) -> Option<Denial> {
+    /// The denial for a misconfigured policy or binding, unless the failure policy is `Ignore`.
+    fn misconfigured(&self, binding: Option<&str>, detail: &str) -> Option<Denial> {
         let part = if binding.is_some() {
             "binding"
         } else {
             "policy"
         };
-        (!self.may_fail).then(|| Denial {
+        (!self.ignores_failures).then(|| Denial {
             policy: self.name.clone(),
             binding: binding.map(str::to_owned),
-            message: format!("failed to configure {part}: {why}"),
+            message: format!("failed to configure {part}: {detail}"),
             reason: Reason::Invalid,
         })
     }
 }
 
-fn refused(request: &Request<'_>, new: Option<&Value>, denial: &Denial) -> Status {
+fn denial_status(request: &Request<'_>, new: Option<&Value>, denial: &Denial) -> Status {
     let (policy, message) = (&denial.policy, &denial.message);
     let message = match &denial.binding {
         Some(binding) => format!(
@@ -233,7 +241,7 @@ fn refused(request: &Request<'_>, new: Option<&Value>, denial: &Denial) -> Statu
         name: name_of(request, new).to_owned(),
         ..request.target.clone()
     };
-    let mut status = forbidden_because(&target, &message);
+    let mut status = forbidden_target(&target, &message);
     status.reason = denial.reason;
     status.details.get_or_insert_default().causes.push(Cause {
         reason: String::new(),

@@ -6,8 +6,8 @@ use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 
 use super::matching::{name_of, namespace_of};
-use super::{Operation, Request, Sent};
-use crate::options::{DeleteOptions, WriteOptions};
+use super::{Operation, Request, RequestOptions};
+use crate::request::{DeleteOptions, WriteOptions};
 use crate::versions;
 
 /// The objects of a request in one version.
@@ -18,21 +18,21 @@ pub(super) struct Versioned<'a> {
 }
 
 impl<'a> Versioned<'a> {
-    /// The new object is in the stored version; a body of another kind (a Binding) stays as it is.
+    /// `new` is in the storage version. A body of another kind, such as a Binding, is not convert.
     pub(super) fn new(request: &Request<'a>, kind: &Kind, new: Option<&'a Value>) -> Self {
         let stored = kind.stored();
-        let shown = |object: &'a Value| {
+        let convert = |object: &'a Value| {
             let is_stored = object["apiVersion"] == stored.api_version();
             if object["kind"] == stored.kind() && (is_stored || kind.definition().is_some()) {
-                versions::tree(kind, object)
+                versions::in_version(kind, object)
             } else {
                 Cow::Borrowed(object)
             }
         };
         Self {
             kind: kind.clone(),
-            new: new.map(shown),
-            old: request.old.map(shown),
+            new: new.map(convert),
+            old: request.old.map(convert),
         }
     }
 }
@@ -61,13 +61,13 @@ pub(super) fn request_json(request: &Request<'_>, versioned: &Versioned<'_>) -> 
     set("name", text(name_of(request, new)));
     set("namespace", text(namespace_of(request, new)));
     set("operation", request.operation.name().into());
-    set("userInfo", user_json(request));
+    set("userInfo", request.context.user.to_user_info());
     set("dryRun", request.dry_run.into());
     set("options", options_json(request));
     review
 }
 
-/// A subresource that acts takes an object of a kind of its own, which the object itself tells.
+/// Subresources such as `binding` take a body of another kind, which is read from the body itself.
 fn kind_json(kind: &Kind, new: Option<&Value>) -> Value {
     let named = new.and_then(|new| Some((new["apiVersion"].as_str()?, new["kind"].as_str()?)));
     let (group, version, kind) = match named {
@@ -84,22 +84,7 @@ fn resource_json(kind: &Kind) -> Value {
     json!({"group": kind.group(), "version": kind.version(), "resource": kind.plural()})
 }
 
-fn user_json(request: &Request<'_>) -> Value {
-    let user = &request.context.user;
-    let mut json = json!({"username": user.name});
-    if !user.uid.is_empty() {
-        json["uid"] = user.uid.as_str().into();
-    }
-    if !user.groups.is_empty() {
-        json["groups"] = json!(user.groups);
-    }
-    if !user.extra.is_empty() {
-        json["extra"] = json!(user.extra);
-    }
-    json
-}
-
-/// The options as they were sent, under the kind of what is done: a patch says `UpdateOptions`, as upstream.
+/// The client's options, with the kind of the resulting operation: as upstream, a patch has `UpdateOptions`.
 fn options_json(request: &Request<'_>) -> Value {
     let kind = match request.operation {
         Operation::Create => "CreateOptions",
@@ -112,15 +97,19 @@ fn options_json(request: &Request<'_>) -> Value {
         options["dryRun"] = json!(["All"]);
     }
     match request.options {
-        Some(Sent::Write(sent)) => write_options(&mut options, sent),
-        Some(Sent::Delete(sent)) => delete_options(&mut options, sent),
+        Some(RequestOptions::Write(sent)) => write_options(&mut options, sent),
+        Some(RequestOptions::Delete(sent)) => delete_options(&mut options, sent),
         None => {}
     }
     options
 }
 
 fn write_options(options: &mut Value, sent: &WriteOptions) {
-    if let Some(manager) = sent.field_manager.as_deref().filter(|it| !it.is_empty()) {
+    if let Some(manager) = sent
+        .field_manager
+        .as_deref()
+        .filter(|name| !name.is_empty())
+    {
         options["fieldManager"] = manager.into();
     }
     if let Some(validation) = sent.field_validation.name() {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_registry::generate_name;
 use kontiki_scheme::kind::Subresource;
@@ -16,33 +17,30 @@ use kontiki_state::Interest;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::{Effects, On, Operation, Plugin, Request};
-use crate::authz::node::{MIRROR, Named};
+use super::{Effects, Operation, OperationMatcher, Plugin, Request};
+use crate::authz::node::{MIRROR, PodReferences};
 
-/// The account of pods that name none. A controller makes one in every namespace.
+/// The account of pods that name none. A controller creates it in every namespace.
 const DEFAULT: &str = "default";
 /// How long a pod of a new namespace waits for that account.
-const WAIT: Duration = Duration::from_secs(2);
+const DEFAULT_ACCOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Where containers look for their token.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// Longest valid name of a volume. The name is copied into every container before it is validated.
 const VOLUME_NAME_BYTES: usize = 63;
-/// Life of the token. The issuer knows by this very number that it is a pod's.
-const TOKEN_S: i64 = 3607;
+/// Lifetime of the token in seconds. The issuer recognizes a pod's projected token by this exact value.
+const TOKEN_LIFETIME_S: i64 = 3607;
 
 pub(super) struct ServiceAccount;
 
 impl Plugin for ServiceAccount {
-    fn name(&self) -> &'static str {
-        "ServiceAccount"
-    }
-
-    fn on(&self) -> &'static [On] {
+    fn matchers(&self) -> &'static [OperationMatcher] {
         const {
             &[
-                On::create("pods"),
-                On::update("pods").by(Subresource::EphemeralContainers),
+                OperationMatcher::create(resources::PODS),
+                OperationMatcher::update(resources::PODS)
+                    .with_subresource(Subresource::EphemeralContainers),
             ]
         }
     }
@@ -55,8 +53,8 @@ impl Plugin for ServiceAccount {
     ) -> BoxFuture<'a, Result<(), Status>> {
         async move {
             if request.operation == Operation::Create && !is_mirror(new) {
-                let account = complete(request, new).await?;
-                return limit(request, &account, new);
+                let account = apply_account(request, new).await?;
+                return check_secrets(request, &account, new);
             }
             check(request, new).await
         }
@@ -89,8 +87,8 @@ fn account_name(pod: &Value) -> &str {
         .unwrap_or_default()
 }
 
-/// Gives a pod its account, the account's token and the account's pull secrets; answers the account.
-async fn complete(request: &Request<'_>, pod: &mut Value) -> Result<Arc<Value>, Status> {
+/// Sets the pod's account, token mounts and pull secrets. Returns the account.
+async fn apply_account(request: &Request<'_>, pod: &mut Value) -> Result<Arc<Value>, Status> {
     if account_name(pod).is_empty() {
         pod["spec"]["serviceAccountName"] = DEFAULT.into();
         pod["spec"]["serviceAccount"] = DEFAULT.into();
@@ -111,36 +109,36 @@ async fn complete(request: &Request<'_>, pod: &mut Value) -> Result<Arc<Value>, 
 
 async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
     if request.operation == Operation::Create && is_mirror(pod) {
-        return match mirror_pod_misuse(pod) {
-            Some(why) => Err(request.forbidden(pod, why)),
+        return match mirror_pod_violation(pod) {
+            Some(message) => Err(request.forbidden(pod, message)),
             None => Ok(()),
         };
     }
     if account_name(pod).is_empty() {
         let (namespace, name) = (&request.target.namespace, Meta::of(pod).name());
-        let why = format!("no service account specified for pod {namespace}/{name}");
-        return Err(request.forbidden(pod, &why));
+        let message = format!("no service account specified for pod {namespace}/{name}");
+        return Err(request.forbidden(pod, &message));
     }
     let account = account(request, pod).await?;
-    limit(request, &account, pod)
+    check_secrets(request, &account, pod)
 }
 
-/// Refuses a pod that uses secrets which its account does not let it use.
-fn limit(request: &Request<'_>, account: &Value, pod: &Value) -> Result<(), Status> {
-    let limited = match request.operation {
-        Operation::Create => secrets::of_pod(account, pod),
-        _ => secrets::of_ephemeral_containers(account, pod),
+/// Rejects a pod that uses secrets which its account does not allow.
+fn check_secrets(request: &Request<'_>, account: &Value, pod: &Value) -> Result<(), Status> {
+    let checked = match request.operation {
+        Operation::Create => secrets::check_pod(account, pod),
+        _ => secrets::check_ephemeral_containers(account, pod),
     };
-    limited.map_err(|why| request.forbidden(pod, &why))
+    checked.map_err(|error| request.forbidden(pod, &error))
 }
 
 /// A mirror pod represents a static pod of a node, which cannot use any objects of the API.
-fn mirror_pod_misuse(pod: &Value) -> Option<&'static str> {
+fn mirror_pod_violation(pod: &Value) -> Option<&'static str> {
     let mut sources =
         items(&pod["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
     if !account_name(pod).is_empty() {
         Some("a mirror pod may not reference service accounts")
-    } else if Named::find(pod).names("secrets").next().is_some() {
+    } else if PodReferences::find(pod).names("secrets").next().is_some() {
         Some("a mirror pod may not reference secrets")
     } else if sources.any(|source| source["serviceAccountToken"].is_object()) {
         Some("a mirror pod may not use ServiceAccountToken volume projections")
@@ -149,7 +147,7 @@ fn mirror_pod_misuse(pod: &Value) -> Option<&'static str> {
     }
 }
 
-/// The account of a pod, after a barrier if need be; the default one is waited for.
+/// Looks up the pod's account, again after a read barrier if it is missing. Waits for the default account to be created.
 async fn account(request: &Request<'_>, pod: &Value) -> Result<Arc<Value>, Status> {
     let (namespace, name) = (request.target.namespace.as_str(), account_name(pod));
     if let Some(account) = stored(request, name) {
@@ -157,22 +155,22 @@ async fn account(request: &Request<'_>, pod: &Value) -> Result<Arc<Value>, Statu
     }
     request.server.read_barrier(request.context).await?;
     let named = request.named(pod);
-    request.server.check_namespace_here(&named)?;
+    request.server.check_namespace_locally(&named)?;
     let found = match stored(request, name) {
         None if name == DEFAULT => wait_for_default(request).await,
         found => found,
     };
     found.ok_or_else(|| {
-        let why = format!(
+        let message = format!(
             "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
         );
-        request.forbidden(pod, &why)
+        request.forbidden(pod, &message)
     })
 }
 
 fn stored(request: &Request<'_>, name: &str) -> Option<Arc<Value>> {
     let snapshot = request.server.store().snapshot();
-    let account = snapshot.find("serviceaccounts", &request.target.namespace, name)?;
+    let account = snapshot.find(resources::SERVICE_ACCOUNTS, &request.target.namespace, name)?;
     account.typed::<Value>().ok()
 }
 
@@ -181,12 +179,12 @@ async fn wait_for_default(request: &Request<'_>) -> Option<Arc<Value>> {
     let interest = Interest {
         namespace: Some(Arc::from(request.target.namespace.as_str())),
         name: Some(Arc::from(DEFAULT)),
-        ..Interest::resource("serviceaccounts")
+        ..Interest::resource(resources::SERVICE_ACCOUNTS)
     };
     let waker = Arc::clone(&changed);
     let store = request.server.store();
     let _subscription = store.subscribe(&interest, Arc::new(move || waker.notify_one()));
-    let there = async {
+    let created = async {
         loop {
             if let Some(account) = stored(request, DEFAULT) {
                 return account;
@@ -194,17 +192,19 @@ async fn wait_for_default(request: &Request<'_>) -> Option<Arc<Value>> {
             changed.notified().await;
         }
     };
-    tokio::time::timeout(WAIT, there).await.ok()
+    tokio::time::timeout(DEFAULT_ACCOUNT_TIMEOUT, created)
+        .await
+        .ok()
 }
 
 /// The setting of the pod takes precedence over that of its account.
 fn automounts(account: &Value, pod: &Value) -> bool {
-    let of_pod = pod["spec"]["automountServiceAccountToken"].as_bool();
-    let of_account = account["automountServiceAccountToken"].as_bool();
-    of_pod.or(of_account).unwrap_or(true)
+    let pod_setting = pod["spec"]["automountServiceAccountToken"].as_bool();
+    let account_setting = account["automountServiceAccountToken"].as_bool();
+    pod_setting.or(account_setting).unwrap_or(true)
 }
 
-/// Mounts the token in every container that has nothing at its place.
+/// Mounts the token in every container that has no mount at that path.
 fn mount_token(request: &Request<'_>, pod: &mut Value) {
     let existing = token_volume_of(pod).map(str::to_owned);
     let is_new = existing.is_none();
@@ -222,7 +222,7 @@ fn mount_token(request: &Request<'_>, pod: &mut Value) {
     }
 }
 
-/// A volume that the pod was sent with, such as one that is made from another's manifest.
+/// An existing token volume, as in a pod that was copied from another pod's manifest.
 fn token_volume_of(pod: &Value) -> Option<&str> {
     let volumes = items(&pod["spec"]["volumes"]);
     let projected = volumes.filter(|volume| volume["projected"].is_object());
@@ -230,7 +230,7 @@ fn token_volume_of(pod: &Value) -> Option<&str> {
     names.find(|name| name.starts_with(VOLUME_PREFIX) && name.len() <= VOLUME_NAME_BYTES)
 }
 
-/// False when something is mounted there already.
+/// Returns false if the container already has a mount at the token's path.
 fn add_mount(container: &mut Value, volume: &str) -> bool {
     if items(&container["volumeMounts"]).any(|mount| mount["mountPath"] == MOUNT_PATH) {
         return false;
@@ -254,7 +254,7 @@ fn token_volume(name: &str) -> Value {
         "projected": {
             "defaultMode": 0o644,
             "sources": [
-                {"serviceAccountToken": {"expirationSeconds": TOKEN_S, "path": "token"}},
+                {"serviceAccountToken": {"expirationSeconds": TOKEN_LIFETIME_S, "path": "token"}},
                 {"configMap": {
                     "name": "kube-root-ca.crt",
                     "items": [{"key": "ca.crt", "path": "ca.crt"}],

@@ -1,51 +1,47 @@
 //! Admission webhooks: external servers that change or validate objects.
 //!
 //! ```text
-//! configurations, by name ▸ hooks, in order ▸ does it match? ▸ AdmissionReview ▸ reply ▸ patch, warning, refusal
+//! configurations by name ▸ webhooks in order ▸ match ▸ AdmissionReview ▸ response ▸ patch, warnings or denial
 //! ```
 //!
-//! Mutating hooks are asked one after the other, each with what the one before made of the object; once more if a later
-//! one changed it and they ask for that (`reinvocation`). Validating hooks are asked all at once. A configuration is
-//! compiled once for each of its revisions.
+//! Mutating webhooks are called in sequence, and each sees the changes of the previous one. Those that ask for it are called
+//! again if a later one changes the object (`reinvocation`). Validating webhooks are called concurrently. A configuration is
+//! compiled once per revision.
 
 use std::sync::Arc;
 
-use call::{Failure, Reply};
-use configuration::{Configuration, Hook};
+use call::{CallError, WebhookResponse};
+use configuration::{Configuration, Webhook};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use serde_json::Value;
 
 use super::{Effects, Operation, Plugin, Request, matching};
 
-mod answer;
 mod call;
 mod configuration;
 mod patch;
 mod reinvocation;
+mod response;
 #[cfg(test)]
 mod tests;
 
 pub(super) use reinvocation::Reinvocation;
 
-const MUTATING: &str = "mutatingwebhookconfigurations.admissionregistration.k8s.io";
-const VALIDATING: &str = "validatingwebhookconfigurations.admissionregistration.k8s.io";
-
 /// Validating webhooks that one request calls simultaneously. Each call holds copies of the object.
 const CONCURRENT_CALLS: usize = 64;
 
-/// `MutatingAdmissionWebhook`.
 pub(super) struct Mutating;
 
-/// `ValidatingAdmissionWebhook`.
 pub(super) struct Validating;
 
 /// All configurations, in the order of their names.
 fn configurations(request: &Request<'_>, resource: &str) -> Vec<Arc<Configuration>> {
     let snapshot = request.server.store().snapshot();
-    let objects = snapshot.list(resource, None, None);
-    objects
+    snapshot
+        .list(resource, None, None)
         .filter_map(|object| object.typed::<Configuration>().ok())
         .collect()
 }
@@ -55,12 +51,8 @@ fn has_any(request: &Request<'_>, resource: &str) -> bool {
 }
 
 impl Plugin for Mutating {
-    fn name(&self) -> &'static str {
-        "MutatingAdmissionWebhook"
-    }
-
     fn handles(&self, request: &Request<'_>) -> bool {
-        has_any(request, MUTATING)
+        has_any(request, resources::MUTATING_WEBHOOK_CONFIGURATIONS)
     }
 
     fn mutate<'a>(
@@ -77,7 +69,7 @@ impl Plugin for Mutating {
         })
     }
 
-    /// A deletion has no mutating phase, but mutating hooks may refuse it.
+    /// A deletion has no mutating phase, but mutating webhooks may deny it.
     fn validate<'a>(
         &'a self,
         request: &'a Request<'a>,
@@ -99,7 +91,7 @@ async fn mutate(
     effects: &mut Effects,
 ) -> Result<(), Status> {
     effects.reinvocation.enter(object.as_ref());
-    for configuration in configurations(request, MUTATING) {
+    for configuration in configurations(request, resources::MUTATING_WEBHOOK_CONFIGURATIONS) {
         for (i, hook) in configuration.hooks.iter().enumerate() {
             let uid = format!("{}/{}/{i}", configuration.name, hook.name);
             let Some(kind) = hook.matched(request, object.as_ref())? else {
@@ -109,11 +101,13 @@ async fn mutate(
                 continue;
             }
             let called = hook.call(request, &kind, object.as_ref()).await;
-            let changed = match settled(hook, called, effects)? {
+            let changed = match handle_response(hook, called, effects)? {
                 Some(reply) => patch::apply(request, hook, &kind, object, &reply)?,
                 None => false,
             };
-            effects.reinvocation.called(uid, hook.is_reinvoked, changed);
+            effects
+                .reinvocation
+                .called(uid, hook.reinvoke_if_needed, changed);
         }
     }
     effects.reinvocation.leave(object.as_ref());
@@ -121,12 +115,8 @@ async fn mutate(
 }
 
 impl Plugin for Validating {
-    fn name(&self) -> &'static str {
-        "ValidatingAdmissionWebhook"
-    }
-
     fn handles(&self, request: &Request<'_>) -> bool {
-        has_any(request, VALIDATING)
+        has_any(request, resources::VALIDATING_WEBHOOK_CONFIGURATIONS)
     }
 
     fn validate<'a>(
@@ -136,7 +126,8 @@ impl Plugin for Validating {
         effects: &'a mut Effects,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            let configurations = configurations(request, VALIDATING);
+            let configurations =
+                configurations(request, resources::VALIDATING_WEBHOOK_CONFIGURATIONS);
             let mut hooks = Vec::new();
             for hook in configurations.iter().flat_map(|found| &found.hooks) {
                 if let Some(kind) = hook.matched(request, new)? {
@@ -151,49 +142,49 @@ impl Plugin for Validating {
                 .collect()
                 .await;
             for ((hook, _), reply) in hooks.into_iter().zip(replies) {
-                settled(hook, reply, effects)?;
+                handle_response(hook, reply, effects)?;
             }
             Ok(())
         })
     }
 }
 
-/// What a hook's reply means for the request: none when it failed and may.
-fn settled(
-    hook: &Hook,
-    called: Result<Reply, Failure>,
+/// Records a webhook's warnings and annotations, and applies its verdict. Returns `None` for an ignored failure.
+fn handle_response(
+    hook: &Webhook,
+    called: Result<WebhookResponse, CallError>,
     effects: &mut Effects,
-) -> Result<Option<Reply>, Status> {
+) -> Result<Option<WebhookResponse>, Status> {
     match called {
         Ok(mut reply) => {
             effects.warnings.append(&mut reply.warnings);
             let annotations = std::mem::take(&mut reply.annotations).into_iter();
             let named = annotations.map(|(key, value)| (format!("{}/{key}", hook.name), value));
             effects.annotations.extend(named);
-            match reply.refusal.take() {
-                Some(refusal) => Err(refusal),
+            match reply.denial.take() {
+                Some(denial) => Err(denial),
                 None => Ok(Some(reply)),
             }
         }
-        Err(Failure::Call(why)) if hook.may_fail => {
+        Err(CallError::Call(error)) if hook.ignores_failures => {
             tracing::warn!(
                 webhook = hook.name,
-                why,
+                error,
                 "failed calling webhook, failing open"
             );
             Ok(None)
         }
-        Err(Failure::Call(why)) => {
+        Err(CallError::Call(error)) => {
             tracing::warn!(
                 webhook = hook.name,
-                why,
+                error,
                 "failed calling webhook, failing closed"
             );
             let name = &hook.name;
             Err(Status::internal(format!(
-                "Internal error occurred: failed calling webhook {name:?}: {why}"
+                "Internal error occurred: failed calling webhook {name:?}: {error}"
             )))
         }
-        Err(Failure::Request(status)) => Err(status),
+        Err(CallError::Request(status)) => Err(status),
     }
 }

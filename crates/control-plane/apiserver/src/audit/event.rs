@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_apimachinery::time;
 use kontiki_policy::audit::{Decision, Stage};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::Received;
-use crate::options::User;
+use crate::request::User;
 
-/// About as many bytes as an entry takes besides its objects.
+/// The approximate size of an entry without its objects.
 const ENTRY_BYTES: usize = 1024;
 
-/// What is recorded at one stage; becomes JSON outside of the request's path.
+/// The record of one stage. The log's writer renders it, so that requests do not pay for that.
 pub(super) struct Entry {
     pub(super) received: Arc<Received>,
     pub(super) received_ms: u64,
@@ -36,7 +36,6 @@ impl Entry {
         ENTRY_BYTES + self.received.uri.len() + self.received.user_agent.len() + objects
     }
 
-    /// The Event.
     pub(super) fn render(&self) -> Value {
         let received = &self.received;
         let mut event = json!({
@@ -47,7 +46,7 @@ impl Entry {
             "stage": self.stage.name(),
             "requestURI": received.uri,
             "verb": self.verb,
-            "user": user(received.user.as_ref().unwrap_or(&User::default())),
+            "user": received.user.as_ref().map_or_else(|| json!({}), User::to_user_info),
             "requestReceivedTimestamp": time::rfc3339_micro(self.received_ms),
             "stageTimestamp": time::rfc3339_micro(self.stage_ms),
         });
@@ -58,7 +57,7 @@ impl Entry {
             event["userAgent"] = json!(received.user_agent);
         }
         if let Some(impersonated) = &self.impersonated {
-            event["impersonatedUser"] = user(impersonated);
+            event["impersonatedUser"] = impersonated.to_user_info();
         }
         for (field, value) in [
             ("objectRef", &self.object_ref),
@@ -77,14 +76,12 @@ impl Entry {
             }
         }
         if !self.annotations.is_empty() {
-            let pairs = self.annotations.iter();
-            let pairs = pairs.map(|(key, value)| (key.clone(), Value::from(value.as_str())));
-            event["annotations"] = pairs.collect::<Map<_, _>>().into();
+            event["annotations"] = self.annotations.iter().cloned().collect();
         }
         event
     }
 
-    /// A recorded object, without what the policy leaves out of it.
+    /// Decodes a recorded object, and drops its managed fields if the policy omits them.
     fn object(&self, json: &[u8]) -> Value {
         let mut object: Value = serde_json::from_slice(json).unwrap_or_default();
         if self.decision.omit_managed_fields {
@@ -101,20 +98,3 @@ impl Entry {
     }
 }
 
-/// `authentication.k8s.io/v1` UserInfo.
-fn user(user: &User) -> Value {
-    let mut info = json!({});
-    if !user.name.is_empty() {
-        info["username"] = json!(user.name);
-    }
-    if !user.uid.is_empty() {
-        info["uid"] = json!(user.uid);
-    }
-    if !user.groups.is_empty() {
-        info["groups"] = json!(user.groups);
-    }
-    if !user.extra.is_empty() {
-        info["extra"] = json!(user.extra);
-    }
-    info
-}

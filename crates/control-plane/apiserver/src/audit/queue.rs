@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::event::Entry;
 
-/// Lines that are made at once.
+/// Maximum number of entries rendered per call.
 const BATCH: usize = 256;
 
 pub(super) struct Queue {
@@ -18,6 +18,7 @@ pub(super) struct Queue {
 }
 
 /// The receiving end of the queue, which returns entries as lines of the log.
+#[deprecated = "Entries=>AuditReceiver later 428910011"]
 pub struct Entries {
     receiver: mpsc::Receiver<Entry>,
     queued_bytes: Arc<AtomicUsize>,
@@ -38,7 +39,7 @@ pub(super) fn bounded() -> (Queue, Entries) {
 }
 
 impl Queue {
-    /// Hands an entry over, or drops it and counts that.
+    /// Queues an entry. If the queue is full, drops it and counts the drop.
     pub(super) fn put(&self, entry: Entry) {
         METRICS.audit_events_total.inc();
         let size_bytes = entry.size_bytes();
@@ -52,7 +53,7 @@ impl Queue {
 }
 
 impl Entries {
-    /// Waits for entries and renders them, one a line; none once no auditor is left.
+    /// Waits for entries and renders one per line. Returns `None` once all auditors are dropped.
     pub async fn lines(&mut self) -> Option<Vec<u8>> {
         let mut batch = Vec::new();
         if self.receiver.recv_many(&mut batch, BATCH).await == 0 {

@@ -1,8 +1,8 @@
 //! The record of one request while it is served.
 //!
 //! ```text
-//! begin ─▶ about (the policy decides) ─ RequestReceived ─▶ started ─ ResponseStarted ─▶ complete ─ ResponseComplete
-//!                                                                    └ dropped unanswered: ResponseComplete or Panic
+//! begin ─▶ set_attributes (policy) ─ RequestReceived ─▶ response_started ─ ResponseStarted ─▶ complete ─ ResponseComplete
+//!                                                       └ dropped without a response: ResponseComplete or Panic
 //! ```
 
 use std::fmt;
@@ -20,17 +20,18 @@ use serde_json::{Value, json};
 
 use super::event::Entry;
 use super::{About, Inner, Received};
-use crate::options::{Target, User};
+use crate::request::{Target, User};
 
-/// Says that an object was too large to be recorded (upstream's truncating backend).
+/// The annotation of a record whose object was too large, as in upstream's truncating backend.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 
 /// The annotation of a record that lacks an object which the policy demands, because it is encrypted on disk and the log is
 /// not.
 const SEALED: &str = "kontiki.io/sealed-at-rest";
 
-/// A handle on a request's record; of a request that is not recorded it does nothing.
+/// A handle to a request's audit record. It does nothing if the request is not audited.
 #[derive(Clone, Default)]
+#[deprecated = "Trail=>AuditContext later 428910001"]
 pub struct Trail(Option<Arc<Record>>);
 
 struct Record {
@@ -42,7 +43,7 @@ struct Record {
 
 #[derive(Default)]
 struct State {
-    /// None until it is known what the request is about.
+    /// `None` until the verb and target are known.
     decision: Option<Decision>,
     verb: String,
     object_ref: Option<Value>,
@@ -65,7 +66,8 @@ impl Trail {
         })))
     }
 
-    /// The record of a part of the request: a write of a batch.
+    /// A separate record for one write of a batch.
+    #[deprecated = "part=>for_batch_item later 428910010"]
     pub fn part(&self) -> Self {
         Self(self.0.as_ref().map(|record| {
             Arc::new(Record {
@@ -80,8 +82,8 @@ impl Trail {
         }))
     }
 
-    /// Nothing, once it is known that the policy records nothing.
-    pub(super) fn if_recorded(self) -> Self {
+    /// Drops the record if the policy's level is `None`.
+    pub(super) fn or_disabled(self) -> Self {
         let level = self.level();
         if level == Level::None {
             Self(None)
@@ -91,24 +93,28 @@ impl Trail {
     }
 
     fn level(&self) -> Level {
-        let decision = self.0.as_ref().and_then(|it| it.state.lock().decision);
+        let decision = self
+            .0
+            .as_ref()
+            .and_then(|record| record.state.lock().decision);
         decision.map_or(Level::None, |decision| decision.level)
     }
 
-    fn note(&self, note: impl FnOnce(&mut State)) {
+    fn update_state(&self, update_state: impl FnOnce(&mut State)) {
         if let Some(record) = &self.0 {
-            note(&mut record.state.lock());
+            update_state(&mut record.state.lock());
         }
     }
 
-    /// The id of the request; none of one that is not recorded.
+    /// The audit id; `None` if the request is not audited.
     pub fn id(&self) -> Option<&str> {
         self.0
             .as_ref()
             .map(|record| record.received.audit_id.as_str())
     }
 
-    /// Tells what the request is about, unless that is known.
+    /// Sets the verb and target, and evaluates the policy. Later calls do nothing.
+    #[deprecated = "about=>set_attributes later 428910002"]
     pub fn about(&self, about: impl FnOnce() -> About) {
         if let Some(record) = &self.0 {
             record.decide(about, true);
@@ -116,54 +122,67 @@ impl Trail {
     }
 
     /// Records the impersonated user.
+    #[deprecated = "impersonates=>set_impersonated_user later 428910003"]
     pub fn impersonates(&self, user: &User) {
-        self.note(|state| state.impersonated = Some(user.clone()));
+        self.update_state(|state| state.impersonated = Some(user.clone()));
     }
 
-    /// Notes something; what is noted first stays.
+    /// Adds an annotation. The first value of a key wins.
     pub fn annotate(&self, key: &str, value: impl FnOnce() -> String) {
-        self.note(|state| {
-            if !state.annotations.iter().any(|(known, _)| known == key) {
+        self.update_state(|state| {
+            if !state
+                .annotations
+                .iter()
+                .any(|(existing, _)| existing == key)
+            {
                 state.annotations.push((key.to_owned(), value()));
             }
         });
     }
 
-    /// The body of the request; it names the object where the path does not.
+    /// Records the request body, and takes the object's name from it if the path has none.
+    #[deprecated = "sends=>record_request later 428910004"]
     pub fn sends(&self, body: &Value) {
         if self.level() == Level::None {
             return;
         }
-        self.note(|state| {
+        self.update_state(|state| {
             if let Some(object_ref) = &mut state.object_ref {
                 complete_ref(object_ref, body);
             }
-            if state.decision.is_some_and(|it| it.level >= Level::Request) {
+            if state
+                .decision
+                .is_some_and(|decision| decision.level >= Level::Request)
+            {
                 let body = Bytes::from(body.to_string());
-                state.request_object = state.fitting(body);
+                state.request_object = state.within_limit(body);
             }
         });
     }
 
-    /// Whether the policy wants the answer.
+    /// Whether the policy records the response body.
+    #[deprecated = "wants_answer=>wants_response later 428910005"]
     pub fn wants_answer(&self) -> bool {
         self.level() == Level::RequestResponse
     }
 
-    /// The answer's JSON, if the policy wants it.
+    /// Records the response body, if the policy asks for it.
+    #[deprecated = "answers=>record_response later 428910006"]
     pub fn answers(&self, json: impl FnOnce() -> Bytes) {
         if self.wants_answer() {
             let json = json();
-            self.note(|state| state.response_object = state.fitting(json));
+            self.update_state(|state| state.response_object = state.within_limit(json));
         }
     }
 
-    /// The answer is more than can be recorded.
+    /// Marks the response as too large to record.
+    #[deprecated = "answers_too_much=>mark_truncated later 428910007"]
     pub fn answers_too_much(&self) {
         self.annotate(TRUNCATED, || "true".into());
     }
 
-    /// A long answer begins.
+    /// Emits `ResponseStarted` for a long-running request.
+    #[deprecated = "started=>response_started later 428910008"]
     pub fn started(&self, code: u16) {
         if let Some(record) = &self.0 {
             let mut state = record.state.lock();
@@ -172,14 +191,14 @@ impl Trail {
         }
     }
 
-    /// The answer has been made: its code, and the `Status` of a failure.
+    /// Emits `ResponseComplete`. `failure` is the `Status` of a failed request.
     pub fn complete(&self, code: u16, failure: Option<&Value>) {
         if let Some(record) = &self.0 {
             record.complete(code, failure, Stage::ResponseComplete);
         }
     }
 
-    /// The same of a verb's outcome.
+    /// Like `complete`, for the result of a verb.
     pub fn complete_with(&self, outcome: Result<u16, &Status>) {
         if self.0.is_some() {
             match outcome {
@@ -189,12 +208,13 @@ impl Trail {
         }
     }
 
-    /// Records a request that was refused before authentication: one event, at the same stage as in upstream.
-    pub fn refused(&self, about: impl FnOnce() -> About, status: &Status, why: &str) {
+    /// Records a request that failed authentication: one event, at the same stage as in upstream.
+    #[deprecated = "refused=>record_unauthenticated later 428910009"]
+    pub fn refused(&self, about: impl FnOnce() -> About, status: &Status, message: &str) {
         if let Some(record) = &self.0 {
             record.decide(about, false);
             let mut tree = failure(status.http_code(), &status.to_json());
-            tree["message"] = why.into();
+            tree["message"] = message.into();
             let mut state = record.state.lock();
             state.response_status = Some(tree);
             state.is_complete = true;
@@ -205,13 +225,13 @@ impl Trail {
 
 impl fmt::Debug for Trail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Trail").field(&self.id()).finish()
+        f.debug_tuple("AuditContext").field(&self.id()).finish()
     }
 }
 
 impl State {
-    /// The object, unless it is too large.
-    fn fitting(&mut self, json: Bytes) -> Option<Bytes> {
+    /// Returns the object if it is within the size limit, or else marks the record as truncated.
+    fn within_limit(&mut self, json: Bytes) -> Option<Bytes> {
         if json.len() <= AUDIT_OBJECT_BYTES {
             return Some(json);
         }
@@ -224,7 +244,7 @@ impl State {
 }
 
 impl Record {
-    fn decide(&self, about: impl FnOnce() -> About, announces: bool) {
+    fn decide(&self, about: impl FnOnce() -> About, emit_received: bool) {
         let mut state = self.state.lock();
         if state.decision.is_some() {
             return;
@@ -241,7 +261,7 @@ impl Record {
             path,
             resource: target.as_ref().map(resource_of),
         });
-        let is_sealed = |target: &Target| self.auditor.sealed.contain(target.kind.resource());
+        let is_sealed = |target: &Target| self.auditor.encrypted.contain(target.kind.resource());
         if decision.level > Level::Metadata && target.as_ref().is_some_and(is_sealed) {
             decision.level = Level::Metadata;
             state.annotations.push((SEALED.into(), "true".into()));
@@ -249,13 +269,13 @@ impl Record {
         state.decision = Some(decision);
         state.object_ref = target.as_ref().map(object_ref);
         state.verb = verb;
-        if announces {
+        if emit_received {
             self.emit(&state, Stage::RequestReceived);
         }
     }
 
     fn complete(&self, code: u16, status: Option<&Value>, stage: Stage) {
-        // A call that never came to its subject is about its path.
+        // A request that failed before its target was known is recorded as a non-resource request.
         let about = || About {
             verb: "post".into(),
             target: None,
@@ -265,7 +285,9 @@ impl Record {
         if std::mem::replace(&mut state.is_complete, true) {
             return;
         }
-        let level = state.decision.map_or(Level::None, |it| it.level);
+        let level = state
+            .decision
+            .map_or(Level::None, |decision| decision.level);
         state.response_status = Some(match status {
             Some(status) => failure(code, status),
             None => success(code),
@@ -313,7 +335,10 @@ impl Drop for Record {
         if state.response_status.is_some() {
             return self.emit(&self.state.lock(), Stage::ResponseComplete);
         }
-        let status = Status::new(Reason::Timeout, "the client left before it was answered");
+        let status = Status::new(
+            Reason::Timeout,
+            "the client disconnected before the response",
+        );
         self.complete(504, Some(&status.to_json()), Stage::ResponseComplete);
     }
 }
@@ -322,7 +347,7 @@ fn success(code: u16) -> Value {
     json!({"metadata": {}, "code": code})
 }
 
-/// What events keep of a failure's `Status`.
+/// The fields of a failure's `Status` that an event keeps.
 fn failure(code: u16, status: &Value) -> Value {
     let mut kept = json!({"metadata": {}, "status": "Failure", "code": code});
     for field in ["message", "reason", "details"] {
@@ -339,12 +364,7 @@ pub(crate) fn resource_of(target: &Target) -> Resource<'_> {
         version: target.kind.version(),
         resource: target.kind.plural(),
         subresource: target.subresource.map_or("", Subresource::name),
-        // As in a URL, a namespace lies in itself.
-        namespace: if target.kind.plural() == "namespaces" && target.kind.group().is_empty() {
-            &target.name
-        } else {
-            &target.namespace
-        },
+        namespace: target.effective_namespace(),
         name: &target.name,
     }
 }
@@ -365,7 +385,7 @@ fn object_ref(target: &Target) -> Value {
     object_ref
 }
 
-/// Fills in what the path left open.
+/// Fills in the fields of `objectRef` that the path does not contain.
 fn complete_ref(object_ref: &mut Value, body: &Value) {
     let meta = Meta::of(body);
     for (field, value) in [

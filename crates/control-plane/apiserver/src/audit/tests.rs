@@ -1,4 +1,4 @@
-//! Events as they are written: by level, by stage, and when a request ends oddly.
+//! Tests of audit events: levels, stages, limits, and requests that end abnormally.
 
 use std::net::IpAddr;
 
@@ -46,7 +46,7 @@ fn events(entries: &mut Entries) -> Vec<Value> {
 }
 
 #[test]
-fn an_event_tells_who_what_and_how_it_ended() {
+fn event_has_user_target_and_status() {
     let (auditor, mut entries) = auditor(json!([{"level": "Metadata"}]));
     let trail = auditor.begin(received(), &creates_pod());
     trail.annotate("authorization.k8s.io/decision", || "allow".into());
@@ -77,7 +77,7 @@ fn an_event_tells_who_what_and_how_it_ended() {
 }
 
 #[test]
-fn levels_say_which_bodies_are_kept() {
+fn level_selects_recorded_bodies() {
     for (level, request, response) in [
         ("Metadata", false, false),
         ("Request", true, false),
@@ -106,7 +106,7 @@ fn levels_say_which_bodies_are_kept() {
 }
 
 #[test]
-fn nothing_is_kept_of_what_the_policy_leaves_out() {
+fn level_none_records_nothing() {
     let (auditor, mut entries) =
         auditor(json!([{"level": "None", "verbs": ["create"]}, {"level": "Request"}]));
     let trail = auditor.begin(received(), &creates_pod());
@@ -116,7 +116,7 @@ fn nothing_is_kept_of_what_the_policy_leaves_out() {
 }
 
 #[test]
-fn failures_and_requests_that_nobody_waits_for_end_too() {
+fn failed_cancelled_and_panicked_requests_are_recorded() {
     let (auditor, mut entries) =
         auditor(json!([{"level": "RequestResponse", "omitStages": ["RequestReceived"]}]));
     let forbidden = Status::new(Reason::Forbidden, "no");
@@ -139,11 +139,11 @@ fn failures_and_requests_that_nobody_waits_for_end_too() {
     let panicked = auditor.begin(received(), &creates_pod());
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(move || {
         let _held = panicked;
-        panic!("as a test");
+        panic!("simulated handler panic");
     }));
     assert!(caught.is_err());
     let events = events(&mut entries);
-    let told: Vec<(&str, u64)> = events
+    let stages: Vec<(&str, u64)> = events
         .iter()
         .map(|event| {
             (
@@ -153,7 +153,7 @@ fn failures_and_requests_that_nobody_waits_for_end_too() {
         })
         .collect();
     assert_eq!(
-        told,
+        stages,
         [
             ("ResponseComplete", 403),
             ("ResponseComplete", 504),
@@ -170,7 +170,7 @@ fn failures_and_requests_that_nobody_waits_for_end_too() {
 }
 
 #[test]
-fn objects_beyond_the_limit_are_left_out_and_told() {
+fn oversized_object_is_omitted_and_annotated() {
     let (auditor, mut entries) = auditor(json!([{"level": "RequestResponse"}]));
     let trail = auditor.begin(received(), &creates_pod());
     trail.answers(|| Bytes::from(vec![b' '; AUDIT_OBJECT_BYTES + 1]));
@@ -181,7 +181,7 @@ fn objects_beyond_the_limit_are_left_out_and_told() {
 }
 
 #[test]
-fn objects_that_are_sealed_at_rest_are_never_recorded() {
+fn encrypted_resources_are_never_recorded() {
     let (auditor, mut entries) = auditor(json!([{"level": "RequestResponse"}]));
     let about = About {
         verb: "create".into(),
@@ -205,7 +205,7 @@ fn objects_that_are_sealed_at_rest_are_never_recorded() {
 }
 
 #[test]
-fn a_full_queue_drops_and_counts() {
+fn full_queue_drops_and_counts_events() {
     let (auditor, mut entries) =
         auditor(json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]));
     let dropped = METRICS.audit_dropped_total.get();
@@ -223,7 +223,7 @@ fn a_full_queue_drops_and_counts() {
 }
 
 #[test]
-fn what_one_writes_in_a_batch_has_records_of_their_own() {
+fn batch_operations_have_separate_records() {
     let (auditor, mut entries) =
         auditor(json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]));
     let whole = auditor.begin_unknown(received());
@@ -240,7 +240,7 @@ fn what_one_writes_in_a_batch_has_records_of_their_own() {
 }
 
 #[test]
-fn addresses_are_proxies_first_and_the_peer_last() {
+fn source_ips_list_proxies_before_peer() {
     let peer: Option<IpAddr> = Some("::ffff:10.0.0.9".parse().unwrap());
     for (forwarded, real, expected) in [
         (None, None, vec!["10.0.0.9"]),

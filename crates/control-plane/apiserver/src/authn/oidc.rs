@@ -23,12 +23,12 @@ use parking_lot::RwLock;
 use provider::Provider;
 use serde_json::Value;
 
-use crate::options::User;
+use crate::request::User;
 
 /// How far the provider's clock may be ahead of this replica's, in seconds.
 const NOT_BEFORE_LEEWAY_S: f64 = 60.0;
 
-/// Why a token of a configured issuer is refused. The messages never contain the token.
+/// Why a token of a configured issuer is rejected. The messages never contain the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     #[error("the signing algorithm {0:?} is not supported")]
@@ -78,14 +78,16 @@ impl OidcIssuers {
     pub fn load(&self, configuration: Value) -> Result<(), ConfigError> {
         let configured = config::parse(configuration)?;
         let mut issuers = self.0.write();
-        let build = |it: config::Authenticator| {
+        let build = |entry: config::Authenticator| {
             // Keeping the keys lets users log in after a reload even while their provider is down.
             let mut providers = issuers.iter().map(|issuer| &issuer.provider);
-            let running = providers.find(|known| known.source == it.source).cloned();
+            let running = providers
+                .find(|existing| existing.source == entry.source)
+                .cloned();
             Arc::new(Issuer {
-                provider: running.unwrap_or_else(|| Arc::new(Provider::start(it.source))),
-                audiences: it.audiences,
-                mapping: it.mapping,
+                provider: running.unwrap_or_else(|| Arc::new(Provider::start(entry.source))),
+                audiences: entry.audiences,
+                mapping: entry.mapping,
                 logged_unix_s: AtomicU64::new(0),
             })
         };
@@ -120,7 +122,7 @@ impl OidcIssuers {
             return false;
         }
         issuer.provider.refresh().await;
-        let rejection = unknown_key().inspect(|it| issuer.log(it, now_unix_ms));
+        let rejection = unknown_key().inspect(|rejection| issuer.log(rejection, now_unix_ms));
         rejection.is_none()
     }
 
@@ -135,7 +137,9 @@ impl OidcIssuers {
             other => other,
         };
         let issuers = self.0.read();
-        let issuer = issuers.iter().find(|it| it.provider.source.issuer == named);
+        let issuer = issuers
+            .iter()
+            .find(|issuer| issuer.provider.source.issuer == named);
         Some((Arc::clone(issuer?), token))
     }
 }

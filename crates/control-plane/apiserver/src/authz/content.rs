@@ -6,22 +6,20 @@ use kontiki_base::status::Status;
 use serde_json::Value;
 
 use super::{escalation, node_restriction};
-use crate::options::{Context, Target};
+use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
-/// A write on its way.
+/// The objects of a write that is being authorized.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Operation<'a> {
-    /// An object that is not there yet.
     Create(&'a Value),
-    /// From the old to the new.
+    /// The old and the new object.
     Update(&'a Value, &'a Value),
-    /// What is there.
     Delete(&'a Value),
 }
 
 impl ApiServer {
-    /// Lets a write through, or says why not.
+    /// Applies the node restrictions and the check for privilege escalation.
     pub(crate) fn authorize_content(
         &self,
         context: &Context,

@@ -1,8 +1,8 @@
 //! Prevents privilege escalation: users can only write roles and bindings that grant rights which they have themselves
 //! (upstream `registry/rbac/*/policybased`).
 //!
-//! A role's rules must be covered by the writer's own, unless he may `escalate` it; so must the rules of the role that a
-//! binding names, unless he may `bind` it.
+//! The rules of a role must be covered by the user's own, unless the user may `escalate` it. The same holds for the role that a
+//! binding refers to, unless the user may `bind` it.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kontiki_base::status::Status;
@@ -11,8 +11,8 @@ use kontiki_policy::rbac::GROUP;
 use serde_json::Value;
 
 use super::index::rules_of;
-use super::{Attributes, MASTERS, forbidden_because};
-use crate::options::{Context, Target};
+use super::{Attributes, MASTERS, forbidden_target};
+use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
 const CLUSTER_ADMIN_ONLY: &str = "must have cluster-admin privileges to use the aggregationRule";
@@ -49,12 +49,12 @@ fn check_role(
         return Ok(());
     }
     let target = &target.named_by(new);
-    covered(server, context, target, &rules_in(new))?;
+    check_covered(server, context, target, &rules_in(new))?;
     let aggregates = |role: &Value| role.get("aggregationRule").is_some_and(Value::is_object);
     if aggregates(new) || old.is_some_and(aggregates) {
-        // It can gather anything.
-        covered(server, context, target, &everything())
-            .map_err(|_| forbidden_because(target, CLUSTER_ADMIN_ONLY))?;
+        // An aggregation rule can select any ClusterRole.
+        check_covered(server, context, target, &everything())
+            .map_err(|_| forbidden_target(target, CLUSTER_ADMIN_ONLY))?;
     }
     Ok(())
 }
@@ -81,17 +81,17 @@ fn check_binding(
     let snapshot = server.store().snapshot();
     let granted = rules_of(&snapshot, (kind, name), &target.namespace)
         .ok_or_else(|| Status::not_found(GROUP, plural, name))?;
-    covered(server, context, &target.named_by(new), granted.rules())
+    check_covered(server, context, &target.named_by(new), granted.rules())
 }
 
-/// Refuses rules that the user does not have himself.
-fn covered(
+/// Fails unless the user already holds all rules in `given`.
+fn check_covered(
     server: &ApiServer,
     context: &Context,
     target: &Target,
     given: &[PolicyRule],
 ) -> Result<(), Status> {
-    let index = server.0.policies.current(server.store());
+    let index = server.0.policies.current();
     let user = &context.user;
     let (owned, errors) = super::rbac::rules_for(&index, user, &target.namespace);
     let missing = rules::missing(&owned, given);
@@ -101,16 +101,16 @@ fn covered(
     let mut missing: Vec<String> = missing.iter().map(rules::describe).collect();
     missing.sort();
     missing.dedup();
-    let mut why = format!(
+    let mut message = format!(
         "user {} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
         kontiki_apimachinery::field_error::go_quote(&user.name),
         rules::quoted(&user.groups),
         missing.join("\n")
     );
     if !errors.is_empty() {
-        why += &format!("; resolution errors: [{}]", errors.join(" "));
+        message += &format!("; resolution errors: [{}]", errors.join(" "));
     }
-    Err(forbidden_because(target, &why))
+    Err(forbidden_target(target, &message))
 }
 
 fn rules_in(role: &Value) -> Vec<PolicyRule> {
@@ -133,11 +133,14 @@ fn everything() -> [PolicyRule; 2] {
     [resources, urls]
 }
 
-/// Whether nothing but finalizers and owner references differ: the garbage collector needs no rights to finish.
+/// Whether only finalizers and owner references differ. The garbage collector changes those without holding the role's rules.
 fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
-    let bare = |object: &Value| {
-        let mut bare = object.clone();
-        if let Some(metadata) = bare.get_mut("metadata").and_then(Value::as_object_mut) {
+    let without_gc_fields = |object: &Value| {
+        let mut without_gc_fields = object.clone();
+        if let Some(metadata) = without_gc_fields
+            .get_mut("metadata")
+            .and_then(Value::as_object_mut)
+        {
             for field in [
                 "ownerReferences",
                 "finalizers",
@@ -147,7 +150,7 @@ fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
                 metadata.remove(field);
             }
         }
-        bare
+        without_gc_fields
     };
-    bare(old) == bare(new)
+    without_gc_fields(old) == without_gc_fields(new)
 }

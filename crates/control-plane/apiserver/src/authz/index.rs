@@ -7,69 +7,45 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::rbac::v1::{PolicyRule, RoleRef, Subject};
-use kontiki_state::{Interest, Object, Snapshot, Store, Subscription};
-use parking_lot::RwLock;
+use kontiki_base::resources;
+use kontiki_state::{Object, Snapshot, Store};
 use serde::Deserialize;
 
-use crate::options::User;
-use crate::service_accounts::username;
+use crate::authn::service_accounts::username;
+use crate::cache::StoreCache;
+use crate::request::User;
 
-pub(super) const ROLES: &str = "roles.rbac.authorization.k8s.io";
-pub(super) const CLUSTER_ROLES: &str = "clusterroles.rbac.authorization.k8s.io";
-const BINDINGS: &str = "rolebindings.rbac.authorization.k8s.io";
-const CLUSTER_BINDINGS: &str = "clusterrolebindings.rbac.authorization.k8s.io";
-
-/// The index and what tells that it is out of date.
-pub(crate) struct Policies {
-    is_stale: Arc<AtomicBool>,
-    index: RwLock<Arc<Index>>,
-    _subscriptions: Vec<Subscription>,
-}
+/// Keeps the index up to date with a store.
+pub(crate) struct Policies(StoreCache<Arc<Index>>);
 
 impl Policies {
-    /// Follows a store.
     pub(crate) fn new(store: &Store) -> Self {
-        let is_stale = Arc::new(AtomicBool::new(true));
-        let follow = |resource: &str| {
-            let flag = Arc::clone(&is_stale);
-            let waker = Arc::new(move || flag.store(true, Ordering::Release));
-            store.subscribe(&Interest::resource(resource), waker)
-        };
-        let subscriptions = [ROLES, CLUSTER_ROLES, BINDINGS, CLUSTER_BINDINGS].map(follow);
-        Self {
-            is_stale,
-            index: RwLock::default(),
-            _subscriptions: subscriptions.into(),
-        }
+        let watched = [
+            resources::ROLES,
+            resources::CLUSTER_ROLES,
+            resources::ROLE_BINDINGS,
+            resources::CLUSTER_ROLE_BINDINGS,
+        ];
+        Self(StoreCache::new(store, &watched))
     }
 
-    /// The index of what this replica has.
-    pub(crate) fn current(&self, store: &Store) -> Arc<Index> {
-        if !self.is_stale.load(Ordering::Acquire) {
-            return Arc::clone(&self.index.read());
-        }
-        // Others wait here instead of deciding by the old index.
-        let mut index = self.index.write();
-        if self.is_stale.swap(false, Ordering::AcqRel) {
-            *index = Arc::new(Index::of(&store.snapshot()));
-        }
-        Arc::clone(&index)
+    pub(crate) fn current(&self) -> Arc<Index> {
+        self.0.get(|_, snapshot| Arc::new(Index::build(snapshot)))
     }
 }
 
 /// All bindings, by namespace and subject.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    cluster: Bound,
-    namespaces: HashMap<Arc<str>, Bound>,
+    cluster: ScopeGrants,
+    namespaces: HashMap<Arc<str>, ScopeGrants>,
 }
 
-/// Subjects of the bindings of one scope: grants, and the index of the subject in each.
+/// The grants of one scope by subject name, each with the index of the subject in its binding.
 #[derive(Debug, Default)]
-struct Bound {
+struct ScopeGrants {
     users: HashMap<String, Vec<(Arc<Grant>, usize)>>,
     groups: HashMap<String, Vec<(Arc<Grant>, usize)>>,
 }
@@ -78,14 +54,14 @@ struct Bound {
 #[derive(Debug)]
 pub(crate) struct Grant {
     name: Arc<str>,
-    /// Empty for bindings of the cluster.
+    /// Empty for a ClusterRoleBinding.
     namespace: Arc<str>,
     binding: Arc<Binding>,
     /// `None` if the role does not exist.
     rules: Option<Arc<Rules>>,
 }
 
-/// What authorization reads of a binding.
+/// The fields of a binding that authorization needs.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Binding {
@@ -93,7 +69,7 @@ struct Binding {
     subjects: Option<Vec<Subject>>,
 }
 
-/// What authorization reads of a role.
+/// The fields of a role that authorization needs.
 #[derive(Debug, Deserialize)]
 pub(super) struct Rules {
     rules: Option<Vec<PolicyRule>>,
@@ -105,7 +81,7 @@ impl Rules {
     }
 }
 
-/// The rules of the role that a reference names, as seen from a namespace.
+/// The rules of the role `(kind, name)`. A Role is looked up in `namespace`.
 pub(super) fn rules_of(
     snapshot: &Snapshot,
     reference: (&str, &str),
@@ -113,28 +89,30 @@ pub(super) fn rules_of(
 ) -> Option<Arc<Rules>> {
     let (kind, name) = reference;
     let role = if kind == "Role" {
-        snapshot.find(ROLES, namespace, name)
+        snapshot.find(resources::ROLES, namespace, name)
     } else {
-        snapshot.find(CLUSTER_ROLES, "", name)
+        snapshot.find(resources::CLUSTER_ROLES, "", name)
     };
-    role.and_then(|role| readable(role.typed::<Rules>()))
+    role.and_then(|role| ok_or_warn(role.typed::<Rules>()))
 }
 
-fn readable<T>(read: Result<Arc<T>, impl std::fmt::Display>) -> Option<Arc<T>> {
-    read.inspect_err(|error| tracing::warn!(%error, "a role or binding cannot be decoded; authorization ignores it"))
-        .ok()
+fn ok_or_warn<T>(read: Result<Arc<T>, impl std::fmt::Display>) -> Option<Arc<T>> {
+    read.inspect_err(
+        |error| tracing::warn!(%error, "ignoring a role or binding that cannot be decoded"),
+    )
+    .ok()
 }
 
 impl Index {
-    fn of(snapshot: &Snapshot) -> Self {
+    fn build(snapshot: &Snapshot) -> Self {
         let mut index = Self::default();
-        for binding in snapshot.list(CLUSTER_BINDINGS, None, None) {
+        for binding in snapshot.list(resources::CLUSTER_ROLE_BINDINGS, None, None) {
             index.cluster.add(snapshot, &binding);
         }
-        for binding in snapshot.list(BINDINGS, None, None) {
+        for binding in snapshot.list(resources::ROLE_BINDINGS, None, None) {
             let namespace = Arc::clone(&binding.key.namespace);
-            let bound = index.namespaces.entry(namespace).or_default();
-            bound.add(snapshot, &binding);
+            let scope = index.namespaces.entry(namespace).or_default();
+            scope.add(snapshot, &binding);
         }
         index
     }
@@ -150,12 +128,12 @@ impl Index {
             .get(namespace)
             .filter(|_| !namespace.is_empty());
         let scopes = std::iter::once(&self.cluster).chain(local);
-        scopes.flat_map(move |bound| {
+        scopes.flat_map(move |scope| {
             let groups = user
                 .groups
                 .iter()
-                .filter_map(|group| bound.groups.get(group));
-            bound
+                .filter_map(|group| scope.groups.get(group));
+            scope
                 .users
                 .get(&user.name)
                 .into_iter()
@@ -165,9 +143,9 @@ impl Index {
     }
 }
 
-impl Bound {
+impl ScopeGrants {
     fn add(&mut self, snapshot: &Snapshot, object: &Object) {
-        let Some(binding) = readable(object.typed::<Binding>()) else {
+        let Some(binding) = ok_or_warn(object.typed::<Binding>()) else {
             return;
         };
         let namespace = Arc::clone(&object.key.namespace);
@@ -182,33 +160,25 @@ impl Bound {
             binding,
         });
         for (idx, subject) in grant.binding.subjects.iter().flatten().enumerate() {
-            let entry = (Arc::clone(&grant), idx);
-            match subject.kind.as_str() {
-                "User" => self
-                    .users
-                    .entry(subject.name.clone())
-                    .or_default()
-                    .push(entry),
-                "Group" => self
-                    .groups
-                    .entry(subject.name.clone())
-                    .or_default()
-                    .push(entry),
-                "ServiceAccount" => {
-                    let namespace = subject.namespace.as_deref().unwrap_or(&grant.namespace);
-                    if !namespace.is_empty() {
-                        let name = username(namespace, &subject.name);
-                        self.users.entry(name).or_default().push(entry);
-                    }
+            let namespace = subject.namespace.as_deref().unwrap_or(&grant.namespace);
+            let (subjects, name) = match subject.kind.as_str() {
+                "User" => (&mut self.users, subject.name.clone()),
+                "Group" => (&mut self.groups, subject.name.clone()),
+                "ServiceAccount" if !namespace.is_empty() => {
+                    (&mut self.users, username(namespace, &subject.name))
                 }
-                _ => {}
-            }
+                _ => continue,
+            };
+            subjects
+                .entry(name)
+                .or_default()
+                .push((Arc::clone(&grant), idx));
         }
     }
 }
 
 impl Grant {
-    /// The rules, or why there are none.
+    /// The rules, or upstream's message for a missing role.
     pub(super) fn rules(&self) -> Result<&[PolicyRule], String> {
         let reference = &self.binding.role_ref;
         self.rules
@@ -223,7 +193,7 @@ impl Grant {
             })
     }
 
-    /// The binding in upstream's words.
+    /// Describes the binding and one of its subjects as upstream does.
     pub(super) fn describe(&self, subject: usize) -> String {
         let (kind, name) = match &*self.namespace {
             "" => ("ClusterRoleBinding", self.name.to_string()),

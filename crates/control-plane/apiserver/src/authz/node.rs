@@ -1,31 +1,31 @@
 //! The node authorizer: a node can read the objects that its pods refer to, and write those in which it reports their state.
 //!
-//! Upstream keeps a graph; here the pods of a node come from the store's index and are looked through on request, with
-//! what each names found once per revision. What of an object a node may write is decided by
-//! `node_restriction`.
+//! Upstream keeps a graph. Here the pods of a node come from the store's index and are scanned for each request; the references
+//! of a pod are extracted once per revision. `node_restriction` decides which fields a node may write.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources;
 use kontiki_policy::rbac::Ask;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 
-use super::{Attributes, Decision, Why};
-use crate::options::User;
+use super::{AllowReason, Attributes, Decision};
+use crate::request::User;
 
-/// Group of nodes.
+/// The group of all nodes.
 pub(crate) const NODES: &str = "system:nodes";
 const PREFIX: &str = "system:node:";
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The annotation of mirror pods, which represent a node's static pods in the API.
 pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 
-const ALLOW: Decision = Decision::Allow(Why::Nothing);
+const ALLOW: Decision = Decision::Allow(AllowReason::Implicit);
 
-/// What nodes may do to kinds that are not looked at object by object: group, resource, verbs.
+/// Static rules, which do not depend on the object: group, resource and verbs.
 const RULES: &[(&str, &str, &[&str])] = &[
     ("", "services", READ),
     ("", "events", &["create", "patch", "update"]),
@@ -48,7 +48,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
 ];
 const READ: &[&str] = &["get", "list", "watch"];
 
-/// The node that a user is; none for everybody else.
+/// The name of the node that a user represents, if any.
 pub(crate) fn node_of(user: &User) -> Option<&str> {
     let name = user.name.strip_prefix(PREFIX)?;
     user.is_in(NODES).then_some(name)
@@ -56,9 +56,9 @@ pub(crate) fn node_of(user: &User) -> Option<&str> {
 
 pub(super) fn decide(snapshot: &Snapshot, node: &str, attributes: &Attributes<'_>) -> Decision {
     if node.is_empty() {
-        return no(format!("unknown node for user {:?}", attributes.user.name));
+        return no_opinion(format!("unknown node for user {:?}", attributes.user.name));
     }
-    let asked = Asked {
+    let request = NodeAttributes {
         snapshot,
         node,
         namespace: attributes.namespace,
@@ -72,36 +72,36 @@ pub(super) fn decide(snapshot: &Snapshot, node: &str, attributes: &Attributes<'_
         ..
     } = attributes.ask;
     if path.is_some() {
-        return no("");
+        return no_opinion("");
     }
     match (group, resource) {
-        ("", "secrets" | "configmaps") => asked.read_named(),
-        ("", "persistentvolumeclaims") if subresource == "status" => asked.update_status(),
-        ("", "persistentvolumeclaims" | "persistentvolumes") => asked.get(),
-        ("storage.k8s.io", "volumeattachments") => asked.get(),
-        ("", "serviceaccounts") => asked.service_account(),
-        ("coordination.k8s.io", "leases") => asked.lease(),
-        ("storage.k8s.io", "csinodes") => asked.csi_node(),
-        ("", "nodes") => asked.itself(),
-        ("", "pods") => asked.pod(attributes.node_name),
-        _ => asked.by_rule(),
+        ("", "secrets" | "configmaps") => request.read_referenced(),
+        ("", "persistentvolumeclaims") if subresource == "status" => request.update_status(),
+        ("", "persistentvolumeclaims" | "persistentvolumes") => request.get(),
+        ("storage.k8s.io", "volumeattachments") => request.get(),
+        ("", "serviceaccounts") => request.service_account(),
+        ("coordination.k8s.io", "leases") => request.lease(),
+        ("storage.k8s.io", "csinodes") => request.csi_node(),
+        ("", "nodes") => request.node_object(),
+        ("", "pods") => request.pod(attributes.node_name),
+        _ => request.by_static_rule(),
     }
 }
 
-fn no(why: impl Into<String>) -> Decision {
-    Decision::NoOpinion(why.into())
+fn no_opinion(message: impl Into<String>) -> Decision {
+    Decision::NoOpinion(message.into())
 }
 
 /// A request of a node.
-struct Asked<'a> {
+struct NodeAttributes<'a> {
     snapshot: &'a Snapshot,
     node: &'a str,
     namespace: &'a str,
     ask: Ask<'a>,
 }
 
-impl Asked<'_> {
-    fn by_rule(&self) -> Decision {
+impl NodeAttributes<'_> {
+    fn by_static_rule(&self) -> Decision {
         let Ask {
             verb,
             group,
@@ -109,25 +109,25 @@ impl Asked<'_> {
             subresource,
             ..
         } = self.ask;
-        let allows = |rule: &&(&str, &str, &[&str])| {
+        let allows = |rule: &(&str, &str, &[&str])| {
             (rule.0, rule.1) == (group, resource)
                 && subresource.is_empty()
                 && rule.2.contains(&verb)
         };
-        if RULES.iter().any(|rule| allows(&rule)) {
+        if RULES.iter().any(allows) {
             ALLOW
         } else {
-            no("")
+            no_opinion("")
         }
     }
 
-    fn read_named(&self) -> Decision {
+    fn read_referenced(&self) -> Decision {
         if !READ.contains(&self.ask.verb) {
-            no("can only read resources of this type")
+            no_opinion("can only read resources of this type")
         } else if !self.ask.subresource.is_empty() {
-            no("cannot read subresource")
+            no_opinion("cannot read subresource")
         } else if self.namespace.is_empty() {
-            no("can only read namespaced object of this type")
+            no_opinion("can only read namespaced object of this type")
         } else {
             self.related()
         }
@@ -135,9 +135,9 @@ impl Asked<'_> {
 
     fn get(&self) -> Decision {
         if self.ask.verb != "get" {
-            no("can only get individual resources of this type")
+            no_opinion("can only get individual resources of this type")
         } else if !self.ask.subresource.is_empty() {
-            no("cannot get subresource")
+            no_opinion("cannot get subresource")
         } else {
             self.related()
         }
@@ -145,7 +145,7 @@ impl Asked<'_> {
 
     fn update_status(&self) -> Decision {
         if !matches!(self.ask.verb, "update" | "patch") {
-            return no("can only get/update/patch this type");
+            return no_opinion("can only get/update/patch this type");
         }
         self.related()
     }
@@ -154,25 +154,25 @@ impl Asked<'_> {
         match (self.ask.verb, self.ask.subresource) {
             ("get", "") => self.related(),
             ("create", _) if self.ask.name.is_empty() => {
-                no("can only create tokens for individual service accounts")
+                no_opinion("can only create tokens for individual service accounts")
             }
             ("create", "token") => self.related(),
-            ("create", _) => no("can only create token subresource of serviceaccount"),
-            _ => no("can only create tokens for individual service accounts"),
+            ("create", _) => no_opinion("can only create token subresource of serviceaccount"),
+            _ => no_opinion("can only create tokens for individual service accounts"),
         }
     }
 
-    /// A create is let through to admission, which knows the name.
+    /// The URL of a create has no name, so `node_restriction` checks it.
     fn lease(&self) -> Decision {
         let verbs = ["get", "create", "update", "patch", "delete"];
         if !verbs.contains(&self.ask.verb) {
-            no("can only get, create, update, patch, or delete a node lease")
-        } else if self.namespace != LEASES {
-            no(format!(
-                "can only access leases in the {LEASES:?} system namespace"
+            no_opinion("can only get, create, update, patch, or delete a node lease")
+        } else if self.namespace != LEASE_NAMESPACE {
+            no_opinion(format!(
+                "can only access leases in the {LEASE_NAMESPACE:?} system namespace"
             ))
         } else if self.ask.verb != "create" && self.ask.name != self.node {
-            no("can only access node lease with the same name as the requesting node")
+            no_opinion("can only access node lease with the same name as the requesting node")
         } else {
             ALLOW
         }
@@ -181,28 +181,28 @@ impl Asked<'_> {
     fn csi_node(&self) -> Decision {
         let verbs = ["get", "create", "update", "patch", "delete"];
         if !verbs.contains(&self.ask.verb) {
-            no("can only get, create, update, patch, or delete a CSINode")
+            no_opinion("can only get, create, update, patch, or delete a CSINode")
         } else if !self.ask.subresource.is_empty() {
-            no("cannot authorize CSINode subresources")
+            no_opinion("cannot authorize CSINode subresources")
         } else if self.ask.verb != "create" && self.ask.name != self.node {
-            no("can only access CSINode with the same name as the requesting node")
+            no_opinion("can only access CSINode with the same name as the requesting node")
         } else {
             ALLOW
         }
     }
 
-    fn itself(&self) -> Decision {
+    fn node_object(&self) -> Decision {
         let (node, name) = (self.node, self.ask.name);
         match (self.ask.subresource, self.ask.verb) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => ALLOW,
             ("", "get" | "list" | "watch") if name == node => ALLOW,
-            ("", "get" | "list" | "watch") if name.is_empty() => no(format!(
+            ("", "get" | "list" | "watch") if name.is_empty() => no_opinion(format!(
                 "node '{node}' cannot read all nodes, only its own Node object"
             )),
-            ("", "get" | "list" | "watch") => no(format!(
+            ("", "get" | "list" | "watch") => no_opinion(format!(
                 "node '{node}' cannot read '{name}', only its own Node object"
             )),
-            _ => no(""),
+            _ => no_opinion(""),
         }
     }
 
@@ -212,37 +212,37 @@ impl Asked<'_> {
             ("", "list" | "watch") if selected_node == Some(self.node) => ALLOW,
             ("", "list" | "watch") if !self.ask.name.is_empty() => self.related(),
             ("", "list" | "watch") => {
-                no("can only list/watch pods with spec.nodeName field selector")
+                no_opinion("can only list/watch pods with spec.nodeName field selector")
             }
             ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => {
                 ALLOW
             }
-            _ => no(""),
+            _ => no_opinion(""),
         }
     }
 
-    /// Whether the object has to do with a pod of the node.
+    /// Allows the request if a pod of this node refers to the object.
     fn related(&self) -> Decision {
         let Ask { resource, name, .. } = self.ask;
         if name.is_empty() {
-            return no("No Object name found");
+            return no_opinion("No Object name found");
         }
         let is_related = match resource {
             "pods" => self
                 .pods()
-                .any(|pod| self.is_here(&pod) && *pod.key.name == *name),
+                .any(|pod| self.is_in_namespace(&pod) && *pod.key.name == *name),
             "persistentvolumes" => self.mounts_volume(name),
             "volumeattachments" => self.attaches(name),
             _ => {
-                self.pods()
-                    .any(|pod| self.is_here(&pod) && Named::of(&pod).has(resource, name))
-                    || (resource == "secrets" && self.volume_secret(name))
+                self.pods().any(|pod| {
+                    self.is_in_namespace(&pod) && PodReferences::cached(&pod).has(resource, name)
+                }) || (resource == "secrets" && self.volume_secret(name))
             }
         };
         if is_related {
             return ALLOW;
         }
-        no(format!(
+        no_opinion(format!(
             "no relationship found between node '{}' and this object",
             self.node
         ))
@@ -250,19 +250,19 @@ impl Asked<'_> {
 
     fn pods(&self) -> impl Iterator<Item = Arc<Object>> {
         self.snapshot
-            .by_field("pods", "spec.nodeName", self.node)
+            .by_field(resources::PODS, "spec.nodeName", self.node)
             .into_iter()
     }
 
-    fn is_here(&self, pod: &Object) -> bool {
+    fn is_in_namespace(&self, pod: &Object) -> bool {
         *pod.key.namespace == *self.namespace
     }
 
     /// Volumes that claims of the node's pods are bound to.
     fn volumes(&self) -> impl Iterator<Item = Value> {
         let claims = self.pods().flat_map(|pod| {
-            let named = Named::of(&pod);
-            let claims: Vec<String> = named
+            let references = PodReferences::cached(&pod);
+            let claims: Vec<String> = references
                 .names("persistentvolumeclaims")
                 .map(str::to_owned)
                 .collect();
@@ -273,11 +273,14 @@ impl Asked<'_> {
         claims.filter_map(|(namespace, claim)| {
             let claim = self
                 .snapshot
-                .find("persistentvolumeclaims", &namespace, &claim)?
+                .find(resources::PERSISTENT_VOLUME_CLAIMS, &namespace, &claim)?
                 .value();
             let volume = claim["spec"]["volumeName"].as_str()?;
-            let volume = self.snapshot.find("persistentvolumes", "", volume)?.value();
-            // A volume that is bound elsewhere tells nothing to this claim's node.
+            let volume = self
+                .snapshot
+                .find(resources::PERSISTENT_VOLUMES, "", volume)?
+                .value();
+            // A claim must not give access to a volume that is bound to another claim.
             let bound = &volume["spec"]["claimRef"];
             let is_bound =
                 bound["name"] == claim["metadata"]["name"] && bound["namespace"] == *namespace;
@@ -308,49 +311,47 @@ impl Asked<'_> {
     }
 
     fn attaches(&self, name: &str) -> bool {
-        let attachment = self
-            .snapshot
-            .find("volumeattachments.storage.k8s.io", "", name);
+        let attachment = self.snapshot.find(resources::VOLUME_ATTACHMENTS, "", name);
         attachment.is_some_and(|found| found.value()["spec"]["nodeName"] == *self.node)
     }
 }
 
-/// What a pod names in its namespace: (resource, name). Nothing for a mirror pod, which a node makes itself.
-pub(crate) struct Named(BTreeSet<(&'static str, String)>);
+/// The objects in its namespace that a pod refers to, as (resource, name).
+pub(crate) struct PodReferences(BTreeSet<(&'static str, String)>);
 
-impl Named {
-    /// Found once for each revision of the pod.
-    pub(crate) fn of(pod: &Object) -> Arc<Self> {
+impl PodReferences {
+    /// Cached per revision of the pod. Empty for a mirror pod, because the node creates those itself.
+    pub(crate) fn cached(pod: &Object) -> Arc<Self> {
         let find = |pod: &Object| {
             let value = pod.value();
             let is_mirror = Meta::of(&value).annotation(MIRROR).is_some();
-            let mut named = Self::find(&value);
+            let mut references = Self::find(&value);
             if is_mirror {
-                named.0.clear();
-            } else if named.names("serviceaccounts").next().is_none() {
-                named.0.insert(("serviceaccounts", "default".to_owned()));
+                references.0.clear();
+            } else if references.names("serviceaccounts").next().is_none() {
+                references
+                    .0
+                    .insert(("serviceaccounts", "default".to_owned()));
             }
-            Ok::<_, Infallible>(named)
+            Ok::<_, Infallible>(references)
         };
-        match pod.project(find) {
-            Ok(named) => named,
-            Err(never) => match never {},
-        }
+        let Ok(references) = pod.project(find);
+        references
     }
 
-    /// Of a pod that is not stored yet.
+    /// Extracts the references of a pod, without caching.
     pub(crate) fn find(pod: &Value) -> Self {
-        let mut named = Self(BTreeSet::new());
+        let mut references = Self(BTreeSet::new());
         let spec = &pod["spec"];
-        named.add("serviceaccounts", &spec["serviceAccountName"]);
+        references.add("serviceaccounts", &spec["serviceAccountName"]);
         for secret in items(&spec["imagePullSecrets"]) {
-            named.add("secrets", &secret["name"]);
+            references.add("secrets", &secret["name"]);
         }
-        items(&spec["volumes"]).for_each(|volume| named.volume(volume, pod));
+        items(&spec["volumes"]).for_each(|volume| references.volume(volume, pod));
         for list in ["initContainers", "containers", "ephemeralContainers"] {
-            items(&spec[list]).for_each(|container| named.container(container));
+            items(&spec[list]).for_each(|container| references.container(container));
         }
-        named
+        references
     }
 
     fn volume(&mut self, volume: &Value, pod: &Value) {
@@ -406,12 +407,12 @@ impl Named {
     }
 
     fn has(&self, resource: &str, name: &str) -> bool {
-        self.names(resource).any(|known| known == name)
+        self.names(resource).any(|other| other == name)
     }
 
-    /// The names of one resource.
+    /// The names of the referenced objects of one resource.
     pub(crate) fn names(&self, resource: &str) -> impl Iterator<Item = &str> {
-        let of_resource = self.0.iter().filter(move |(known, _)| *known == resource);
+        let of_resource = self.0.iter().filter(move |(other, _)| *other == resource);
         of_resource.map(|(_, name)| name.as_str())
     }
 }

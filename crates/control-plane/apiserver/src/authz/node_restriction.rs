@@ -4,26 +4,27 @@
 use std::collections::BTreeSet;
 
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_policy::node_restriction::may_set_label;
 use serde_json::Value;
 
 use super::content::Operation;
-use super::forbidden_because;
-use super::node::{MIRROR, Named, node_of};
-use crate::options::{Context, Target};
+use super::forbidden_target;
+use super::node::{MIRROR, PodReferences, node_of};
+use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// A node's write.
-struct Restricted<'a> {
+struct NodeWrite<'a> {
     server: &'a ApiServer,
     target: &'a Target,
     node: &'a str,
     operation: Operation<'a>,
 }
 
-/// Refuses what a node may not write; everybody else passes.
+/// Rejects writes that a node may not make. Other users always pass.
 pub(super) fn check(
     server: &ApiServer,
     context: &Context,
@@ -33,7 +34,7 @@ pub(super) fn check(
     let Some(node) = node_of(&context.user) else {
         return Ok(());
     };
-    let this = Restricted {
+    let write = NodeWrite {
         server,
         target,
         node,
@@ -43,27 +44,27 @@ pub(super) fn check(
         .subresource
         .map_or("", kontiki_scheme::kind::Subresource::name);
     match (target.kind.group(), target.kind.plural(), subresource) {
-        ("", "pods", "") => this.pod(),
-        ("", "pods", "status") => this.pod_status(),
-        ("", "pods", "eviction") => this.eviction(),
-        ("", "pods", other) => this.refuse(format!(
+        ("", "pods", "") => write.pod(),
+        ("", "pods", "status") => write.pod_status(),
+        ("", "pods", "eviction") => write.eviction(),
+        ("", "pods", other) => write.deny(format!(
             "unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"
         )),
-        ("", "nodes", _) => this.node(),
-        ("", "persistentvolumeclaims", "status") => this.claim_status(),
-        ("", "persistentvolumeclaims", _) => this.refuse("may only update PVC status"),
-        ("", "serviceaccounts", "token") => this.token(),
-        ("coordination.k8s.io", "leases", _) => this.lease(),
+        ("", "nodes", _) => write.node(),
+        ("", "persistentvolumeclaims", "status") => write.claim_status(),
+        ("", "persistentvolumeclaims", _) => write.deny("may only update PVC status"),
+        ("", "serviceaccounts", "token") => write.token(),
+        ("coordination.k8s.io", "leases", _) => write.lease(),
         ("storage.k8s.io", "csinodes", _) => {
-            this.own_name("can only access CSINode with the same name as the requesting node")
+            write.own_name("can only access CSINode with the same name as the requesting node")
         }
         _ => Ok(()),
     }
 }
 
-impl Restricted<'_> {
-    fn refuse(&self, why: impl AsRef<str>) -> Result<(), Status> {
-        Err(forbidden_because(self.target, why.as_ref()))
+impl NodeWrite<'_> {
+    fn deny(&self, message: impl AsRef<str>) -> Result<(), Status> {
+        Err(forbidden_target(self.target, message.as_ref()))
     }
 
     /// The name of the object, which creates only have in their body.
@@ -74,17 +75,17 @@ impl Restricted<'_> {
         }
     }
 
-    fn own_name(&self, why: &str) -> Result<(), Status> {
+    fn own_name(&self, message: &str) -> Result<(), Status> {
         if self.name() == self.node {
             return Ok(());
         }
-        self.refuse(why)
+        self.deny(message)
     }
 
     fn lease(&self) -> Result<(), Status> {
-        if self.target.namespace != LEASES {
-            return self.refuse(format!(
-                "can only access leases in the {LEASES:?} system namespace"
+        if self.target.namespace != LEASE_NAMESPACE {
+            return self.deny(format!(
+                "can only access leases in the {LEASE_NAMESPACE:?} system namespace"
             ));
         }
         self.own_name("can only access node lease with the same name as the requesting node")
@@ -94,11 +95,11 @@ impl Restricted<'_> {
         let node = self.node;
         match self.operation {
             Operation::Create(pod) => self.mirror_pod(pod),
-            Operation::Delete(pod) if is_on(pod, node) => Ok(()),
-            Operation::Delete(_) => self.refuse(format!(
+            Operation::Delete(pod) if is_bound_to(pod, node) => Ok(()),
+            Operation::Delete(_) => self.deny(format!(
                 "node {node:?} can only delete pods with spec.nodeName set to itself"
             )),
-            Operation::Update(..) => self.refuse(format!(
+            Operation::Update(..) => self.deny(format!(
                 "unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"
             )),
         }
@@ -109,26 +110,26 @@ impl Restricted<'_> {
     fn mirror_pod(&self, pod: &Value) -> Result<(), Status> {
         let node = self.node;
         if Meta::of(pod).annotation(MIRROR).is_none() {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
             ));
         }
-        if !is_on(pod, node) {
-            return self.refuse(format!(
+        if !is_bound_to(pod, node) {
+            return self.deny(format!(
                 "node {node:?} can only create pods with spec.nodeName set to itself"
             ));
         }
         self.owned_by_node(pod)?;
-        let named = Named::find(pod);
+        let references = PodReferences::find(pod);
         for (resource, what) in [
             ("serviceaccounts", "a service account"),
             ("secrets", "secrets"),
             ("configmaps", "configmaps"),
             ("persistentvolumeclaims", "persistentvolumeclaims"),
         ] {
-            if named.names(resource).next().is_some() {
-                let why = format!("node {node:?} can not create pods that reference {what}");
-                return self.refuse(why);
+            if references.names(resource).next().is_some() {
+                let message = format!("node {node:?} can not create pods that reference {what}");
+                return self.deny(message);
             }
         }
         let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
@@ -137,7 +138,7 @@ impl Restricted<'_> {
             sources.into_iter().flatten()
         });
         if sources.any(|source| source["clusterTrustBundle"].is_object()) {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} can not create pods that reference clustertrustbundles"
             ));
         }
@@ -149,41 +150,41 @@ impl Restricted<'_> {
         let owner = match Meta::of(pod).owners() {
             [owner] => owner,
             [] => {
-                return self.refuse(format!(
+                return self.deny(format!(
                     "node {node:?} can only create pods with an owner reference set to itself"
                 ));
             }
             _ => {
-                return self.refuse(format!(
+                return self.deny(format!(
                     "node {node:?} can only create pods with a single owner reference set to itself"
                 ));
             }
         };
         let is = |field: &str, value: &str| owner[field] == *value;
         if !(is("apiVersion", "v1") && is("kind", "Node") && is("name", node)) {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} can only create pods with an owner reference set to itself"
             ));
         }
         if owner["controller"] != true {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} can only create pods with a controller owner reference set to itself"
             ));
         }
         if owner["blockOwnerDeletion"] == true {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} must not set blockOwnerDeletion on an owner reference"
             ));
         }
         let snapshot = self.server.store().snapshot();
         let stored = snapshot
-            .find("nodes", "", node)
+            .find(resources::NODES, "", node)
             .ok_or_else(|| Status::not_found("", "nodes", node))?;
         let uid = owner["uid"].as_str().unwrap_or_default();
         if *stored.header.uid == *uid {
             return Ok(());
         }
-        self.refuse(format!(
+        self.deny(format!(
             "node {node} UID mismatch: expected {uid} got {}",
             stored.header.uid
         ))
@@ -192,21 +193,21 @@ impl Restricted<'_> {
     fn pod_status(&self) -> Result<(), Status> {
         let node = self.node;
         let Operation::Update(old, new) = self.operation else {
-            return self.refuse("unexpected operation");
+            return self.deny("unexpected operation");
         };
-        if !is_on(old, node) {
-            return self.refuse(format!(
+        if !is_bound_to(old, node) {
+            return self.deny(format!(
                 "node {node:?} can only update pod status for pods with spec.nodeName set to itself"
             ));
         }
         if labels(old) != labels(new) {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} cannot update labels through pod status"
             ));
         }
         let claims = |pod: &Value| pod["status"]["resourceClaimStatuses"].clone();
         if claims(old) != claims(new) {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} cannot update resource claim statues"
             ));
         }
@@ -219,12 +220,12 @@ impl Restricted<'_> {
             namespace, name, ..
         } = self.target;
         let pod = snapshot
-            .find("pods", namespace, name)
+            .find(resources::PODS, namespace, name)
             .ok_or_else(|| Status::not_found("", "pods", name))?;
-        if is_on(&pod.value(), self.node) {
+        if is_bound_to(&pod.value(), self.node) {
             return Ok(());
         }
-        self.refuse(format!(
+        self.deny(format!(
             "node {} can only evict pods with spec.nodeName set to itself",
             self.node
         ))
@@ -234,7 +235,7 @@ impl Restricted<'_> {
         let node = self.node;
         let name = self.name();
         if name != node {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} is not allowed to modify node {name:?}"
             ));
         }
@@ -248,19 +249,19 @@ impl Restricted<'_> {
     fn new_node(&self, new: &Value) -> Result<(), Status> {
         let node = self.node;
         if !Meta::of(new).owners().is_empty() {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} is not allowed to set ownerReferences"
             ));
         }
         if !new["spec"]["configSource"].is_null() {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} is not allowed to create pods with a non-nil configSource"
             ));
         }
         let set = labels(new).into_iter().map(|(key, _)| key);
         match forbidden_labels(set.collect()).as_slice() {
             [] => Ok(()),
-            labels => self.refuse(format!(
+            labels => self.deny(format!(
                 "node {node:?} is not allowed to set the following labels: {}",
                 labels.join(", ")
             )),
@@ -276,17 +277,17 @@ impl Restricted<'_> {
                 .unwrap_or_default()
         };
         if taints(old) != taints(new) {
-            return self.refuse(format!("node {node:?} is not allowed to modify taints"));
+            return self.deny(format!("node {node:?} is not allowed to modify taints"));
         }
         if Meta::of(old).owners() != Meta::of(new).owners() {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} is not allowed to modify ownerReferences"
             ));
         }
-        // What a node reads follows from what objects name: it must not name what it wants to read.
+        // A node may read what its objects refer to, so it must not add references itself.
         let source = |value: &Value| value["spec"]["configSource"].clone();
         if !source(new).is_null() && source(old) != source(new) {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "node {node:?} is not allowed to update configSource to a new non-nil configSource"
             ));
         }
@@ -294,7 +295,7 @@ impl Restricted<'_> {
         let changed = old.symmetric_difference(&new).map(|(key, _)| *key);
         match forbidden_labels(changed.collect()).as_slice() {
             [] => Ok(()),
-            labels => self.refuse(format!(
+            labels => self.deny(format!(
                 "is not allowed to modify labels: {}",
                 labels.join(", ")
             )),
@@ -303,9 +304,9 @@ impl Restricted<'_> {
 
     fn claim_status(&self) -> Result<(), Status> {
         let Operation::Update(old, new) = self.operation else {
-            return self.refuse("unexpected operation");
+            return self.deny("unexpected operation");
         };
-        let bare = |claim: &Value| {
+        let without_writable_fields = |claim: &Value| {
             let mut claim = claim.clone();
             for (part, fields) in [
                 ("metadata", &["resourceVersion", "managedFields"][..]),
@@ -325,16 +326,16 @@ impl Restricted<'_> {
             }
             claim
         };
-        if bare(old) == bare(new) {
+        if without_writable_fields(old) == without_writable_fields(new) {
             return Ok(());
         }
-        self.refuse(format!(
+        self.deny(format!(
             "node {:?} is not allowed to update fields other than status.capacity and status.conditions",
             self.node
         ))
     }
 
-    /// A token of a pod on this node, and of that very pod.
+    /// A node may only request tokens that are bound to a pod on it.
     fn token(&self) -> Result<(), Status> {
         let Operation::Create(request) = self.operation else {
             return Ok(());
@@ -343,29 +344,29 @@ impl Restricted<'_> {
         let text = |field: &str| bound[field].as_str().unwrap_or_default();
         let (name, uid) = (text("name"), text("uid"));
         if text("apiVersion") != "v1" || text("kind") != "Pod" || name.is_empty() {
-            return self.refuse("node requested token not bound to a pod");
+            return self.deny("node requested token not bound to a pod");
         }
         if uid.is_empty() {
-            return self.refuse("node requested token with a pod binding without a uid");
+            return self.deny("node requested token with a pod binding without a uid");
         }
         let snapshot = self.server.store().snapshot();
         let pod = snapshot
-            .find("pods", &self.target.namespace, name)
+            .find(resources::PODS, &self.target.namespace, name)
             .ok_or_else(|| Status::not_found("", "pods", name))?;
         if *pod.header.uid != *uid {
-            return self.refuse(format!(
+            return self.deny(format!(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. The object might \
                  have been deleted and then recreated"
             ));
         }
-        if is_on(&pod.value(), self.node) {
+        if is_bound_to(&pod.value(), self.node) {
             return Ok(());
         }
-        self.refuse("node requested token bound to a pod scheduled on a different node")
+        self.deny("node requested token bound to a pod scheduled on a different node")
     }
 }
 
-fn is_on(pod: &Value, node: &str) -> bool {
+fn is_bound_to(pod: &Value, node: &str) -> bool {
     pod["spec"]["nodeName"] == *node
 }
 

@@ -6,8 +6,8 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 use kontiki_policy::rbac::allows;
 
 use super::index::Index;
-use super::{Attributes, Decision, Why};
-use crate::options::User;
+use super::{AllowReason, Attributes, Decision};
+use crate::request::User;
 
 /// Whether any binding allows the request.
 pub(super) fn decide(index: &Index, attributes: &Attributes<'_>) -> Decision {
@@ -15,7 +15,7 @@ pub(super) fn decide(index: &Index, attributes: &Attributes<'_>) -> Decision {
     for (grant, subject) in index.grants(attributes.user, attributes.namespace) {
         match grant.rules() {
             Ok(rules) if rules.iter().any(|rule| allows(rule, &attributes.ask)) => {
-                return Decision::Allow(Why::Grant(Arc::clone(grant), *subject));
+                return Decision::Allow(AllowReason::Grant(Arc::clone(grant), *subject));
             }
             Ok(_) => {}
             Err(error) if missing.contains(&error) => {}
@@ -24,11 +24,11 @@ pub(super) fn decide(index: &Index, attributes: &Attributes<'_>) -> Decision {
     }
     Decision::NoOpinion(match missing.as_slice() {
         [] => String::new(),
-        _ => format!("RBAC: {}", aggregated(&missing)),
+        _ => format!("RBAC: {}", aggregate_errors(&missing)),
     })
 }
 
-/// All rules of a user in a namespace, and the roles that bindings name in vain.
+/// All rules of a user in a namespace, and errors for bindings whose role does not exist.
 pub(crate) fn rules_for(
     index: &Index,
     user: &User,
@@ -44,8 +44,8 @@ pub(crate) fn rules_for(
     (rules, errors)
 }
 
-/// Several errors as upstream prints them.
-pub(crate) fn aggregated(errors: &[String]) -> String {
+/// Formats errors like upstream's `Aggregate`.
+pub(crate) fn aggregate_errors(errors: &[String]) -> String {
     match errors {
         [one] => one.clone(),
         many => format!("[{}]", many.join(", ")),

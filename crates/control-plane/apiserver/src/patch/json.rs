@@ -10,11 +10,11 @@ use kontiki_base::status::{Reason, Status};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-/// List items that the operations of one patch may shift. This allows the most operations, each at the front of a list of as
-/// many items.
+/// Maximum number of list items that one patch may shift. It allows the maximum number of operations, each at the front of a
+/// list with that many items.
 const MAX_SHIFTED_ITEMS: usize = 2 * limits::PATCH_OPS * limits::PATCH_OPS;
 
-/// Applies `patch` to `document`; all or nothing is the caller's, who drops the document on an error.
+/// Applies `patch` to `document`. After an error the document may be partly patched, so the caller must drop it.
 pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
     let n_ops = patch.as_array().map_or(0, Vec::len);
     if n_ops > limits::PATCH_OPS {
@@ -50,8 +50,8 @@ pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Whether an object is there but not this field of it. The patch library of upstream lets a test of such a field against
-/// null pass, and clients rely on it: kube-rs adds its finalizer so.
+/// Whether `path` names a missing field of an existing object. Upstream's patch library lets a test of such a field against
+/// null pass, and kube-rs relies on that to add its finalizer.
 fn is_absent(document: &Value, path: &str) -> bool {
     let Some((parent, _)) = path.rsplit_once('/') else {
         return false;
@@ -63,7 +63,7 @@ fn is_absent(document: &Value, path: &str) -> bool {
 /// What the operations of a patch have cost so far.
 struct Costs {
     copied: Budget,
-    /// Values that were moved to a deeper place, for which they had to be measured.
+    /// Values that were moved to a greater depth, which requires measuring them.
     moved: Budget,
     n_shifted_items: usize,
 }
@@ -78,7 +78,7 @@ impl Costs {
         }
     }
 
-    /// Refuses an operation that would exceed a limit. Invalid paths pass, because applying the operation reports them.
+    /// Rejects an operation that would exceed a limit. Invalid paths pass, because applying the operation reports them.
     fn charge(&mut self, document: &Value, op: &PatchOperation) -> Result<(), Status> {
         let path = op.path().as_str();
         let size_at = |from: &str| document.pointer(from).map(Size::of).unwrap_or_default();
@@ -113,10 +113,10 @@ impl Costs {
         });
         self.n_shifted_items += n_items.unwrap_or(0);
         if self.n_shifted_items > MAX_SHIFTED_ITEMS {
-            let why = format!(
+            let message = format!(
                 "the JSON patch would shift more than {MAX_SHIFTED_ITEMS} list items: replace long lists as a whole"
             );
-            return Err(TooLarge(why).into());
+            return Err(TooLarge(message).into());
         }
         Ok(())
     }
@@ -127,7 +127,7 @@ fn depth_of(path: &str) -> usize {
     path.matches('/').count()
 }
 
-/// Refuses to put a value where it would be nested deeper than a request may be.
+/// Rejects a value that would exceed the nesting limit at `path`.
 fn check_depth(path: &str, value: Size) -> Result<(), Status> {
     if depth_of(path) + value.depth > limits::NESTING_DEPTH {
         return Err(Status::bad_request(format!(
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_operation_does_what_the_rfc_says() {
+    fn operations_follow_rfc_6902() {
         let cases = [
             (
                 json!([{"op": "add", "path": "/a/-", "value": 3}]),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_carry_upstreams_codes() {
+    fn error_codes_match_upstream() {
         let cases = [
             (
                 json!([{"op": "test", "path": "/b", "value": 2}]),
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_that_is_too_deep_already_can_be_patched() {
+    fn overly_deep_document_can_still_be_patched() {
         let mut document = json!({"x": nested(120), "finalizers": ["a"]});
         let patch = json!([{"op": "remove", "path": "/finalizers/0"}]);
         apply(&mut document, &patch).unwrap();

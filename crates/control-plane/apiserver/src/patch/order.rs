@@ -1,31 +1,37 @@
-//! The order of a merged list: items of the patch in the patch's order, the others relative to them as they were before.
+//! Orders a merged list: the patch's items follow the patch's order, and the others keep their position relative to them.
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// Orders `merged`: items named in `wanted` come in that order; the others keep theirs from `before`.
+/// Orders `merged`: items in `patch_order` come in that order, and the others keep their order from `before`.
 pub(crate) fn normalize(
     merged: Vec<Value>,
-    wanted: &[Value],
+    patch_order: &[Value],
     before: &[Value],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
-    let (wanted, before) = (Places::of(wanted, merge_key), Places::of(before, merge_key));
-    let (mut named, mut server) = (Vec::new(), Vec::new());
+    let (patch_order, before) = (
+        Positions::new(patch_order, merge_key),
+        Positions::new(before, merge_key),
+    );
+    let (mut from_patch, mut server) = (Vec::new(), Vec::new());
     for item in merged {
         let old = before.find(&item);
-        match wanted.find(&item) {
-            Some(place) => named.push((place, old, item)),
+        match patch_order.find(&item) {
+            Some(position) => from_patch.push((position, old, item)),
             None => server.push((old, item)),
         }
     }
-    named.sort_by_key(|(place, ..)| *place);
+    from_patch.sort_by_key(|(position, ..)| *position);
     server.sort_by_key(|(old, _)| *old);
-    let mut out = Vec::with_capacity(named.len() + server.len());
-    let (mut named, mut server) = (named.into_iter().peekable(), server.into_iter().peekable());
+    let mut out = Vec::with_capacity(from_patch.len() + server.len());
+    let (mut from_patch, mut server) = (
+        from_patch.into_iter().peekable(),
+        server.into_iter().peekable(),
+    );
     loop {
-        let takes_server = match (server.peek(), named.peek()) {
+        let takes_server = match (server.peek(), from_patch.peek()) {
             (Some((Some(left), _)), Some((_, Some(right), _))) => left < right,
             (Some(_), Some(_)) | (None, Some(_)) => false,
             (Some(_), None) => true,
@@ -34,46 +40,48 @@ pub(crate) fn normalize(
         out.extend(if takes_server {
             server.next().map(|(_, item)| item)
         } else {
-            named.next().map(|(.., item)| item)
+            from_patch.next().map(|(.., item)| item)
         });
     }
 }
 
-/// Where the items of a list stand, by what makes them the same: a patch may name a hundred thousand.
-pub(crate) struct Places<'a> {
-    places: HashMap<Identity<'a>, usize>,
+/// The positions of a list's items by identity. It is a hash map because a patch may contain 100,000 items.
+pub(crate) struct Positions<'a> {
+    positions: HashMap<Identity<'a>, usize>,
     merge_key: Option<&'a str>,
 }
 
-/// What items are compared by.
+/// The identity by which list items are compared.
 #[derive(PartialEq, Eq, Hash)]
 enum Identity<'a> {
     /// The value of the merge key.
     Key(&'a Value),
-    /// All of it.
+    /// The whole item.
     Whole(&'a Value),
 }
 
-impl<'a> Places<'a> {
-    /// The first place of each item.
-    pub(crate) fn of(list: &'a [Value], merge_key: Option<&'a str>) -> Self {
-        let mut places = HashMap::with_capacity(list.len());
-        for (place, item) in list.iter().enumerate() {
+impl<'a> Positions<'a> {
+    /// Records the first position of each item.
+    pub(crate) fn new(list: &'a [Value], merge_key: Option<&'a str>) -> Self {
+        let mut positions = HashMap::with_capacity(list.len());
+        for (position, item) in list.iter().enumerate() {
             if let Some(identity) = identity(item, merge_key) {
-                places.entry(identity).or_insert(place);
+                positions.entry(identity).or_insert(position);
             }
         }
-        Self { places, merge_key }
+        Self {
+            positions,
+            merge_key,
+        }
     }
 
-    /// Where an item of this identity stands.
     pub(crate) fn find(&self, item: &Value) -> Option<usize> {
         let identity = identity(item, self.merge_key)?;
-        self.places.get(&identity).copied()
+        self.positions.get(&identity).copied()
     }
 }
 
-/// None for an object without the key, which is the same as no other.
+/// `None` for an object without the merge key, which equals no other item.
 fn identity<'a>(item: &'a Value, merge_key: Option<&str>) -> Option<Identity<'a>> {
     match merge_key {
         Some(key) if item.is_object() => item.get(key).map(Identity::Key),
@@ -88,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_of_the_server_keep_their_place_among_the_wanted() {
+    fn unpatched_items_keep_relative_order() {
         let list = |value: Value| value.as_array().unwrap().clone();
         let cases = [
             (
@@ -105,8 +113,8 @@ mod tests {
             ),
             (json!([5, 1]), json!([1]), json!([5]), json!([1, 5])),
         ];
-        for (merged, wanted, before, expected) in cases {
-            let out = normalize(list(merged), &list(wanted), &list(before), None);
+        for (merged, patch_order, before, expected) in cases {
+            let out = normalize(list(merged), &list(patch_order), &list(before), None);
             assert_eq!(Value::Array(out), expected);
         }
     }

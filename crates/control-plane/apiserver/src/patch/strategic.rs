@@ -1,7 +1,7 @@
 //! Strategic merge patch: like a merge patch, but lists are merged by the key that the kind's schema defines, and there are
 //! directives (`$patch`, `$retainKeys`, `$setElementOrder/f`, `$deleteFromPrimitiveList/f`).
 //!
-//! After `apimachinery/pkg/util/strategicpatch`, the applying half.
+//! It follows the behaviour of `apimachinery/pkg/util/strategicpatch`, but only applies patches and does not create them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -51,7 +51,7 @@ fn merge_fields(
             return Ok(());
         }
         Some(Value::String(directive)) if directive == "merge" => {}
-        Some(other) => return Err(bad(format!("unknown patch type found: {other}"))),
+        Some(other) => return Err(bad_request(format!("unknown patch type found: {other}"))),
     }
     if let Some(retained) = patch.remove(RETAIN_KEYS) {
         retain(original, &patch, &retained)?;
@@ -71,8 +71,8 @@ fn merge_fields(
 
 /// `$retainKeys` lists all keys that are kept, which must include those that the patch sets.
 fn retain(original: &mut Fields, patch: &Fields, retained: &Value) -> Result<(), Status> {
-    let wrong = || bad("invalid patch format of retainKeys");
-    let names = retained.as_array().ok_or_else(wrong)?;
+    let malformed = || bad_request("invalid patch format of retainKeys");
+    let names = retained.as_array().ok_or_else(malformed)?;
     let names: HashSet<&str> = names.iter().filter_map(Value::as_str).collect();
     let is_named = |name: &str| names.contains(name);
     let is_set = |(name, value): (&String, &Value)| !value.is_null() && !name.starts_with('$');
@@ -80,7 +80,7 @@ fn retain(original: &mut Fields, patch: &Fields, retained: &Value) -> Result<(),
         .iter()
         .any(|field| is_set(field) && !is_named(field.0))
     {
-        return Err(wrong());
+        return Err(malformed());
     }
     original.retain(|name, _| is_named(name));
     Ok(())
@@ -94,12 +94,12 @@ fn merge_field(
     repeats: &mut Budget,
 ) -> Result<(), Status> {
     if let Some(name) = name.strip_prefix(DELETE_PRIMITIVES) {
-        let gone = value
+        let deleted = value
             .as_array()
-            .ok_or_else(|| bad("invalid patch format of primitive list"))?;
+            .ok_or_else(|| bad_request("invalid patch format of primitive list"))?;
         if let Some(items) = original.get_mut(name).and_then(Value::as_array_mut) {
-            let gone: HashSet<&Value> = gone.iter().collect();
-            items.retain(|item| !gone.contains(item));
+            let deleted: HashSet<&Value> = deleted.iter().collect();
+            items.retain(|item| !deleted.contains(item));
         }
         return Ok(());
     }
@@ -114,9 +114,9 @@ fn merge_field(
         (Some(Value::Array(current)), Value::Array(patch)) if field.patch_merges() => {
             // New items are inserted at their position in the patch, before the items that follow them there. So a patch with a
             // single new container inserts it as the first one.
-            let (before, wanted) = (current.clone(), patch.clone());
+            let (before, patch_order) = (current.clone(), patch.clone());
             let merged = merge_items(field, std::mem::take(current), patch, repeats)?;
-            *current = order::normalize(merged, &wanted, &before, field.patch_merge_key());
+            *current = order::normalize(merged, &patch_order, &before, field.patch_merge_key());
         }
         (_, value) => {
             original.insert(name, without_directives(value));
@@ -133,20 +133,20 @@ fn merge_ordered(
     name: &str,
     repeats: &mut Budget,
 ) -> Result<(), Status> {
-    let wrong = || bad("invalid patch format of setElementOrder list");
-    let wanted = patch.remove(&format!("{ELEMENT_ORDER}{name}"));
-    let Some(Value::Array(wanted)) = wanted else {
-        return Err(wrong());
+    let malformed = || bad_request("invalid patch format of setElementOrder list");
+    let patch_order = patch.remove(&format!("{ELEMENT_ORDER}{name}"));
+    let Some(Value::Array(patch_order)) = patch_order else {
+        return Err(malformed());
     };
     let field = shape.field(name);
     let before = original.get(name).and_then(Value::as_array).cloned();
-    let gone = patch.remove(&format!("{DELETE_PRIMITIVES}{name}"));
-    if let Some(gone) = gone {
+    let deleted = patch.remove(&format!("{DELETE_PRIMITIVES}{name}"));
+    if let Some(deleted) = deleted {
         merge_field(
             shape,
             original,
             format!("{DELETE_PRIMITIVES}{name}"),
-            gone,
+            deleted,
             repeats,
         )?;
     }
@@ -160,7 +160,7 @@ fn merge_ordered(
     if let Some(items) = original.get_mut(name).and_then(Value::as_array_mut) {
         let merged = std::mem::take(items);
         let before = before.unwrap_or_default();
-        *items = order::normalize(merged, &wanted, &before, field.patch_merge_key());
+        *items = order::normalize(merged, &patch_order, &before, field.patch_merge_key());
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ fn merge_items(
         return Ok(union(original, patch));
     }
     let mut items = original;
-    let mut gone = HashSet::new();
+    let mut deleted = HashSet::new();
     let mut plain = Vec::with_capacity(patch.len());
     let mut replaces = false;
     for item in patch {
@@ -186,27 +186,33 @@ fn merge_items(
             None => plain.push(item),
             Some("replace") => replaces = true,
             Some("delete") => {
-                gone.insert(key_of(&item, merge_key)?);
+                deleted.insert(key_of(&item, merge_key)?);
             }
-            Some("merge") => return Err(bad("merging list cannot yet be specified in the patch")),
-            Some(other) => return Err(bad(format!("unknown patch type found: {other}"))),
+            Some("merge") => {
+                return Err(bad_request(
+                    "merging list cannot yet be specified in the patch",
+                ));
+            }
+            Some(other) => return Err(bad_request(format!("unknown patch type found: {other}"))),
         }
     }
-    let is_gone = |item: &Value| item.get(merge_key).is_some_and(|key| gone.contains(key));
-    items.retain(|item| !is_gone(item));
+    let is_deleted = |item: &Value| item.get(merge_key).is_some_and(|key| deleted.contains(key));
+    items.retain(|item| !is_deleted(item));
     if replaces {
         return Ok(plain.into_iter().map(without_directives).collect());
     }
-    let mut places: HashMap<Value, usize> = HashMap::with_capacity(items.len());
-    for (place, item) in items.iter().enumerate() {
+    let mut positions: HashMap<Value, usize> = HashMap::with_capacity(items.len());
+    for (position, item) in items.iter().enumerate() {
         if let Some(key) = item.get(merge_key) {
-            places.entry(key.clone()).or_insert(place);
+            positions.entry(key.clone()).or_insert(position);
         }
     }
     let mut named = HashSet::with_capacity(plain.len());
     for item in plain {
         let key = key_of(&item, merge_key)?;
-        let current = places.get(&key).and_then(|place| items.get_mut(*place));
+        let current = positions
+            .get(&key)
+            .and_then(|position| items.get_mut(*position));
         if !named.insert(key.clone()) {
             repeats.charge(current.as_deref().map(Size::of).unwrap_or_default())?;
         }
@@ -215,7 +221,7 @@ fn merge_items(
                 merge_fields(shape.item(), current, patch, repeats)?;
             }
             (_, item) => {
-                places.insert(key, items.len());
+                positions.insert(key, items.len());
                 items.push(without_directives(item));
             }
         }
@@ -239,7 +245,7 @@ fn key_of(item: &Value, merge_key: &str) -> Result<Value, Status> {
     })
 }
 
-/// What is new is taken as it is, but for nulls and directives, which have nothing to act on.
+/// Removes nulls and directives from a new value, where they have nothing to act on.
 fn without_directives(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -268,7 +274,7 @@ fn is_directive(name: &str) -> bool {
         || name.starts_with(DELETE_PRIMITIVES)
 }
 
-fn bad(message: impl Into<String>) -> Status {
+fn bad_request(message: impl Into<String>) -> Status {
     Status::bad_request(message)
 }
 
@@ -291,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_merge_by_key_and_directives_act() {
+    fn merges_lists_by_key_and_applies_directives() {
         let two = json!([{"name": "a", "image": "1", "args": ["x"]}, {"name": "b", "image": "2"}]);
         let spec = pod(json!({"containers": two, "nodeSelector": {"k": "v", "l": "w"}}));
         let cases = [
@@ -343,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn primitive_lists_grow_shrink_and_are_ordered() {
+    fn merges_deletes_and_orders_primitive_lists() {
         let cases = [
             (json!({"finalizers": ["c", "a"]}), json!(["c", "a", "b"])),
             (
@@ -363,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_directives_are_refused() {
+    fn rejects_malformed_directives() {
         let spec = pod(json!({"containers": [{"name": "a"}]}));
         let cases = [
             (json!({"containers": [{"image": "x"}]}), Reason::Invalid),

@@ -5,30 +5,26 @@ use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use super::logs::container_of;
-use crate::options::{Context, Target};
+use crate::authn::service_accounts::limit_key;
+use crate::nodes::tunnel::{NodeRequest, PodPort, RemoteCommand, Tunnel};
+use crate::request::{Context, Target};
 use crate::server::ApiServer;
-use crate::service_accounts::whose_share;
-use crate::tunnel::{NodeRequest, PodPort, RemoteCommand, Tunnel};
 
 /// Options of exec and attach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoteOptions {
-    /// Container; none when the pod has one.
+    /// Optional if the pod has only one container.
     pub container: Option<String>,
-    /// What to run; attach has none.
+    /// Empty for attach.
     pub command: Vec<String>,
-    /// Whether standard input is sent.
     pub stdin: bool,
-    /// Whether standard output is wanted.
     pub stdout: bool,
-    /// Whether standard error is wanted.
     pub stderr: bool,
-    /// Whether it is a terminal.
     pub tty: bool,
 }
 
 impl RemoteOptions {
-    /// As admission sees them.
+    /// The `PodExecOptions` or `PodAttachOptions` for admission.
     fn to_object(&self, is_exec: bool) -> Value {
         let kind = if is_exec {
             "PodExecOptions"
@@ -52,8 +48,8 @@ impl RemoteOptions {
         object
     }
 
-    /// As admission left them.
-    fn of_object(object: &Value) -> Self {
+    /// Reads the options back after admission.
+    fn from_object(object: &Value) -> Self {
         let flag = |name: &str| object[name] == true;
         let command = object["command"].as_array().into_iter().flatten();
         Self {
@@ -69,12 +65,11 @@ impl RemoteOptions {
     }
 }
 
-/// Something to connect with, and the node that it is on.
+/// A request to an agent, and the agent's node.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated = "OnNode=>NodeStreamRequest later 428910036"]
 pub struct OnNode {
-    /// The node.
     pub node: String,
-    /// The request to the node's agent.
     pub request: NodeRequest,
 }
 
@@ -91,8 +86,8 @@ impl ApiServer {
         let is_exec = target.subresource == Some(kontiki_scheme::kind::Subresource::Exec);
         let mut admitted = options.to_object(is_exec);
         self.admit_connect(context, target, &mut admitted).await?;
-        let options = RemoteOptions::of_object(&admitted);
-        let pod = self.current(context, target).await?;
+        let options = RemoteOptions::from_object(&admitted);
+        let pod = self.find_or_catch_up(context, target).await?;
         let container = container_of(&pod.value(), options.container.as_deref(), &target.name)?;
         let node = node_of(&pod)?;
         let command = RemoteCommand {
@@ -123,7 +118,7 @@ impl ApiServer {
         let mut options =
             json!({"apiVersion": "v1", "kind": "PodPortForwardOptions", "ports": ports});
         self.admit_connect(context, target, &mut options).await?;
-        let pod = self.current(context, target).await?;
+        let pod = self.find_or_catch_up(context, target).await?;
         let node = node_of(&pod)?;
         let request = NodeRequest::PortForward(PodPort {
             pod_uid: pod.header.uid.to_string(),
@@ -132,15 +127,15 @@ impl ApiServer {
         Ok(OnNode { node, request })
     }
 
-    /// Connects with what was found; the user has been authorized for it.
+    /// Opens the stream. The caller must have authorized `user`.
     pub async fn connect_node(&self, user: &str, on_node: OnNode) -> Result<Tunnel, Status> {
         let OnNode { node, request } = on_node;
         let tunnel = &self.options().node_tunnel;
-        tunnel.open(&node, Some(whose_share(user)), request).await
+        tunnel.open(&node, Some(limit_key(user)), request).await
     }
 
-    /// A command is run, whatever the method: a GET, as WebSockets begin with, takes the right to create besides
-    /// (upstream's `AuthorizePodWebsocketUpgradeCreatePermission`).
+    /// The GET that starts a WebSocket can also run a command, so it additionally needs the verb `create` (upstream's
+    /// `AuthorizePodWebsocketUpgradeCreatePermission`).
     async fn authorize_connection(
         &self,
         context: &Context,
@@ -155,7 +150,7 @@ impl ApiServer {
     }
 }
 
-/// Where a pod runs.
+/// The node that a pod is bound to.
 pub(super) fn node_of(pod: &Object) -> Result<String, Status> {
     let value = pod.value();
     let node = value.pointer("/spec/nodeName").and_then(Value::as_str);

@@ -1,6 +1,7 @@
-//! Create: POST to a collection, or to a subresource that acts (binding, eviction).
+//! Create: POST to a collection, or to the subresources `binding`, `eviction` and `token`.
 
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources;
 use kontiki_base::status::{Reason, Status};
 use kontiki_registry::{Validated, is_service};
 use kontiki_scheme::kind::{Review, Subresource};
@@ -9,29 +10,29 @@ use serde_json::Value;
 
 use crate::admission::{self, Effects, Request};
 use crate::authz::content::Operation;
-use crate::body::Body;
-use crate::decode::{decode, match_namespace, recheck};
 use crate::errors::{
-    MODIFIED, already_exists, conflict, namespace_not_found, namespace_terminating, not_supported,
-    undefined,
+    MODIFIED, already_exists, conflict, definition_unavailable, namespace_not_found,
+    namespace_terminating, not_supported,
 };
-use crate::options::{Answer, Context, Target, WriteOptions, Written};
+use crate::request::body::Body;
+use crate::request::decode::{decode, match_namespace, recheck};
+use crate::request::{Answer, Context, Target, WriteOptions, Written};
 use crate::server::ApiServer;
-use crate::write::{definition_check, field_manager, namespace_check, refusal};
+use crate::verbs::write::{definition_check, field_manager, namespace_check, op_error};
 
 /// Attempts to find a generated name that is free; upstream's `maxNameGenerationCreateAttempts`.
-const ATTEMPTS: usize = 8;
+const MAX_NAME_ATTEMPTS: usize = 8;
 /// Attempts to commit while other requests take the chosen addresses, or change the usage of the same quotas on other replicas.
-const RACES: usize = 64;
-const _: () = assert!(ATTEMPTS < RACES);
+const MAX_CONFLICT_RETRIES: usize = 64;
+const _: () = assert!(MAX_NAME_ATTEMPTS < MAX_CONFLICT_RETRIES);
 
-/// What became of an attempt to store a new object.
+/// The result of one attempt to store a new object.
 enum Attempt {
     Created(Answer),
     /// An object of this name exists.
     NameTaken(Status),
     /// Another request has taken the address, or changed the quota's usage. The next attempt sees that.
-    Overtaken,
+    Conflicted,
 }
 
 impl ApiServer {
@@ -57,8 +58,8 @@ impl ApiServer {
                 return Err(Status::new(Reason::MethodNotAllowed, message));
             }
         }
-        if target.kind.definition().is_some_and(|it| it.is_deleting) {
-            return Err(undefined(&OpResult::Deleting));
+        if target.kind.definition().is_some_and(|crd| crd.is_deleting) {
+            return Err(definition_unavailable(&OpResult::Deleting));
         }
         self.check_item_count(target, &target.kind, &body.value)?;
         if let Some(Review::Binding) = target.kind.review() {
@@ -71,7 +72,7 @@ impl ApiServer {
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
         target.kind.try_default(&mut object)?;
-        let (manager, now) = (field_manager(context, options), self.now_text());
+        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         self.writer(target, &manager, &now)
             .update(None, &mut object);
         target.kind.to_stored(&mut object);
@@ -80,12 +81,10 @@ impl ApiServer {
             .create_object(context, target, object, options, &mut warnings)
             .await
             .map_err(|refused| refused.with_warnings(&unknown))?;
-        Ok(Written {
-            object: self.shown_answer(&target.kind, answer).await?,
-            created: true,
-            accepted: false,
+        Ok(Written::created(
+            self.convert_response(&target.kind, answer).await?,
             warnings,
-        })
+        ))
     }
 
     /// Admits, validates and stores a new object. Its defaults and managed fields are set already.
@@ -100,13 +99,13 @@ impl ApiServer {
         if target.kind.review().is_some() || target.kind.is_observed() {
             return Err(not_supported(&target.kind, "create"));
         }
-        // Upstream's store refuses this, which a dry run never reaches.
+        // Upstream checks this in its store, which a dry run never reaches.
         if !options.dry_run && !Meta::of(&object).resource_version().is_empty() {
             let message = "resourceVersion should not be set on objects to be created";
             return Err(Status::internal(message));
         }
         if options.dry_run {
-            self.check_namespace_here(target)?;
+            self.check_namespace_locally(target)?;
         }
         let request = Request {
             server: self,
@@ -117,7 +116,7 @@ impl ApiServer {
             dry_run: options.dry_run,
             options: Some(options.into()),
         };
-        let mut effects = Effects::of_request(&request);
+        let mut effects = Effects::for_request(&request);
         request.mutate(&mut object, &mut effects).await?;
         recheck(&target.kind, &mut object)?;
         warnings.append(&mut effects.warnings);
@@ -137,13 +136,13 @@ impl ApiServer {
         let (context, target) = (request.context, request.target);
         let base = Meta::of(&object).generate_name().to_owned();
         let generates = Meta::of(&object).name().is_empty() && !base.is_empty();
-        let chooses = generates || is_service(&target.kind);
+        let may_choose_again = generates || is_service(&target.kind);
         let (mut n_taken, n_warnings) = (0, warnings.len());
-        for _ in 0..RACES {
-            // The attempt before this one gave the same warnings.
+        for _ in 0..MAX_CONFLICT_RETRIES {
+            // Drop the warnings of the previous attempt, which this one repeats.
             warnings.truncate(n_warnings);
             // A copy is only needed if there may be another attempt: with another name or address, or with new quota usage.
-            let attempt = if chooses {
+            let attempt = if may_choose_again {
                 object.clone()
             } else {
                 std::mem::take(&mut object)
@@ -151,12 +150,12 @@ impl ApiServer {
             let mut validated =
                 self.registry()
                     .validate_create(&target.kind, attempt, Some(warnings))?;
-            let mut effects = Effects::of_request(request);
+            let mut effects = Effects::for_request(request);
             request
                 .validate(Some(&validated.object), &mut effects)
                 .await?;
             warnings.append(&mut effects.warnings);
-            if !effects.ops.is_empty() && !chooses {
+            if !effects.ops.is_empty() && !may_choose_again {
                 object = validated.object.clone();
             }
             self.fill_token_secret(context, target, &mut validated.object)
@@ -166,19 +165,19 @@ impl ApiServer {
                 Attempt::NameTaken(status) if !generates => return Err(status),
                 Attempt::NameTaken(_) => {
                     n_taken += 1;
-                    if n_taken == ATTEMPTS {
+                    if n_taken == MAX_NAME_ATTEMPTS {
                         break;
                     }
                 }
-                Attempt::Overtaken => self.read_barrier(context).await?,
+                Attempt::Conflicted => self.read_barrier(context).await?,
             }
         }
         if !generates {
             return Err(conflict(&target.kind, &base, MODIFIED));
         }
         let mut status = already_exists(&target.kind, &base);
-        let why = ", the server was not able to generate a unique name for the object";
-        status.message.push_str(why);
+        let message = ", the server was not able to generate a unique name for the object";
+        status.message.push_str(message);
         Err(status)
     }
 
@@ -188,7 +187,7 @@ impl ApiServer {
         &self,
         request: &Request<'_>,
         object: Validated,
-        further: Vec<Op>,
+        admission_ops: Vec<Op>,
     ) -> Result<Attempt, Status> {
         let target = request.target;
         let encoded = self.encode(&target.kind, object).await?;
@@ -207,15 +206,15 @@ impl ApiServer {
         let mut ops = encoded.create();
         ops.extend(namespace_check(target));
         ops.extend(definition_check(&target.kind));
-        ops.extend(further);
+        ops.extend(admission_ops);
         match self.commit(request.context, &named, ops).await? {
             done @ OpResult::Done { .. } => {
                 let object = encoded.into_object(&done, None);
                 Ok(Attempt::Created(Answer::Object(object)))
             }
-            OpResult::Aborted => Ok(Attempt::Overtaken),
+            OpResult::Aborted => Ok(Attempt::Conflicted),
             refused => {
-                let status = self.refused_create(&named, &refused);
+                let status = self.create_error(&named, &refused);
                 match refused {
                     OpResult::AlreadyExists { .. } => Ok(Attempt::NameTaken(status)),
                     _ => Err(status),
@@ -224,9 +223,9 @@ impl ApiServer {
         }
     }
 
-    /// Why the store did not take a new object.
-    fn refused_create(&self, target: &Target, result: &OpResult) -> Status {
-        let mut status = refusal(&target.kind, &target.name, result);
+    /// The error for a create that the store rejected.
+    fn create_error(&self, target: &Target, result: &OpResult) -> Status {
+        let mut status = op_error(&target.kind, &target.name, result);
         let is_taken = status.is_own(Reason::AlreadyExists);
         let existing = self.find(target).filter(|_| is_taken);
         if existing.is_some_and(|existing| existing.header.deleting) {
@@ -236,14 +235,14 @@ impl ApiServer {
     }
 
     /// Checks the namespace without a transaction: for dry runs, and for requests that wait for something in the namespace.
-    pub(crate) fn check_namespace_here(&self, target: &Target) -> Result<(), Status> {
+    pub(crate) fn check_namespace_locally(&self, target: &Target) -> Result<(), Status> {
         if !target.kind.namespaced() {
             return Ok(());
         }
         match self
             .store()
             .snapshot()
-            .find("namespaces", "", &target.namespace)
+            .find(resources::NAMESPACES, "", &target.namespace)
         {
             None => Err(namespace_not_found(&target.namespace)),
             Some(namespace) if namespace.header.deleting => {

@@ -14,22 +14,22 @@ use kontiki_registry::{Deletion, Validated};
 use kontiki_state::{Object, Op, OpResult};
 use serde_json::{Value, json};
 
-use crate::admission::{self, Effects, Request, Sent};
+use crate::admission::{self, Effects, Request, RequestOptions};
 use crate::authz::content::Operation;
 use crate::authz::node::node_of;
 use crate::errors::{MODIFIED, conflict, not_found};
-use crate::options::{
+use crate::request::{
     Answer, Context, DeleteOptions, ListOptions, Page, Propagation, Target, Written,
 };
 use crate::server::ApiServer;
-use crate::write::{refusal, written};
+use crate::verbs::write::{op_error, write_response};
 
 /// Attempts to delete an object that keeps changing. Upstream never gives up: unless the client names a revision, it wants the
 /// object deleted whatever its state.
-const RACES: usize = 64;
+const MAX_CONFLICT_RETRIES: usize = 64;
 
-/// Called before a deletion. It can refuse it, change the object, and add operations to the transaction.
-pub(crate) type Judge<'a> = &'a (dyn Fn(&mut Value) -> Result<Vec<Op>, Status> + Sync);
+/// Called before a deletion. It can reject it, change the object, and add operations to the transaction.
+pub(crate) type Precheck<'a> = &'a (dyn Fn(&mut Value) -> Result<Vec<Op>, Status> + Sync);
 
 impl ApiServer {
     /// Deletes an object.
@@ -41,12 +41,12 @@ impl ApiServer {
     ) -> Result<Written, Status> {
         self.authorize(context, "delete", target).await?;
         if node_of(&context.user).is_some() {
-            let object = self.current(context, target).await?;
+            let object = self.find_or_catch_up(context, target).await?;
             self.authorize_content(context, target, Operation::Delete(&object.value()))?;
         }
         let written = self.delete_unchecked(context, target, options).await?;
         Ok(Written {
-            object: self.shown_answer(&target.kind, written.object).await?,
+            object: self.convert_response(&target.kind, written.object).await?,
             ..written
         })
     }
@@ -76,7 +76,7 @@ impl ApiServer {
                 deleted => drop(deleted?),
             }
         }
-        let mut page = self.shown_page(&target.kind, page).await?;
+        let mut page = self.convert_page(&target.kind, page).await?;
         page.warnings.extend(default_warning(target, options));
         Ok(page)
     }
@@ -90,21 +90,21 @@ impl ApiServer {
         self.delete_if(context, target, options, None).await
     }
 
-    /// Deletes the object if `judge` agrees. `judge` is called again in each attempt, and its changes are committed together
-    /// with the deletion. It replaces admission.
+    /// Deletes the object if `precheck` succeeds. It is called again in each attempt, and its changes are committed together with
+    /// the deletion. It replaces admission.
     pub(crate) async fn delete_if(
         &self,
         context: &Context,
         target: &Target,
         options: &DeleteOptions,
-        judge: Option<Judge<'_>>,
+        precheck: Option<Precheck<'_>>,
     ) -> Result<Written, Status> {
         if let Some(revision) = &options.resource_version {
             self.catch_up(revision).await;
         }
-        for _ in 0..RACES {
-            let object = self.current(context, target).await?;
-            let old = self.working(&target.kind, &object).await?;
+        for _ in 0..MAX_CONFLICT_RETRIES {
+            let object = self.find_or_catch_up(context, target).await?;
+            let old = self.working_copy(&target.kind, &object).await?;
             check_preconditions(target, options, &object)?;
             let request = Request {
                 server: self,
@@ -113,12 +113,12 @@ impl ApiServer {
                 operation: admission::Operation::Delete,
                 old: Some(&old),
                 dry_run: options.dry_run,
-                options: Some(Sent::Delete(options)),
+                options: Some(RequestOptions::Delete(options)),
             };
-            let mut effects = Effects::of_request(&request);
+            let mut effects = Effects::for_request(&request);
             let mut base = old.clone();
-            match judge {
-                Some(judge) => effects.ops = judge(&mut base)?,
+            match precheck {
+                Some(precheck) => effects.ops = precheck(&mut base)?,
                 None => request.validate(None, &mut effects).await?,
             }
             let foreground = Meta::of(&base).finalizers().contains(&meta::FOREGROUND);
@@ -181,7 +181,7 @@ impl ApiServer {
                 Ok(Some(pending(Answer::Object(stored), options)))
             }
             OpResult::Conflict { .. } | OpResult::Aborted => Ok(None),
-            refused => Err(refusal(&target.kind, &target.name, &refused)),
+            refused => Err(op_error(&target.kind, &target.name, &refused)),
         }
     }
 
@@ -193,22 +193,22 @@ impl ApiServer {
         object: &Object,
         extra: Vec<Op>,
     ) -> Result<Option<Written>, Status> {
-        let old = self.working(&target.kind, object).await?;
+        let old = self.working_copy(&target.kind, object).await?;
         if options.dry_run {
-            return Ok(Some(written(deleted(target, old), Vec::new())));
+            return Ok(Some(write_response(deleted(target, old), Vec::new())));
         }
         let mut ops = self.registry().remove(&target.kind, object, &old);
         ops.extend(extra);
         match self.commit(context, target, ops).await? {
-            OpResult::Done { .. } => Ok(Some(written(deleted(target, old), Vec::new()))),
+            OpResult::Done { .. } => Ok(Some(write_response(deleted(target, old), Vec::new()))),
             OpResult::Conflict { .. } | OpResult::Aborted => Ok(None),
             OpResult::NotFound => Err(not_found(target)),
-            refused => Err(refusal(&target.kind, &target.name, &refused)),
+            refused => Err(op_error(&target.kind, &target.name, &refused)),
         }
     }
 }
 
-/// The answer for a deletion that is not complete yet. Upstream only answers 202 if `orphanDependents` is false.
+/// The response for a deletion that is not complete yet. Upstream only returns 202 if `orphanDependents` is false.
 fn pending(object: Answer, options: &DeleteOptions) -> Written {
     Written {
         object,
@@ -260,12 +260,12 @@ fn check_preconditions(
         .as_deref()
         .filter(|uid| **uid != *object.header.uid)
     {
-        let why = format!(
+        let message = format!(
             "the UID in the precondition ({uid}) does not match the UID in record ({}). The object might have been \
              deleted and then recreated",
             object.header.uid
         );
-        return Err(conflict(&target.kind, &target.name, &why));
+        return Err(conflict(&target.kind, &target.name, &message));
     }
     let stored = object.revision.to_string();
     if let Some(sent) = options
@@ -273,11 +273,11 @@ fn check_preconditions(
         .as_deref()
         .filter(|sent| *sent != stored)
     {
-        let why = format!(
+        let message = format!(
             "the ResourceVersion in the precondition ({sent}) does not match the ResourceVersion in record ({stored}). \
              The object might have been modified"
         );
-        return Err(conflict(&target.kind, &target.name, &why));
+        return Err(conflict(&target.kind, &target.name, &message));
     }
     Ok(())
 }

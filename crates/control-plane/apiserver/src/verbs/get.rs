@@ -7,8 +7,8 @@ use kontiki_scheme::kind::Subresource;
 use kontiki_state::Object;
 
 use crate::errors::not_found;
-use crate::options::{Answer, Context, GetOptions, Target};
-use crate::revision::Wanted;
+use crate::request::consistency::ReadConsistency;
+use crate::request::{Answer, Context, GetOptions, Target};
 use crate::server::ApiServer;
 
 impl ApiServer {
@@ -21,12 +21,12 @@ impl ApiServer {
     ) -> Result<Answer, Status> {
         self.authorize(context, "get", target).await?;
         if target.kind.is_observed() {
-            return Ok(Answer::Object(self.component(target).await?));
+            return Ok(Answer::Object(self.get_computed(target).await?));
         }
-        match Wanted::parse(options.resource_version.as_deref())? {
-            Wanted::Newest => self.read_barrier(context).await?,
-            Wanted::Any => {}
-            Wanted::AtLeast(revision) => self.wait_revision(revision).await?,
+        match ReadConsistency::parse(options.resource_version.as_deref())? {
+            ReadConsistency::Linearizable => self.read_barrier(context).await?,
+            ReadConsistency::Any => {}
+            ReadConsistency::AtLeast(revision) => self.wait_revision(revision).await?,
         }
         let object = self.find(target).or_else(|| self.node_lease(target));
         let object = object.ok_or_else(|| not_found(target))?;
@@ -35,13 +35,13 @@ impl ApiServer {
                 self.scale_of(&target.kind, &object).await?,
             )),
             _ => {
-                let object = self.shown(&target.kind, object).await?;
+                let object = self.to_version(&target.kind, object).await?;
                 Ok(Answer::Object(self.with_heartbeat(object)))
             }
         }
     }
 
-    /// The object as this replica knows it.
+    /// Looks up the target in the local store.
     pub(crate) fn find(&self, target: &Target) -> Option<Arc<Object>> {
         let resource = target.kind.resource();
         self.store()

@@ -4,6 +4,10 @@
 //! or after it was dropped, the state is reconstructed from recent events. If they are gone too, or the token is older than the
 //! time for which upstream keeps history, the client gets a 410 with a token to continue at the current revision.
 
+pub(crate) mod history;
+pub(crate) mod items;
+pub(crate) mod page_token;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,14 +16,14 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_replication::Lane;
 use kontiki_state::{Header, Key, Object, Op, Precondition, Revision};
 
-use crate::history::View;
-use crate::items::{Items, Rest};
-use crate::options::{Context, ListOptions, Page, RevisionMatch, Target};
-use crate::page_token::PageToken;
-use crate::revision::Wanted;
-use crate::selection::Selection;
+use crate::request::consistency::ReadConsistency;
+use crate::request::selection::Selection;
+use crate::request::{Context, ListOptions, Page, RevisionMatch, Target};
 use crate::server::ApiServer;
-use crate::versions::shown_bytes;
+use crate::verbs::list::history::View;
+use crate::verbs::list::items::{Items, Remainder};
+use crate::verbs::list::page_token::PageToken;
+use crate::versions::converted_size;
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start \
                        a new list without the continue parameter, or use the continue token in this response to \
@@ -27,7 +31,7 @@ const TOO_OLD: &str = "The provided continue parameter is too old to display a c
                        inconsistent list - objects that were created, modified, or deleted between the time the \
                        first chunk was returned and now may show up in the list.";
 /// A resource that is created and deleted immediately, just to increase the revision.
-const MOMENTS: &str = "moments.internal";
+const REVISION_BUMP: &str = "moments.internal";
 
 impl ApiServer {
     /// Reads a page of a collection.
@@ -40,11 +44,11 @@ impl ApiServer {
         self.authorize_selection(context, "list", target, options.field_selector.as_deref())
             .await?;
         if target.kind.is_observed() {
-            return self.components(target, options).await;
+            return self.list_computed(target, options).await;
         }
         let page = self.list_unchecked(context, target, options).await?;
         let page = self.with_node_leases(target, options, page)?;
-        self.shown_page(&target.kind, page).await
+        self.convert_page(&target.kind, page).await
     }
 
     /// `list` without authorization, with objects in their stored version.
@@ -55,11 +59,7 @@ impl ApiServer {
         options: &ListOptions,
     ) -> Result<Page, Status> {
         check(options)?;
-        let selection = Selection::parse(
-            target,
-            options.label_selector.as_deref(),
-            options.field_selector.as_deref(),
-        )?;
+        let selection = Selection::for_list(target, options)?;
         let token = options
             .continue_
             .as_deref()
@@ -75,8 +75,8 @@ impl ApiServer {
             return Ok(whole_list(view, target, token));
         }
         let now_ms = self.now_unix_ms();
-        let page = if selection.takes_webhook(&target.kind) {
-            self.take_converted(&view, target, &selection, token.as_ref(), options)
+        let page = if selection.needs_webhook(&target.kind) {
+            self.list_converted(&view, target, &selection, token.as_ref(), options)
                 .await?
         } else {
             take_page(&view, target, &selection, token.as_ref(), options, now_ms)
@@ -94,14 +94,14 @@ impl ApiServer {
         options: &ListOptions,
     ) -> Result<View, Status> {
         let exact = match options.resource_version_match {
-            Some(how) => how == RevisionMatch::Exact,
-            // Upstream's legacy: a limit with a revision asks for exactly that one.
+            Some(mode) => mode == RevisionMatch::Exact,
+            // As upstream, a limit together with a revision implies `Exact`.
             None => options.limit > 0,
         };
-        match Wanted::parse(options.resource_version.as_deref())? {
-            Wanted::Newest => self.read_barrier(context).await?,
-            Wanted::Any => {}
-            Wanted::AtLeast(revision) => {
+        match ReadConsistency::parse(options.resource_version.as_deref())? {
+            ReadConsistency::Linearizable => self.read_barrier(context).await?,
+            ReadConsistency::Any => {}
+            ReadConsistency::AtLeast(revision) => {
                 self.wait_revision(revision).await?;
                 if exact {
                     return self.view_at(target, revision).ok_or_else(|| {
@@ -122,25 +122,25 @@ impl ApiServer {
         target: &Target,
         token: &PageToken,
     ) -> Result<View, Status> {
-        // A token without a revision was sent with a 410, so the client accepts an inconsistent rest.
+        // A token without a revision came with a 410, so the client accepts an inconsistent remainder.
         let Some(revision) = token.revision else {
             self.read_barrier(context).await?;
             return Ok(View::now(self.store().snapshot()));
         };
         self.wait_revision(revision).await?;
-        // Tokens of earlier versions do not contain their age.
-        let made_ms = token.made_ms.unwrap_or(u64::MAX);
-        let age_ms = self.now_unix_ms().saturating_sub(made_ms);
+        // A token without a creation time does not expire by age.
+        let created_ms = token.created_ms.unwrap_or(u64::MAX);
+        let age_ms = self.now_unix_ms().saturating_sub(created_ms);
         if u128::from(age_ms) < limits::CONTINUE_TTL.as_millis()
             && let Some(view) = self.view_at(target, revision)
         {
             return Ok(view);
         }
         if self.store().revision() == revision
-            && let Err(why) = self.pass_moment(context).await
+            && let Err(cause) = self.bump_revision(context).await
         {
             // The list continues, at its old revision.
-            tracing::debug!(why = %why.message, "the revision stays");
+            tracing::debug!(error = %cause.message, "failed to advance the revision for an expired list");
         }
         let restart = PageToken {
             revision: None,
@@ -154,18 +154,18 @@ impl ApiServer {
 
     /// Increases the revision, in case nobody else writes: clients recognise by the new revision that the rest of the list
     /// shows a later state.
-    async fn pass_moment(&self, context: &Context) -> Result<(), Status> {
-        let key = Key::new(MOMENTS, "", "now");
-        let come = Op::Create {
+    async fn bump_revision(&self, context: &Context) -> Result<(), Status> {
+        let key = Key::new(REVISION_BUMP, "", "now");
+        let create = Op::Create {
             key: key.clone(),
             header: Header::default(),
             bytes: Bytes::from_static(b"{}"),
         };
-        let go = Op::Delete {
+        let delete = Op::Delete {
             key,
             pre: Precondition::NONE,
         };
-        for op in [come, go] {
+        for op in [create, delete] {
             self.propose(context, &[op], Lane::System).await?;
         }
         Ok(())
@@ -179,7 +179,7 @@ impl ApiServer {
     }
 }
 
-/// A continue token brings its own revision.
+/// A continue token already contains its revision.
 fn check(options: &ListOptions) -> Result<(), Status> {
     let revision = options.resource_version.as_deref().unwrap_or("");
     if options.continue_.is_some() && !matches!(revision, "" | "0") {
@@ -189,11 +189,11 @@ fn check(options: &ListOptions) -> Result<(), Status> {
     Ok(())
 }
 
-/// A list of all objects, or all after a token. They are only read while the answer is sent.
+/// A list of all objects, or all after a token. They are only read while the response is sent.
 fn whole_list(view: View, target: &Target, token: Option<PageToken>) -> Page {
     Page {
         revision: view.revision(),
-        items: Items::unread(Rest {
+        items: Items::unread(Remainder {
             view,
             resource: Arc::clone(target.kind.resource()),
             namespace: (!target.namespace.is_empty()).then(|| target.namespace.clone()),
@@ -231,7 +231,7 @@ fn take_page(
                 break;
             }
             if options.max_bytes > 0 {
-                n_bytes += shown_bytes(&target.kind, &object);
+                n_bytes += converted_size(&target.kind, &object);
             }
             items.push(object);
         }
@@ -246,7 +246,7 @@ fn take_page(
             namespace: last.key.namespace.to_string(),
             name: last.key.name.to_string(),
             left: page.remaining,
-            made_ms: Some(now_ms),
+            created_ms: Some(now_ms),
         };
         page.continue_ = next.encode(target);
     }
@@ -267,9 +267,9 @@ fn candidates<'a>(
     let indexed = indexed.and_then(|field| view.by_index(resource, &field));
     match indexed {
         Some(objects) => Box::new(objects.into_iter().filter(move |object| {
-            let (place_ns, name) = (&*object.key.namespace, &*object.key.name);
-            namespace.is_none_or(|wanted| place_ns == wanted)
-                && after.is_none_or(|after| (place_ns, name) > after)
+            let (object_namespace, name) = (&*object.key.namespace, &*object.key.name);
+            namespace.is_none_or(|requested| object_namespace == requested)
+                && after.is_none_or(|after| (object_namespace, name) > after)
         })),
         None => Box::new(view.list(resource, namespace, after)),
     }
@@ -288,7 +288,7 @@ fn count(view: &View, target: &Target, token: Option<&PageToken>) -> u64 {
     }
 }
 
-/// `None` for all namespaces, and for kinds without.
+/// `None` for all namespaces, and for cluster-scoped kinds.
 fn namespace(target: &Target) -> Option<&str> {
     Some(target.namespace.as_str()).filter(|namespace| !namespace.is_empty())
 }

@@ -5,10 +5,10 @@ use kontiki_base::status::Status;
 use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
-use crate::options::{Context, Target};
+use crate::authn::service_accounts::limit_key;
+use crate::nodes::tunnel::{LogOptions, LogRequest, LogStream};
+use crate::request::{Context, Target};
 use crate::server::ApiServer;
-use crate::service_accounts::whose_share;
-use crate::tunnel::{LogOptions, LogRequest, LogStream};
 
 impl ApiServer {
     /// A container's log.
@@ -21,7 +21,7 @@ impl ApiServer {
         let target = target.clone().with(Subresource::Log);
         self.authorize(context, "get", &target).await?;
         check_options(&options)?;
-        let pod = self.current(context, &target).await?;
+        let pod = self.find_or_catch_up(context, &target).await?;
         let pod_uid = pod.header.uid.to_string();
         let pod = pod.value();
         let container = container_of(&pod, options.container.as_deref(), &target.name)?;
@@ -42,7 +42,7 @@ impl ApiServer {
                 ..options
             },
         };
-        let user = Some(whose_share(&context.user.name));
+        let user = Some(limit_key(&context.user.name));
         let tunnel = &self.options().node_tunnel;
         tunnel.logs(node, user, request).await
     }
@@ -84,28 +84,31 @@ fn names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
 }
 
 /// The container of a request. It can only be omitted if the pod has a single one.
-pub(super) fn container_of(pod: &Value, asked: Option<&str>, name: &str) -> Result<String, Status> {
+pub(super) fn container_of(
+    pod: &Value,
+    requested: Option<&str>,
+    name: &str,
+) -> Result<String, Status> {
     let main = names(pod, "containers");
     let (init, ephemeral) = (
         names(pod, "initContainers"),
         names(pod, "ephemeralContainers"),
     );
-    if let Some(asked) = asked.filter(|asked| !asked.is_empty()) {
+    if let Some(requested) = requested.filter(|requested| !requested.is_empty()) {
         if main
             .iter()
             .chain(&init)
             .chain(&ephemeral)
-            .any(|known| *known == asked)
+            .any(|existing| *existing == requested)
         {
-            return Ok(asked.to_owned());
+            return Ok(requested.to_owned());
         }
         return Err(Status::bad_request(format!(
-            "container {asked} is not valid for pod {name}"
+            "container {requested} is not valid for pod {name}"
         )));
     }
     let mut message = format!("a container name must be specified for pod {name}");
     match main.as_slice() {
-        [only] if init.is_empty() && ephemeral.is_empty() => return Ok((*only).to_owned()),
         [only] => return Ok((*only).to_owned()),
         [] => {}
         many => {
@@ -125,7 +128,7 @@ pub(super) fn container_of(pod: &Value, asked: Option<&str>, name: &str) -> Resu
     Err(Status::bad_request(message))
 }
 
-/// Upstream's kubelet refuses logs of a container that has none yet, and says what it waits for.
+/// Like upstream's kubelet, fails for a container that has no logs yet, and says what it is waiting for.
 fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Result<(), Status> {
     let lists = [
         "containerStatuses",
@@ -136,7 +139,7 @@ fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Re
         .iter()
         .filter_map(|list| pod["status"][*list].as_array())
         .flatten();
-    let refuse = |why: String| Err(Status::bad_request(why));
+    let refuse = |message: String| Err(Status::bad_request(message));
     let Some(status) = statuses.find(|status| status["name"] == container) else {
         return refuse(format!(
             "container \"{container}\" in pod \"{name}\" is not available"
@@ -148,19 +151,19 @@ fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Re
         if has_ended {
             return Ok(());
         }
-        let why =
+        let message =
             format!("previous terminated container \"{container}\" in pod \"{name}\" not found");
-        return refuse(why);
+        return refuse(message);
     }
     if !state["running"].is_null() || !state["terminated"].is_null() || has_ended {
         return Ok(());
     }
-    let waits = format!("container \"{container}\" in pod \"{name}\" is waiting to start");
+    let waiting = format!("container \"{container}\" in pod \"{name}\" is waiting to start");
     match state["waiting"]["reason"].as_str() {
-        Some("ErrImagePull") => refuse(format!("{waits}: image can't be pulled")),
-        Some("ImagePullBackOff") => refuse(format!("{waits}: trying and failing to pull image")),
-        Some(reason) => refuse(format!("{waits}: {reason}")),
-        None => refuse(format!("{waits} - no logs yet")),
+        Some("ErrImagePull") => refuse(format!("{waiting}: image can't be pulled")),
+        Some("ImagePullBackOff") => refuse(format!("{waiting}: trying and failing to pull image")),
+        Some(reason) => refuse(format!("{waiting}: {reason}")),
+        None => refuse(format!("{waiting} - no logs yet")),
     }
 }
 
@@ -171,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_has_to_be_named_when_there_are_several() {
+    fn container_name_is_required_for_several_containers() {
         let one = json!({"spec": {"containers": [{"name": "app"}]}});
         let two = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]}});
         assert_eq!(container_of(&one, None, "x").unwrap(), "app");
@@ -185,13 +188,16 @@ mod tests {
             ),
             (&one, Some("no"), "container no is not valid for pod x"),
         ];
-        for (pod, asked, message) in cases {
-            assert_eq!(container_of(pod, asked, "x").unwrap_err().message, message);
+        for (pod, requested, message) in cases {
+            assert_eq!(
+                container_of(pod, requested, "x").unwrap_err().message,
+                message
+            );
         }
     }
 
     #[test]
-    fn a_waiting_container_has_no_log() {
+    fn waiting_container_has_no_log() {
         let pod = |state: Value| json!({"status": {"containerStatuses": [{"name": "a", "state": state}]}});
         let waiting = pod(json!({"waiting": {"reason": "ContainerCreating"}}));
         let status = check_started(&waiting, "a", "x", false).unwrap_err();

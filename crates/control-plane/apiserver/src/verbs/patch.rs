@@ -7,18 +7,18 @@ use kontiki_scheme::kind::Subresource;
 use kontiki_scheme::managed_fields::{Shape, repeated};
 use serde_json::Value;
 
-use crate::body::Body;
-use crate::conversion::ownership::Answers;
-use crate::decode::{check_type, match_name, match_namespace, report, strict_errors};
-use crate::modify::Change;
-use crate::options::{Answer, Context, PatchType, Target, WriteOptions, Written};
+use crate::extensions::conversion::ownership::Conversions;
 use crate::patch::{json, merge, strategic};
+use crate::request::body::Body;
+use crate::request::decode::{check_type, match_name, match_namespace, report, strict_errors};
+use crate::request::{Answer, Context, PatchType, Target, WriteOptions, Written};
 use crate::server::ApiServer;
+use crate::verbs::modify::Change;
 use crate::verbs::update::deduplicated;
+use crate::verbs::write::{field_manager, write_response};
 use crate::versions;
-use crate::write::{field_manager, written};
 
-/// Custom objects have no Go type to merge by.
+/// Strategic merge patches need a Go type, which custom resources do not have.
 const NOT_STRATEGIC: &str = "the body of the request was in an unknown format - accepted media types include: \
                              application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
 
@@ -50,7 +50,7 @@ impl ApiServer {
         if let PatchType::Apply { force } = patch {
             return self.apply(context, target, force, body, options).await;
         }
-        let (manager, now) = (field_manager(context, options), self.now_text());
+        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         if let Some(revision) = body
             .value
             .pointer("/metadata/resourceVersion")
@@ -58,41 +58,44 @@ impl ApiServer {
         {
             self.catch_up(revision).await;
         }
-        let repetitions = body.repetitions();
+        let duplicate_errors = body.duplicate_errors();
         let modified = self
             .modify(context, target, options, |old, _| {
-                let mut new = versions::tree(&target.kind, old).into_owned();
+                let mut new = versions::in_version(&target.kind, old).into_owned();
                 apply_patch(target, patch, &mut new, &body.value)?;
                 let mut warnings = Vec::new();
-                let new = self.redecode(target, new, &repetitions, options, &mut warnings)?;
+                let new =
+                    self.decode_patched(target, new, &duplicate_errors, options, &mut warnings)?;
                 Ok(Change {
                     writer: Some(self.writer(target, &manager, &now)),
-                    is_pinned: pins(patch, &body.value),
+                    has_revision: has_resource_version(patch, &body.value),
                     warnings,
                     ..Change::to(new)
                 })
             })
             .await?;
-        let answer = self.shown_answer(&target.kind, modified.answer).await?;
-        Ok(written(answer, deduplicated(modified.warnings)))
+        let answer = self
+            .convert_response(&target.kind, modified.response)
+            .await?;
+        Ok(write_response(answer, deduplicated(modified.warnings)))
     }
 
     /// Checks that a patch has produced a valid object of the kind.
-    fn redecode(
+    fn decode_patched(
         &self,
         target: &Target,
         mut new: Value,
-        repetitions: &[String],
+        duplicate_errors: &[String],
         options: &WriteOptions,
         warnings: &mut Vec<String>,
     ) -> Result<Value, Status> {
-        let invalid = |new: &Value, why: String| {
+        let invalid = |new: &Value, error: String| {
             // Unlike upstream, this does not show patched Secrets, because error messages end up in logs.
             let tree = match &**target.kind.resource() {
                 "secrets" => "<secret>".to_owned(),
                 _ => new.to_string(),
             };
-            let message = format!("Invalid value: {tree:?}: {why}");
+            let message = format!("Invalid value: {tree:?}: {error}");
             let cause = Cause {
                 reason: "FieldValueInvalid".into(),
                 message,
@@ -109,10 +112,11 @@ impl ApiServer {
         };
         check_type(&target.kind, &mut new)?;
         self.check_item_count(target, &target.kind, &new)?;
-        let unknown = strict_errors(&target.kind, &mut new).map_err(|why| invalid(&new, why))?;
-        let strict = [repetitions, unknown.as_slice()].concat();
+        let unknown =
+            strict_errors(&target.kind, &mut new).map_err(|error| invalid(&new, error))?;
+        let strict = [duplicate_errors, unknown.as_slice()].concat();
         report(strict, options.field_validation, warnings)
-            .map_err(|why| invalid(&new, format!("strict decoding error: {why}")))?;
+            .map_err(|error| invalid(&new, format!("strict decoding error: {error}")))?;
         match_namespace(target, &mut new)?;
         match_name(target, &mut new)?;
         self.apply_defaults(target, &target.kind, &mut new)?;
@@ -128,9 +132,9 @@ impl ApiServer {
         options: &WriteOptions,
     ) -> Result<Written, Status> {
         let mut warnings = Vec::new();
-        let (manager, now) = (field_manager(context, options), self.now_text());
+        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         let config = self.decode_config(target, body, options, &mut warnings)?;
-        let answers = Answers::default();
+        let answers = Conversions::default();
         loop {
             if self.find(target).is_none() {
                 self.read_barrier(context).await?;
@@ -142,38 +146,34 @@ impl ApiServer {
                 {
                     Err(status) if status.is_own(Reason::AlreadyExists) => continue,
                     created => {
-                        let object = self.shown_answer(&target.kind, created?).await?;
-                        let created = true;
-                        return Ok(Written {
-                            object,
-                            created,
-                            accepted: false,
-                            warnings,
-                        });
+                        let object = self.convert_response(&target.kind, created?).await?;
+                        return Ok(Written::created(object, warnings));
                     }
                 }
             }
             let modified = self
                 .modify(context, target, options, |old, _| {
-                    let writer = answers.lend(self.writer(target, &manager, &now));
-                    let live = versions::tree(&target.kind, old);
+                    let writer = answers.attach_to(self.writer(target, &manager, &now));
+                    let live = versions::in_version(&target.kind, old);
                     let applied = writer.apply(Some(&live), &config, force);
                     answers.check()?;
                     let mut new = applied?;
                     self.apply_defaults(target, &target.kind, &mut new)?;
                     Ok(Change {
-                        is_pinned: pins(PatchType::Apply { force }, &config),
+                        has_revision: has_resource_version(PatchType::Apply { force }, &config),
                         ..Change::to(new)
                     })
                 })
                 .await;
-            if self.fetch_missed(&answers).await? {
+            if self.convert_missing(&answers).await? {
                 continue;
             }
             let modified = modified?;
             warnings.extend(modified.warnings);
-            let answer = self.shown_answer(&target.kind, modified.answer).await?;
-            return Ok(written(answer, deduplicated(warnings)));
+            let answer = self
+                .convert_response(&target.kind, modified.response)
+                .await?;
+            return Ok(write_response(answer, deduplicated(warnings)));
         }
     }
 
@@ -189,12 +189,16 @@ impl ApiServer {
         self.authorize(context, "create", target).await?;
         let uid = Meta::of(config).uid();
         if !uid.is_empty() {
-            let why = format!(
+            let message = format!(
                 "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
             );
-            return Err(crate::errors::conflict(&target.kind, &target.name, &why));
+            return Err(crate::errors::conflict(
+                &target.kind,
+                &target.name,
+                &message,
+            ));
         }
-        let now = self.now_text();
+        let now = self.now_rfc3339();
         let mut new = self
             .writer(target, manager, &now)
             .apply(None, config, true)?;
@@ -204,7 +208,7 @@ impl ApiServer {
             .await
     }
 
-    /// Decodes an applied configuration. Unknown fields are always refused, because they could not have an owner.
+    /// Decodes an applied configuration. Unknown fields are always rejected, because they could not have an owner.
     fn decode_config(
         &self,
         target: &Target,
@@ -212,7 +216,7 @@ impl ApiServer {
         options: &WriteOptions,
         warnings: &mut Vec<String>,
     ) -> Result<Value, Status> {
-        let repetitions = body.repetitions();
+        let duplicate_errors = body.duplicate_errors();
         let mut config = body.value;
         if !config.is_object() {
             return Err(Status::bad_request("error decoding patch: not an object"));
@@ -228,9 +232,9 @@ impl ApiServer {
             return Err(Status::bad_request("metadata.managedFields must be nil"));
         }
         let kind = &target.kind;
-        let broken = |why: &str| {
+        let broken = |error: &str| {
             Status::internal(format!(
-                "failed to create typed patch object ({}/{}; {}/{}, Kind={}): {why}",
+                "failed to create typed patch object ({}/{}; {}/{}, Kind={}): {error}",
                 target.namespace,
                 target.name,
                 kind.group(),
@@ -240,7 +244,7 @@ impl ApiServer {
         };
         let unknown = kind
             .check_applied(&mut config)
-            .map_err(|why| broken(&why))?;
+            .map_err(|error| broken(&error))?;
         let unknown = unknown.iter();
         let mut wrong: Vec<String> = unknown
             .map(|path| format!(".{path}: field not declared in schema"))
@@ -251,9 +255,9 @@ impl ApiServer {
             [line] => return Err(broken(line)),
             lines => return Err(broken(&format!("errors:\n  {}", lines.join("\n  ")))),
         }
-        report(repetitions, options.field_validation, warnings).map_err(|why| {
+        report(duplicate_errors, options.field_validation, warnings).map_err(|error| {
             Status::bad_request(format!(
-                "error strict decoding YAML: error converting YAML to JSON: {why}"
+                "error strict decoding YAML: error converting YAML to JSON: {error}"
             ))
         })?;
         match_namespace(target, &mut config)?;
@@ -271,16 +275,18 @@ fn apply_patch(
     match patch {
         PatchType::Json => json::apply(document, body),
         PatchType::Merge => merge::apply(document, body),
-        PatchType::Strategic => typed(document, |document| {
+        PatchType::Strategic => preserving_type(document, |document| {
             strategic::apply(Shape::of(target.kind.schema()), document, body)
         }),
-        PatchType::Apply { .. } => Err(Status::internal("an apply is no patch of a tree")),
+        PatchType::Apply { .. } => Err(Status::internal(
+            "server-side apply cannot be used as a plain patch",
+        )),
     }
 }
 
 /// Applies a strategic patch and restores `apiVersion` and `kind`. Like upstream, this ignores the type in the patch: to scale a
 /// Deployment, Ansible sends a Scale with the kind `Deployment`.
-pub(crate) fn typed(
+pub(crate) fn preserving_type(
     document: &mut Value,
     apply: impl FnOnce(&mut Value) -> Result<(), Status>,
 ) -> Result<(), Status> {
@@ -299,7 +305,7 @@ pub(crate) fn typed(
 }
 
 /// Whether the patch contains a revision.
-pub(crate) fn pins(patch: PatchType, body: &Value) -> bool {
+pub(crate) fn has_resource_version(patch: PatchType, body: &Value) -> bool {
     match patch {
         PatchType::Json => body.as_array().is_some_and(|ops| {
             ops.iter()

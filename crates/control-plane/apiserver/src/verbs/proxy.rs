@@ -1,7 +1,7 @@
 //! The proxy subresources: selects the pod, service endpoint or node that a request is forwarded to, and connects to it.
 //!
-//! Pods are reached through their node's agent, since a replica may have no route to them; what is no pod is reached by the
-//! replica's own routes, but never on the replica's own machine.
+//! Pods are reached through their node's agent, because a replica may have no route to them. Other addresses are dialed
+//! directly, except those that are local to the replica's machine.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -14,25 +14,27 @@ use serde_json::{Value, json};
 use tokio_rustls::TlsConnector;
 
 use super::connect::{OnNode, node_of};
-use crate::options::{Context, Target};
-use crate::outbound::{Address, Io, endpoints, is_refused};
+use crate::extensions::outbound::{Address, Io, endpoints, is_forbidden};
+use crate::nodes::tunnel::{NodeRequest, PodPort, TunnelIo};
+use crate::request::{Context, Target};
 use crate::server::ApiServer;
-use crate::tunnel::{NodeRequest, PodPort, TunnelIo};
 
-/// Where upstream's kubelets listen: ours does not, but clients name the port.
+/// The kubelet's port. Agents do not listen on it, but clients use it to address them.
 const KUBELET_PORT: u16 = 10250;
 
-/// What a request is passed on to.
+/// The destination of a proxied request.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated = "ProxyTo=>ProxyTarget later 428910037"]
 pub struct ProxyTo {
-    /// The way to it.
+    #[deprecated = "way=>route later 428910039"]
     pub way: ProxyWay,
-    /// Whether it speaks TLS; its certificate is not checked, as upstream.
+    /// Whether to use TLS. As upstream, the certificate is not verified.
     pub is_tls: bool,
 }
 
-/// The way to what a request is passed on to.
+/// How to reach the destination of a proxied request.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[deprecated = "ProxyWay=>ProxyRoute later 428910038"]
 pub enum ProxyWay {
     /// Through an agent.
     Node(OnNode),
@@ -41,13 +43,13 @@ pub enum ProxyWay {
 }
 
 /// `[scheme:]name[:port]`, as upstream's `SplitSchemeNamePort` reads it.
-struct Named<'a> {
+struct ProxyName<'a> {
     is_tls: bool,
     name: &'a str,
     port: &'a str,
 }
 
-fn named(text: &str) -> Option<Named<'_>> {
+fn named(text: &str) -> Option<ProxyName<'_>> {
     let parts: Vec<&str> = text.split(':').collect();
     let (scheme, name, port) = match parts.as_slice() {
         [name] => ("", *name, ""),
@@ -60,19 +62,20 @@ fn named(text: &str) -> Option<Named<'_>> {
         "http" | "" => false,
         _ => return None,
     };
-    (!name.is_empty()).then_some(Named { is_tls, name, port })
+    (!name.is_empty()).then_some(ProxyName { is_tls, name, port })
 }
 
 fn number(port: &str) -> Option<u16> {
     port.parse().ok().filter(|port| *port > 0)
 }
 
-fn unavailable(why: String) -> Status {
-    Status::new(Reason::ServiceUnavailable, why)
+fn unavailable(message: String) -> Status {
+    Status::new(Reason::ServiceUnavailable, message)
 }
 
 impl ApiServer {
-    /// What a request is passed on to; `verb` is that of its method.
+    /// Authorizes a proxy request and resolves its destination. `verb` is that of the request's method.
+    #[deprecated = "proxy_to=>resolve_proxy later 428910040"]
     pub async fn proxy_to(
         &self,
         context: &Context,
@@ -88,14 +91,15 @@ impl ApiServer {
             "path": path,
         });
         self.admit_connect(context, target, &mut options).await?;
-        let what = kind.strip_suffix('s').unwrap_or(kind);
-        let invalid = || Status::bad_request(format!("invalid {what} request {:?}", target.name));
+        let singular = kind.strip_suffix('s').unwrap_or(kind);
+        let invalid =
+            || Status::bad_request(format!("invalid {singular} request {:?}", target.name));
         let named = named(&target.name).ok_or_else(invalid)?;
         let object = Target {
             name: named.name.to_owned(),
             ..target.clone()
         };
-        let found = self.current(context, &object).await?;
+        let found = self.find_or_catch_up(context, &object).await?;
         let way = match kind {
             "pods" => {
                 let port = pod_port(&named, &found.value()).ok_or_else(invalid)?;
@@ -119,7 +123,7 @@ impl ApiServer {
                 }
             },
         };
-        // An agent's own answers come over its tunnel, which is encrypted already.
+        // The tunnel to an agent is already encrypted.
         let is_agent = matches!(&way, ProxyWay::Node(to) if to.request == NodeRequest::Http);
         Ok(ProxyTo {
             way,
@@ -132,20 +136,21 @@ impl ApiServer {
         &self,
         target: &Target,
         service: &Value,
-        named: &Named<'_>,
+        named: &ProxyName<'_>,
     ) -> Result<ProxyWay, Status> {
         let name = &target.name;
         let port_name = match number(named.port) {
             None => named.port.to_owned(),
             Some(number) => {
                 let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
-                let known = ports.find(|known| known["port"].as_u64() == Some(number.into()));
-                let known = known.ok_or_else(|| {
+                let service_port =
+                    ports.find(|service_port| service_port["port"].as_u64() == Some(number.into()));
+                let service_port = service_port.ok_or_else(|| {
                     unavailable(format!(
                         "no service port {number} found for service {name:?}"
                     ))
                 })?;
-                known["name"].as_str().unwrap_or_default().to_owned()
+                service_port["name"].as_str().unwrap_or_default().to_owned()
             }
         };
         let mut ready = endpoints(
@@ -179,9 +184,9 @@ impl ApiServer {
         })
     }
 
-    /// Connects with what was found; the user has been authorized for it.
+    /// Connects to the destination. The caller must have authorized `user`.
     pub async fn dial_proxy(&self, user: &str, to: &ProxyTo) -> Result<Box<dyn Io>, Status> {
-        let failed = |why: String| unavailable(format!("error trying to reach service: {why}"));
+        let failed = |error: String| unavailable(format!("error trying to reach service: {error}"));
         let stream: Box<dyn Io> = match &to.way {
             ProxyWay::Node(on_node) => {
                 let opened = self.connect_node(user, on_node.clone()).await;
@@ -199,29 +204,29 @@ impl ApiServer {
                 let dialing = self.options().outbound.dialer.dial(&address);
                 let dialed = tokio::time::timeout(OUTBOUND_CONNECT_TIMEOUT, dialing).await;
                 let dialed = dialed.map_err(|_| failed("i/o timeout".into()))?;
-                dialed.map_err(|why| {
+                dialed.map_err(|error| {
                     let (ip, port) = (address.ip, address.port);
-                    failed(format!("dial tcp {ip}:{port}: connect: {why}"))
+                    failed(format!("dial tcp {ip}:{port}: connect: {error}"))
                 })?
             }
         };
         if !to.is_tls {
             return Ok(stream);
         }
-        let config = to_anyone().map_err(|why| failed(format!("tls: {why}")))?;
-        // No certificate is looked at, so that any name will do.
+        let config = to_anyone().map_err(|error| failed(format!("tls: {error}")))?;
+        // The certificate is not verified, so any name will do.
         let name = ServerName::IpAddress(IpAddr::from([0, 0, 0, 0]).into());
         let opening = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let opened = tokio::time::timeout(OUTBOUND_CONNECT_TIMEOUT, opening).await;
         let opened = opened.map_err(|_| failed("tls: i/o timeout".into()))?;
         Ok(Box::new(
-            opened.map_err(|why| failed(format!("tls: {why}")))?,
+            opened.map_err(|error| failed(format!("tls: {error}")))?,
         ))
     }
 }
 
-/// The port that is named, or the first that a container names, or that of the scheme.
-fn pod_port(named: &Named<'_>, pod: &Value) -> Option<u16> {
+/// The requested port, or else the first container port, or else the scheme's default.
+fn pod_port(named: &ProxyName<'_>, pod: &Value) -> Option<u16> {
     if !named.port.is_empty() {
         return number(named.port);
     }
@@ -235,7 +240,7 @@ fn pod_port(named: &Named<'_>, pod: &Value) -> Option<u16> {
     }
 }
 
-/// Refuses a pod without an address, and one with an address that is local to a machine.
+/// Rejects a pod without an address, and one with an address that is local to a machine.
 fn check_pod(pod: &Value) -> Result<(), Status> {
     let address = pod["status"]["podIP"].as_str().unwrap_or_default();
     let address = address.parse();
@@ -243,13 +248,13 @@ fn check_pod(pod: &Value) -> Result<(), Status> {
 }
 
 fn check(address: IpAddr) -> Result<(), Status> {
-    if is_refused(address) {
+    if is_forbidden(address) {
         return Err(Status::bad_request("address not allowed"));
     }
     Ok(())
 }
 
-/// A port of a node's machine: the kubelet's is the agent, any other is dialed.
+/// The route to a port of a node. The kubelet's port leads to the agent, and others are dialed directly.
 fn node_port(name: &str, node: &Value, port: u16) -> Result<ProxyWay, Status> {
     if port == KUBELET_PORT {
         return Ok(ProxyWay::Node(OnNode {
@@ -262,8 +267,8 @@ fn node_port(name: &str, node: &Value, port: u16) -> Result<ProxyWay, Status> {
         .filter(|address| address["type"] == "InternalIP")
         .find_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok());
     let Some(internal) = internal else {
-        let why = format!("no preferred addresses found for node {name:?}");
-        return Err(unavailable(why));
+        let message = format!("no preferred addresses found for node {name:?}");
+        return Err(unavailable(message));
     };
     check(internal)?;
     Ok(ProxyWay::Direct(SocketAddr::new(internal, port)))
@@ -274,8 +279,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_may_have_a_scheme_and_a_port() {
-        let read = |text| named(text).map(|it| (it.is_tls, it.name, it.port));
+    fn parses_scheme_name_and_port() {
+        let read = |text| named(text).map(|parsed| (parsed.is_tls, parsed.name, parsed.port));
         assert_eq!(read("web"), Some((false, "web", "")));
         assert_eq!(read("web:80"), Some((false, "web", "80")));
         assert_eq!(read("https:web:metrics"), Some((true, "web", "metrics")));
@@ -287,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_port_is_the_one_named_or_its_first() {
+    fn pod_port_defaults_to_first_container_port() {
         let pod = json!({"spec": {"containers": [{}, {"ports": [{"containerPort": 8080}]}]}});
         let port = |text, pod: &Value| pod_port(&named(text).unwrap(), pod);
         assert_eq!(port("web", &pod), Some(8080));
@@ -299,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_machine_itself_reaches_is_refused() {
+    fn rejects_machine_local_addresses() {
         let node =
             |ip: &str| json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}});
         assert!(node_port("n", &node("127.0.0.1"), 22).is_err());

@@ -10,17 +10,17 @@ use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Op;
 use serde_json::Value;
 
-use crate::admission::resource_quota::Turn;
+use crate::admission::namespace_locks::NamespaceGuard;
 use crate::admission::{self, Effects, Request};
 use crate::authz::content::Operation;
-use crate::body::Body;
-use crate::decode::{decode, match_name, match_namespace, recheck};
 use crate::errors::{MODIFIED, conflict};
-use crate::modify::Change;
-use crate::options::{Answer, Context, Target, WriteOptions, Written};
+use crate::request::body::Body;
+use crate::request::decode::{decode, match_name, match_namespace, recheck};
+use crate::request::{Answer, Context, Target, WriteOptions, Written};
 use crate::server::ApiServer;
+use crate::verbs::modify::Change;
+use crate::verbs::write::{field_manager, write_response};
 use crate::versions;
-use crate::write::{field_manager, written};
 
 impl ApiServer {
     /// Replaces an object (PUT).
@@ -42,7 +42,7 @@ impl ApiServer {
         match_namespace(target, &mut object)?;
         match_name(target, &mut object)?;
         self.apply_defaults(target, &target.kind, &mut object)?;
-        let (manager, now) = (field_manager(context, options), self.now_text());
+        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         self.catch_up(Meta::of(&object).resource_version()).await;
         if target.subresource.is_none()
             && target.kind.create_on_update()
@@ -53,18 +53,18 @@ impl ApiServer {
             let warnings = deduplicated(warnings);
             return Ok(Written {
                 created: true,
-                ..written(created, warnings)
+                ..write_response(created, warnings)
             });
         }
-        let is_pinned = !Meta::of(&object).resource_version().is_empty();
+        let has_revision = !Meta::of(&object).resource_version().is_empty();
         // A status update with a revision is never retried, so it needs no copy of the object.
-        let is_only_try = is_pinned && target.subresource == Some(Subresource::Status);
+        let is_single_attempt = has_revision && target.subresource == Some(Subresource::Status);
         let modified = self
             .modify(context, target, options, |_, _| {
-                if !is_pinned && !target.kind.unconditional_update() {
+                if !has_revision && !target.kind.unconditional_update() {
                     return Err(unconditional(&target.kind, &target.name));
                 }
-                let new = match is_only_try {
+                let new = match is_single_attempt {
                     // This can only happen if the update removes a Service and its addresses have changed meanwhile.
                     true if object.is_null() => {
                         return Err(conflict(&target.kind, &target.name, MODIFIED));
@@ -74,15 +74,17 @@ impl ApiServer {
                 };
                 Ok(Change {
                     writer: Some(self.writer(target, &manager, &now)),
-                    is_pinned,
+                    has_revision,
                     ..Change::to(new)
                 })
             })
             .await
             .map_err(|refused| refused.with_warnings(&warnings))?;
         warnings.extend(modified.warnings);
-        let answer = self.shown_answer(&target.kind, modified.answer).await?;
-        Ok(written(answer, deduplicated(warnings)))
+        let answer = self
+            .convert_response(&target.kind, modified.response)
+            .await?;
+        Ok(write_response(answer, deduplicated(warnings)))
     }
 
     /// Creates the object if a PUT names one that does not exist. Returns `None` if it exists.
@@ -95,14 +97,14 @@ impl ApiServer {
         options: &WriteOptions,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Answer>, Status> {
-        match self.current(context, target).await {
+        match self.find_or_catch_up(context, target).await {
             Err(status) if status.reason == Reason::NotFound => {}
             found => return found.map(|_| None),
         }
         self.authorize(context, "create", target).await?;
         let mut object = object.clone();
         metadata_mut(&mut object).remove("resourceVersion");
-        let now = self.now_text();
+        let now = self.now_rfc3339();
         self.writer(target, manager, &now).update(None, &mut object);
         target.kind.to_stored(&mut object);
         let created = self
@@ -112,8 +114,8 @@ impl ApiServer {
             // Someone else has just created it, so it can be updated.
             Err(status) if status.is_own(Reason::AlreadyExists) => Ok(None),
             created => {
-                let shown = self.shown_answer(&target.kind, created?).await?;
-                Ok(Some(shown))
+                let converted = self.convert_response(&target.kind, created?).await?;
+                Ok(Some(converted))
             }
         }
     }
@@ -129,7 +131,7 @@ impl ApiServer {
     ) -> Result<Admitted, Status> {
         let kind = &target.kind;
         let (mut new, mut warnings) = (change.value, change.warnings);
-        if change.is_admitted {
+        if change.skips_admission {
             let validated =
                 self.registry()
                     .validate_component_update(kind, target.subresource, new, old)?;
@@ -137,7 +139,7 @@ impl ApiServer {
                 validated,
                 ops: Vec::new(),
                 warnings,
-                _turn: None,
+                _quota_lock: None,
             });
         }
         check_identity(target, old, &new)?;
@@ -163,11 +165,11 @@ impl ApiServer {
             kind.prepare_part(part, &mut new, old);
         }
         if let Some(writer) = change.writer {
-            let live = versions::tree(kind, old);
-            self.track(writer, &live, &mut new).await?;
+            let live = versions::in_version(kind, old);
+            self.update_managed_fields(writer, &live, &mut new).await?;
         }
         kind.to_stored(&mut new);
-        let mut effects = Effects::of_request(&request);
+        let mut effects = Effects::for_request(&request);
         request.mutate(&mut new, &mut effects).await?;
         recheck(kind, &mut new)?;
         self.authorize_content(context, target, Operation::Update(old, &new))?;
@@ -185,7 +187,7 @@ impl ApiServer {
             validated,
             ops: effects.ops,
             warnings,
-            _turn: effects.turn,
+            _quota_lock: effects.quota_lock,
         })
     }
 }
@@ -204,17 +206,16 @@ pub(crate) struct Admitted {
     pub(crate) validated: Validated,
     /// Updates of quotas, for the same transaction.
     pub(crate) ops: Vec<Op>,
-    /// For the client's eyes.
     pub(crate) warnings: Vec<String>,
     /// Serializes writes that count against the same quotas; held until the write is committed.
-    pub(crate) _turn: Option<Turn>,
+    pub(crate) _quota_lock: Option<NamespaceGuard>,
 }
 
 /// Some kinds require a revision in every update.
 fn unconditional(kind: &Kind, name: &str) -> Status {
     let detail = "must be specified for an update";
     let error = FieldError::invalid("metadata.resourceVersion", 0, detail);
-    // Upstream has the resource where the kind belongs.
+    // Upstream's message has the resource in place of the kind.
     invalid_status(kind.group(), kind.plural(), name, &[error])
 }
 
@@ -224,12 +225,12 @@ fn check_identity(target: &Target, old: &Value, new: &Value) -> Result<(), Statu
     if sent.is_empty() || sent == stored {
         return Ok(());
     }
-    let why = format!(
+    let message = format!(
         "StorageError: invalid object, Code: 4, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: \
          Precondition failed: UID in precondition: {sent}, UID in object meta: {stored}",
         registry_key(target)
     );
-    Err(conflict(&target.kind, &target.name, &why))
+    Err(conflict(&target.kind, &target.name, &message))
 }
 
 fn registry_key(target: &Target) -> String {
@@ -248,7 +249,7 @@ fn registry_key(target: &Target) -> String {
 
 /// Removes duplicate warnings, which arise when a change is retried.
 pub(crate) fn deduplicated(mut warnings: Vec<String>) -> Vec<String> {
-    let mut known = HashSet::new();
-    warnings.retain(|warning| known.insert(warning.clone()));
+    let mut seen = HashSet::new();
+    warnings.retain(|warning| seen.insert(warning.clone()));
     warnings
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use kontiki_base::concurrency::{Place, Places};
-use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
@@ -22,32 +21,26 @@ use kontiki_scheme::kind::Kind;
 use kontiki_state::{Relay, Revision, Snapshot};
 use tokio::time::Instant;
 
+use crate::authn::service_accounts::limit_key;
 use crate::errors::not_supported;
-use crate::follow::Follow;
-use crate::options::{Context, Target, WatchEvent, WatchOptions};
-use crate::revision::Wanted;
-use crate::selection::Selection;
+use crate::request::consistency::ReadConsistency;
+use crate::request::selection::Selection;
+use crate::request::{Context, Target, WatchEvent, WatchOptions};
 use crate::server::ApiServer;
-use crate::service_accounts::whose_share;
+use crate::watch::reader::WatchReader;
 
 /// Events of a watch; ends after a failure or at the timeout.
 pub type WatchStream = BoxStream<'static, Result<WatchEvent, Status>>;
 
-/// Between bookmarks, about; upstream's is a minute.
-pub(crate) const BOOKMARK_EVERY: Duration = Duration::from_secs(55);
-/// Shortest life of a watch that names no timeout; upstream's `--min-request-timeout`.
+/// Time between bookmarks. Upstream's is about a minute.
+pub(crate) const BOOKMARK_INTERVAL: Duration = Duration::from_secs(55);
+/// The minimum lifetime of a watch without a timeout (upstream's `--min-request-timeout`).
 const MIN_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Limits the number of watches in a process.
-pub(crate) fn places() -> Arc<Places> {
-    let (all, of_user) = (limits::WATCHES, limits::WATCHES_PER_USER);
-    Places::new("watches", all, of_user, &METRICS.watches)
-}
-
 /// A watch that was accepted, before its first event.
-pub(crate) struct Begun {
-    pub(crate) place: Place,
-    pub(crate) follow: Follow,
+pub(crate) struct StartedWatch {
+    pub(crate) permit: Place,
+    pub(crate) reader: WatchReader,
     pub(crate) cursor: Revision,
     pub(crate) plan: Plan,
 }
@@ -60,8 +53,8 @@ impl ApiServer {
         target: &Target,
         options: &WatchOptions,
     ) -> Result<WatchStream, Status> {
-        let begun = self.begin(context, target, options).await?;
-        Ok(self.shown_events(&target.kind, begun))
+        let started = self.begin(context, target, options).await?;
+        Ok(self.event_stream(&target.kind, started))
     }
 
     /// Begins a watch that a gateway will continue. Returns the initial events, and the revision after which the gateway has to
@@ -72,9 +65,9 @@ impl ApiServer {
         target: &Target,
         options: &WatchOptions,
     ) -> Result<(Revision, WatchStream), Status> {
-        let mut begun = self.begin(context, target, options).await?;
-        begun.plan.follows = false;
-        Ok((begun.cursor, self.shown_events(&target.kind, begun)))
+        let mut started = self.begin(context, target, options).await?;
+        started.plan.follows = false;
+        Ok((started.cursor, self.event_stream(&target.kind, started)))
     }
 
     async fn begin(
@@ -82,33 +75,29 @@ impl ApiServer {
         context: &Context,
         target: &Target,
         options: &WatchOptions,
-    ) -> Result<Begun, Status> {
+    ) -> Result<StartedWatch, Status> {
         self.authorize_selection(context, "watch", target, options.field_selector.as_deref())
             .await?;
         if target.kind.is_observed() || target.kind.review().is_some() {
             return Err(not_supported(&target.kind, "watch"));
         }
-        let selection = Selection::parse(
-            target,
-            options.label_selector.as_deref(),
-            options.field_selector.as_deref(),
-        )?;
-        let place = self.0.watches.take(Some(whose_share(&context.user.name)))?;
-        let wanted = Wanted::parse(options.resource_version.as_deref())?;
-        let sends_initial = match (options.send_initial_events, wanted) {
+        let selection = Selection::for_watch(target, options)?;
+        let permit = self.0.watches.take(Some(limit_key(&context.user.name)))?;
+        let consistency = ReadConsistency::parse(options.resource_version.as_deref())?;
+        let sends_initial = match (options.send_initial_events, consistency) {
             (Some(sends), _) => sends,
-            (None, wanted) => !matches!(wanted, Wanted::AtLeast(_)),
+            (None, consistency) => !matches!(consistency, ReadConsistency::AtLeast(_)),
         };
-        match wanted {
-            Wanted::Newest => self.read_barrier(context).await?,
-            Wanted::Any => {}
-            Wanted::AtLeast(revision) => self.wait_revision(revision).await?,
+        match consistency {
+            ReadConsistency::Linearizable => self.read_barrier(context).await?,
+            ReadConsistency::Any => {}
+            ReadConsistency::AtLeast(revision) => self.wait_revision(revision).await?,
         }
-        let follow = Follow::new(Arc::new(self.store().clone()), target, selection);
+        let reader = WatchReader::new(Arc::new(self.store().clone()), target, selection);
         let snapshot = self.store().snapshot();
-        let cursor = match wanted {
-            Wanted::AtLeast(revision) if !sends_initial => {
-                follow.check_history(revision)?;
+        let cursor = match consistency {
+            ReadConsistency::AtLeast(revision) if !sends_initial => {
+                reader.check_history(revision)?;
                 revision
             }
             _ => snapshot.revision(),
@@ -118,37 +107,37 @@ impl ApiServer {
             marks_initial_end: options.bookmarks && options.send_initial_events == Some(true),
             ..Plan::following(options, &*self.options().random)
         };
-        Ok(Begun {
-            place,
-            follow,
+        Ok(StartedWatch {
+            permit,
+            reader,
             cursor,
             plan,
         })
     }
 
     /// The events of a watch, in the version of its kind.
-    fn shown_events(&self, kind: &Kind, begun: Begun) -> WatchStream {
-        if begun.follow.takes_webhook(kind) {
-            return self.converted_events(kind, begun);
+    fn event_stream(&self, kind: &Kind, started: StartedWatch) -> WatchStream {
+        if started.reader.needs_webhook(kind) {
+            return self.converted_events(kind, started);
         }
-        let events = stream(begun);
+        let events = stream(started);
         if kind.is_stored() && kind.definition().is_none() {
             return Box::pin(events);
         }
         let (server, kind) = (self.clone(), kind.clone());
-        let shown = events.then(move |event| {
+        let converted = events.then(move |event| {
             let (server, kind) = (server.clone(), kind.clone());
             async move {
                 let kind = server.current_kind(&kind)?;
-                server.shown_event(&kind, event?).await
+                server.convert_event(&kind, event?).await
             }
         });
         // The stream ends after an error.
-        let shown = shown.scan(false, |has_failed, event| {
+        let converted = converted.scan(false, |has_failed, event| {
             let is_over = std::mem::replace(has_failed, event.is_err());
             std::future::ready((!is_over).then_some(event))
         });
-        Box::pin(shown)
+        Box::pin(converted)
     }
 }
 
@@ -161,14 +150,10 @@ pub(crate) fn follow_relay(
     options: &WatchOptions,
     from: Revision,
 ) -> Result<WatchStream, Status> {
-    let selection = Selection::parse(
-        target,
-        options.label_selector.as_deref(),
-        options.field_selector.as_deref(),
-    )?;
-    let events = stream(Begun {
-        place: watches.take(None)?,
-        follow: Follow::new(Arc::new(relay), target, selection),
+    let selection = Selection::for_watch(target, options)?;
+    let events = stream(StartedWatch {
+        permit: watches.take(None)?,
+        reader: WatchReader::new(Arc::new(relay), target, selection),
         cursor: from,
         plan: Plan::following(options, &SystemRandom),
     });
@@ -185,10 +170,10 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Of a watch without initial events.
+    /// The plan of a watch without initial events.
     fn following(options: &WatchOptions, random: &dyn Random) -> Self {
-        let asked = options.timeout.filter(|timeout| !timeout.is_zero());
-        let timeout = asked.unwrap_or_else(|| {
+        let requested = options.timeout.filter(|timeout| !timeout.is_zero());
+        let timeout = requested.unwrap_or_else(|| {
             MIN_TIMEOUT + Duration::from_millis(random.below(MIN_TIMEOUT.as_millis() as u64))
         });
         Self {
@@ -202,22 +187,22 @@ impl Plan {
 }
 
 fn stream(
-    begun: Begun,
+    started: StartedWatch,
 ) -> impl futures::Stream<Item = Result<WatchEvent, Status>> + Send + 'static {
-    let Begun {
-        place,
-        follow,
+    let StartedWatch {
+        permit,
+        reader,
         mut cursor,
         plan,
-    } = begun;
+    } = started;
     async_stream::stream! {
-        let _place = place;
+        let _permit = permit;
         // A single timer for the end and for all bookmarks, because it is polled with every event.
-        let alarm = tokio::time::sleep(plan.timeout);
-        tokio::pin!(alarm);
-        let end = alarm.deadline();
+        let timer = tokio::time::sleep(plan.timeout);
+        tokio::pin!(timer);
+        let end = timer.deadline();
         if let Some(snapshot) = plan.initial {
-            for object in follow.initial(&snapshot) {
+            for object in reader.initial(&snapshot) {
                 METRICS.watch_events_total.inc();
                 yield Ok(WatchEvent::Added(object));
             }
@@ -228,13 +213,13 @@ fn stream(
         if !plan.follows {
             return;
         }
-        let next_bookmark = || end.min(Instant::now() + BOOKMARK_EVERY);
+        let next_bookmark = || end.min(Instant::now() + BOOKMARK_INTERVAL);
         if plan.bookmarks {
-            alarm.as_mut().reset(next_bookmark());
+            timer.as_mut().reset(next_bookmark());
         }
-        let mut marked = cursor;
+        let mut last_bookmark = cursor;
         loop {
-            let batch = match follow.next_batch(&mut cursor) {
+            let batch = match reader.next_batch(&mut cursor) {
                 Ok(batch) => batch,
                 Err(status) => {
                     yield Err(status);
@@ -248,18 +233,18 @@ fn stream(
             tokio::select! {
                 // In this order, so that a watch ends in time even if there are always new events.
                 biased;
-                () = &mut alarm => {
-                    follow.advance(&mut cursor);
-                    if alarm.deadline() >= end {
+                () = &mut timer => {
+                    reader.advance(&mut cursor);
+                    if timer.deadline() >= end {
                         break;
                     }
-                    alarm.as_mut().reset(next_bookmark());
-                    if cursor > marked {
-                        marked = cursor;
+                    timer.as_mut().reset(next_bookmark());
+                    if cursor > last_bookmark {
+                        last_bookmark = cursor;
                         yield Ok(WatchEvent::Bookmark { revision: cursor, initial_end: false });
                     }
                 }
-                () = follow.woken() => {}
+                () = reader.notified() => {}
             }
         }
         if plan.bookmarks {

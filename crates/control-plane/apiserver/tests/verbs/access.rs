@@ -1,4 +1,4 @@
-//! Who may, and what a failing control plane looks like.
+//! Tests of authentication, authorization errors, consensus errors, lanes and node heartbeats.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use kontiki_apiserver::authn::Credentials;
 use kontiki_apiserver::testing::{
     self, ADMIN_TOKEN, Memory, PLAIN_TOKEN, admin, collection, create, jane, object, server_with,
 };
-use kontiki_apiserver::{Body, Context, GetOptions, ListOptions, WriteOptions};
+use kontiki_apiserver::{Body, Context};
 use kontiki_base::status::Reason;
 use kontiki_replication::{Lane, ProposeError};
 use serde_json::json;
 
-use super::{get, post};
+use super::{assert_status, create_as, exists, fetch, get, get_as, list_as, post};
 
 #[tokio::test]
-async fn tokens_make_users_and_nothing_makes_nobody() {
+async fn bearer_tokens_authenticate_and_others_get_401() {
     let server = testing::server().await;
     let user = |bearer| server.authenticate(Credentials { cert: None, bearer });
     assert!(
@@ -29,31 +29,22 @@ async fn tokens_make_users_and_nothing_makes_nobody() {
     );
     for bearer in [None, Some("wrong"), Some("")] {
         let status = user(bearer).unwrap_err();
-        assert_eq!(
-            (status.reason, status.message.as_str()),
-            (Reason::Unauthorized, "Unauthorized")
-        );
+        assert_status(&status, Reason::Unauthorized, "Unauthorized");
     }
 }
 
 #[tokio::test]
-async fn refusals_are_in_upstreams_words() {
+async fn forbidden_errors_match_upstream() {
     let server = testing::server().await;
     let pods = collection("pods", "default");
-    let status = server
-        .list(&jane(), &pods, &ListOptions::default())
-        .await
-        .unwrap_err();
+    let status = list_as(&server, &jane(), &pods).await.unwrap_err();
     assert_eq!(status.reason, Reason::Forbidden);
     assert_eq!(
         status.message,
         "pods is forbidden: User \"jane\" cannot list resource \"pods\" in API group \"\" in the namespace \"default\""
     );
     let node = object("nodes", "", "n1");
-    let status = server
-        .get(&jane(), &node, &GetOptions::default())
-        .await
-        .unwrap_err();
+    let status = get_as(&server, &jane(), &node).await.unwrap_err();
     assert_eq!(
         status.message,
         "nodes \"n1\" is forbidden: User \"jane\" cannot get resource \"nodes\" in API group \"\" at the cluster scope"
@@ -62,15 +53,13 @@ async fn refusals_are_in_upstreams_words() {
 }
 
 #[tokio::test]
-async fn a_node_reads_itself_only() {
+async fn node_can_only_read_its_own_object() {
     let server = testing::server().await;
     let mut agent = jane();
     agent.user.name = "system:node:n1".into();
     agent.user.groups.push("system:nodes".into());
     let read = async |name: &str| {
-        let status = server
-            .get(&agent, &object("nodes", "", name), &GetOptions::default())
-            .await;
+        let status = get_as(&server, &agent, &object("nodes", "", name)).await;
         status.unwrap_err().reason
     };
     assert_eq!(read("n1").await, Reason::NotFound);
@@ -78,7 +67,7 @@ async fn a_node_reads_itself_only() {
 }
 
 #[tokio::test]
-async fn an_election_passes_unnoticed_and_an_unknown_outcome_is_told() {
+async fn no_leader_is_retried_and_other_propose_errors_are_returned() {
     let memory = Memory::default();
     let server = testing::server_over(memory.clone()).await;
     let maps = collection("configmaps", "default");
@@ -109,15 +98,11 @@ async fn an_election_passes_unnoticed_and_an_unknown_outcome_is_told() {
             .map_or(0, |details| details.retry_after_seconds);
         assert_eq!(after, seconds, "{reason:?}");
     }
-    assert!(
-        get(&server, &object("configmaps", "default", "b"))
-            .await
-            .is_err()
-    );
+    assert!(!exists(&server, "configmaps", "default", "b").await);
 }
 
 #[tokio::test]
-async fn events_and_system_users_have_their_lanes() {
+async fn events_and_system_users_use_separate_lanes() {
     let memory = Memory::default();
     let server = testing::server_over(memory.clone()).await;
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "namespace": "default"}});
@@ -128,40 +113,35 @@ async fn events_and_system_users_have_their_lanes() {
     system.user.name = "system:kontiki".into();
     let body = Body::from(json!({"metadata": {"name": "a"}}));
     let target = collection("configmaps", "default");
-    server
-        .create(&system, &target, body, &WriteOptions::default())
-        .await
-        .unwrap();
+    create_as(&server, &system, &target, body).await.unwrap();
     let lanes = memory.lanes();
     assert_eq!(lanes[lanes.len() - 2..], [Lane::Events, Lane::System]);
     assert_eq!(lanes[0], Lane::User);
 }
 
-/// Heard of at one moment.
-struct HeardAt(u64);
+/// Reports a fixed heartbeat time for every node.
+struct FixedHeartbeat(u64);
 
-impl kontiki_apiserver::NodeLiveness for HeardAt {
+impl kontiki_apiserver::NodeLiveness for FixedHeartbeat {
     fn last_heartbeat_unix_ms(&self, _: &str) -> Option<u64> {
         Some(self.0)
     }
 }
 
 #[tokio::test]
-async fn a_nodes_lease_and_heartbeat_are_answered_from_memory() {
-    let heard = std::sync::Arc::new(HeardAt(4_000_000_000_000));
-    let server = server_with(Memory::default(), heard).await;
+async fn node_lease_and_heartbeat_come_from_memory() {
+    let liveness = std::sync::Arc::new(FixedHeartbeat(4_000_000_000_000));
+    let server = server_with(Memory::default(), liveness).await;
     let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready",
         "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"}]}});
     let node = create(&server, "nodes", "", node).await;
-    let got = get(&server, &object("nodes", "", "n")).await.unwrap();
+    let got = fetch(&server, "nodes", "", "n").await;
     assert_eq!(
         got["status"]["conditions"][0]["lastHeartbeatTime"],
         "2096-10-02T07:06:40Z"
     );
     let leases = "leases.coordination.k8s.io";
-    let lease = get(&server, &object(leases, "kube-node-lease", "n"))
-        .await
-        .unwrap();
+    let lease = fetch(&server, leases, "kube-node-lease", "n").await;
     assert_eq!(lease["spec"]["renewTime"], "2096-10-02T07:06:40.000000Z");
     assert_eq!(
         lease["metadata"]["ownerReferences"][0]["uid"],
@@ -171,9 +151,7 @@ async fn a_nodes_lease_and_heartbeat_are_answered_from_memory() {
     assert_eq!(other.unwrap_err().reason, Reason::NotFound);
     for (namespace, n_leases) in [("kube-node-lease", 1), ("", 1), ("default", 0)] {
         let target = collection(leases, namespace);
-        let page = server
-            .list(&admin(), &target, &ListOptions::default())
-            .await;
+        let page = list_as(&server, &admin(), &target).await;
         assert_eq!(page.unwrap().items.len(), n_leases, "{namespace}");
     }
 }

@@ -1,11 +1,11 @@
-//! Atomic batches: all or nothing, races, addresses, dry runs.
+//! Tests of atomic batches: all or nothing, conflicts, address allocation and dry runs.
 
 use kontiki_apiserver::testing::{self, Memory, admin, collection, create, jane, object, pod};
 use kontiki_apiserver::{ApiServer, Body, DeleteOptions, Operation, Outcome, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use serde_json::{Value, json};
 
-use super::{get, revision};
+use super::{assert_contains, fetch, get, revision};
 
 fn creation(resource: &str, value: Value) -> Operation {
     let namespace = if resource == "namespaces" {
@@ -54,8 +54,8 @@ fn service(name: &str) -> Value {
         "spec": {"ports": [{"port": 80}]}})
 }
 
-/// The objects of a batch that is done.
-async fn done(server: &ApiServer, operations: Vec<Operation>) -> Vec<Value> {
+/// Commits a batch that must succeed, and returns its objects.
+async fn commit(server: &ApiServer, operations: Vec<Operation>) -> Vec<Value> {
     let outcomes = server.transact(&admin(), operations).await.unwrap();
     let value = |outcome: Outcome| match outcome {
         Outcome::Done(written) => written.object.value(),
@@ -64,7 +64,7 @@ async fn done(server: &ApiServer, operations: Vec<Operation>) -> Vec<Value> {
     outcomes.into_iter().map(value).collect()
 }
 
-/// The operation that failed, all others being aborted.
+/// Commits a batch in which exactly one operation must fail, and returns its index and error.
 async fn failure(server: &ApiServer, operations: Vec<Operation>) -> (usize, Status) {
     let outcomes = server.transact(&admin(), operations).await.unwrap();
     let mut failed = None;
@@ -79,7 +79,7 @@ async fn failure(server: &ApiServer, operations: Vec<Operation>) -> (usize, Stat
 }
 
 #[tokio::test]
-async fn a_batch_creates_updates_and_deletes_at_consecutive_revisions() {
+async fn batch_commits_at_consecutive_revisions() {
     let server = testing::server().await;
     create(&server, "configmaps", "default", map("old", "1")).await;
     create(&server, "configmaps", "default", map("kept", "1")).await;
@@ -88,7 +88,7 @@ async fn a_batch_creates_updates_and_deletes_at_consecutive_revisions() {
     if let Operation::Create { target, .. } = &mut inside {
         target.namespace = "team".into();
     }
-    let values = done(
+    let values = commit(
         &server,
         vec![
             creation("namespaces", team),
@@ -105,13 +105,9 @@ async fn a_batch_creates_updates_and_deletes_at_consecutive_revisions() {
         "in a namespace of the same batch"
     );
     assert_eq!(revision(&values[2]), first + 2);
-    let kept = get(&server, &object("configmaps", "default", "kept"))
-        .await
-        .unwrap();
+    let kept = fetch(&server, "configmaps", "default", "kept").await;
     assert_eq!(kept, values[2]);
-    let inside = get(&server, &object("configmaps", "team", "in"))
-        .await
-        .unwrap();
+    let inside = fetch(&server, "configmaps", "team", "in").await;
     assert_eq!(inside, values[1]);
     assert_eq!(inside["metadata"]["managedFields"][0]["manager"], "kubectl");
     let gone = get(&server, &object("configmaps", "default", "old")).await;
@@ -119,7 +115,7 @@ async fn a_batch_creates_updates_and_deletes_at_consecutive_revisions() {
 }
 
 #[tokio::test]
-async fn one_failure_is_everyones() {
+async fn one_failure_aborts_whole_batch() {
     let server = testing::server().await;
     let stored = create(&server, "configmaps", "default", map("taken", "1")).await;
     let mut stale = map("taken", "2");
@@ -156,14 +152,12 @@ async fn one_failure_is_everyones() {
     }
     let good = get(&server, &object("configmaps", "default", "good")).await;
     assert_eq!(good.unwrap_err().reason, Reason::NotFound);
-    let taken = get(&server, &object("configmaps", "default", "taken"))
-        .await
-        .unwrap();
+    let taken = fetch(&server, "configmaps", "default", "taken").await;
     assert_eq!(taken, stored);
 }
 
 #[tokio::test]
-async fn a_lost_race_is_run_again_unless_the_client_named_the_revision() {
+async fn conflict_is_retried_unless_revision_is_given() {
     let memory = Memory::default();
     let server = testing::server_over(memory.clone()).await;
     let stored = create(&server, "configmaps", "default", map("a", "1")).await;
@@ -171,7 +165,7 @@ async fn a_lost_race_is_run_again_unless_the_client_named_the_revision() {
     let overtake = |label: &str| testing::overtake(&memory, &target, &stored, label);
     overtake("someone");
     let other = creation("configmaps", map("b", "1"));
-    let values = done(
+    let values = commit(
         &server,
         vec![other, replacement("configmaps", "a", map("a", "2"))],
     )
@@ -180,7 +174,7 @@ async fn a_lost_race_is_run_again_unless_the_client_named_the_revision() {
     assert_eq!(
         revision(&values[0]),
         revision(&stored) + 2,
-        "after the other's"
+        "after the concurrent write"
     );
 
     let mut pinned = map("a", "3");
@@ -198,7 +192,7 @@ async fn a_lost_race_is_run_again_unless_the_client_named_the_revision() {
 }
 
 #[tokio::test]
-async fn who_may_not_do_one_does_none() {
+async fn unauthorized_operation_fails_batch() {
     let server = testing::server().await;
     let operations = vec![creation("configmaps", map("a", "1"))];
     let outcomes = server.transact(&jane(), operations).await.unwrap();
@@ -208,7 +202,7 @@ async fn who_may_not_do_one_does_none() {
 }
 
 #[tokio::test]
-async fn what_no_batch_may_say_is_refused_as_a_whole() {
+async fn rejects_duplicate_keys_mixed_dry_runs_and_oversized_batches() {
     let server = testing::server().await;
     let same = vec![
         creation("configmaps", map("a", "1")),
@@ -239,13 +233,13 @@ async fn what_no_batch_may_say_is_refused_as_a_whole() {
         .collect();
     let status = server.transact(&admin(), large).await.unwrap_err();
     assert_eq!(status.reason, Reason::RequestEntityTooLarge);
-    assert!(done(&server, Vec::new()).await.is_empty());
+    assert!(commit(&server, Vec::new()).await.is_empty());
 }
 
 #[tokio::test]
 async fn addresses_are_claimed_in_the_same_transaction() {
     let server = testing::server().await;
-    let values = done(
+    let values = commit(
         &server,
         vec![
             creation("services", service("a")),
@@ -269,22 +263,21 @@ async fn addresses_are_claimed_in_the_same_transaction() {
     };
     let (idx, status) = failure(&server, vec![fixed("c"), fixed("d")]).await;
     assert_eq!((idx, status.reason), (1, Reason::Conflict));
-    assert!(
-        status
-            .message
-            .contains("10.96.0.77 is taken by operations[0] of the same batch")
+    assert_contains(
+        &status,
+        "10.96.0.77 is taken by operations[0] of the same batch",
     );
     assert!(claim("10.96.0.77").is_none());
-    done(&server, vec![deletion("services", "a")]).await;
-    assert!(claim(&ip(&values[0])).is_none(), "given back");
+    commit(&server, vec![deletion("services", "a")]).await;
+    assert!(claim(&ip(&values[0])).is_none(), "the address is released");
 }
 
 #[tokio::test]
-async fn a_dry_run_answers_as_if_and_writes_nothing() {
+async fn dry_run_returns_objects_without_writing() {
     let server = testing::server().await;
     let kept = create(&server, "configmaps", "default", map("kept", "1")).await;
     let before = server.store().revision();
-    let values = done(
+    let values = commit(
         &server,
         vec![
             dry(creation("configmaps", map("new", "1"))),
@@ -300,7 +293,7 @@ async fn a_dry_run_answers_as_if_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn a_batch_is_refused_as_soon_as_it_is_too_large() {
+async fn size_limit_stops_batch_early() {
     let server = testing::server().await;
     let value = "x".repeat(1_000_000);
     let mut operations: Vec<Operation> = (0..5)

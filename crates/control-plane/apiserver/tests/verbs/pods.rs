@@ -1,40 +1,74 @@
-//! What pods have of their own: binding and logs.
+//! Tests of pod subresources (binding, logs, ephemeral containers, resize), and of stored pods that are invalid.
 
-use kontiki_apiserver::testing::{self, admin, collection, create, object, pod};
+use kontiki_apiserver::testing::{self, Memory, admin, collection, create, creation, object, pod};
 use kontiki_apiserver::{ApiServer, Body, LogOptions, PatchType, WriteOptions};
 use kontiki_base::status::{Reason, Status};
+use kontiki_replication::{Lane, ReplicatedStore as _};
 use kontiki_scheme::kind::Subresource;
+use kontiki_state::Proposal;
 use serde_json::{Value, json};
 
 use super::quotas::quota;
-use super::{get, patch, post};
+use super::{assert_contains, create_empty, delete, exists, fetch, get, merge, patch, post};
 
 async fn bind(server: &ApiServer, name: &str, binding: Value) -> Result<Value, Status> {
     let target = object("pods", "default", name).with(Subresource::Binding);
     Ok(post(server, &target, binding).await?.object.value())
 }
 
-fn to(node: &str) -> Value {
+fn binding_to(node: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "web"},
         "target": {"kind": "Node", "name": node}})
 }
 
 #[tokio::test]
-async fn a_pod_is_bound_once() {
+async fn invalid_stored_pod_stays_usable_but_gains_no_new_errors() {
+    let memory = Memory::default();
+    let server = testing::server_over(memory.clone()).await;
+    let too_long = "x".repeat(64);
+    let mut invalid = create(&server, "pods", "default", pod("valid")).await;
+    invalid["metadata"] = json!({"name": "web", "uid": "u", "labels": {"long": too_long}});
+    invalid["spec"]["containers"][0]["resources"] =
+        json!({"requests": {"cpu": "2"}, "limits": {"cpu": "1"}});
+    let pods = collection("pods", "default");
+    let error = post(&server, &pods, invalid.clone()).await.unwrap_err();
+    assert_contains(&error, "metadata.labels");
+    assert_contains(&error, "resources.requests");
+    let store = Proposal::batch(vec![creation("pods", "default", invalid)]);
+    memory.propose(store, Lane::System).await.unwrap();
+
+    let web = object("pods", "default", "web");
+    let stored = get(&server, &web).await.unwrap();
+    assert_eq!(stored["metadata"]["labels"]["long"], too_long);
+    let label = |value: &str| json!({"metadata": {"labels": {"new": value}}});
+    let patched = patch(&server, &web, PatchType::Merge, label("ok")).await;
+    assert_eq!(patched.unwrap()["metadata"]["labels"]["new"], "ok");
+    let status = web.clone().with(Subresource::Status);
+    let running = json!({"status": {"phase": "Running"}});
+    let patched = patch(&server, &status, PatchType::Merge, running).await;
+    assert_eq!(patched.unwrap()["status"]["phase"], "Running");
+
+    let rejected = patch(&server, &web, PatchType::Merge, label("not ok")).await;
+    let error = rejected.unwrap_err();
+    assert_eq!(error.reason, Reason::Invalid);
+    assert_contains(&error, "not ok");
+
+    delete(&server, &web).await.unwrap();
+    assert!(!exists(&server, "pods", "default", "web").await);
+}
+
+#[tokio::test]
+async fn pod_is_bound_only_once() {
     let server = testing::server().await;
     create(&server, "pods", "default", pod("web")).await;
     let status = object("pods", "default", "web").with(Subresource::Status);
     let nominated = json!({"status": {"nominatedNodeName": "n1"}});
-    patch(&server, &status, PatchType::Merge, nominated)
-        .await
-        .unwrap();
+    merge(&server, &status, nominated).await;
     assert_eq!(
-        bind(&server, "web", to("n1")).await.unwrap()["status"],
+        bind(&server, "web", binding_to("n1")).await.unwrap()["status"],
         "Success"
     );
-    let web = get(&server, &object("pods", "default", "web"))
-        .await
-        .unwrap();
+    let web = fetch(&server, "pods", "default", "web").await;
     assert_eq!(web["spec"]["nodeName"], "n1");
     assert!(web["status"]["nominatedNodeName"].is_null());
     let conditions = web["status"]["conditions"].as_array().unwrap();
@@ -43,7 +77,7 @@ async fn a_pod_is_bound_once() {
         .find(|c| c["type"] == "PodScheduled")
         .unwrap();
     assert_eq!(scheduled["status"], "True");
-    let status = bind(&server, "web", to("n2")).await.unwrap_err();
+    let status = bind(&server, "web", binding_to("n2")).await.unwrap_err();
     assert_eq!(status.reason, Reason::Conflict);
     assert_eq!(
         status.message,
@@ -52,30 +86,28 @@ async fn a_pod_is_bound_once() {
 }
 
 #[tokio::test]
-async fn a_binding_finds_its_pod_by_name_too() {
+async fn bindings_collection_binds_pod_by_name() {
     let server = testing::server().await;
     create(&server, "pods", "default", pod("web")).await;
     let target = collection("bindings", "default");
-    let bound = post(&server, &target, to("n1")).await.unwrap();
+    let bound = post(&server, &target, binding_to("n1")).await.unwrap();
     assert!(bound.created);
     assert_eq!(bound.object.value()["status"], "Success");
-    let web = get(&server, &object("pods", "default", "web"))
-        .await
-        .unwrap();
+    let web = fetch(&server, "pods", "default", "web").await;
     assert_eq!(web["spec"]["nodeName"], "n1");
     let nameless = json!({"target": {"name": "n1"}});
-    let refused = post(&server, &target, nameless).await.unwrap_err();
-    assert_eq!(refused.reason, Reason::BadRequest);
+    let error = post(&server, &target, nameless).await.unwrap_err();
+    assert_eq!(error.reason, Reason::BadRequest);
 }
 
 #[tokio::test]
-async fn a_binding_is_checked() {
+async fn rejects_invalid_bindings() {
     let server = testing::server().await;
     create(&server, "pods", "default", pod("web")).await;
-    let mut other = to("n1");
+    let mut other = binding_to("n1");
     other["metadata"]["uid"] = json!("another");
     let cases = [
-        (to(""), Reason::Invalid),
+        (binding_to(""), Reason::Invalid),
         (other, Reason::Conflict),
         (json!({"kind": "Pod"}), Reason::BadRequest),
     ];
@@ -107,13 +139,13 @@ async fn logs_of_a_pod_without_a_node_are_empty_and_options_are_checked() {
     };
     let status = logs(bad).await.err().unwrap();
     assert_eq!(status.details.unwrap().causes[0].field, "tailLines");
-    bind(&server, "web", to("n1")).await.unwrap();
+    bind(&server, "web", binding_to("n1")).await.unwrap();
     let status = logs(LogOptions::default()).await.err().unwrap();
     assert_eq!(status.reason, Reason::BadRequest, "{}", status.message);
 }
 
 #[tokio::test]
-async fn a_container_is_added_for_debugging_and_stays() {
+async fn ephemeral_container_is_added_and_immutable() {
     let server = testing::server().await;
     create(&server, "pods", "default", pod("web")).await;
     let target = object("pods", "default", "web").with(Subresource::EphemeralContainers);
@@ -145,55 +177,39 @@ async fn a_container_is_added_for_debugging_and_stays() {
     let updated = server
         .update(&admin(), &target, Body::from(changed.clone()), &options)
         .await;
-    let refused = updated.unwrap_err();
-    assert_eq!(refused.reason, Reason::Invalid);
-    let why = "existing ephemeral containers \"d\" may not be changed";
-    assert!(refused.message.contains(why), "{}", refused.message);
-    // Not by the pod itself either.
+    let error = updated.unwrap_err();
+    assert_eq!(error.reason, Reason::Invalid);
+    let message = "existing ephemeral containers \"d\" may not be changed";
+    assert_contains(&error, message);
+    // An update of the main resource cannot change it either.
     let target = object("pods", "default", "web");
     let updated = server
         .update(&admin(), &target, Body::from(changed), &options)
         .await;
-    let refused = updated.unwrap_err();
-    let why = "pod updates may not change fields other than";
-    assert!(refused.message.contains(why), "{}", refused.message);
+    let error = updated.unwrap_err();
+    let message = "pod updates may not change fields other than";
+    assert_contains(&error, message);
 }
 
 #[tokio::test]
-async fn a_debugging_container_is_held_to_the_namespaces_standard() {
+async fn pod_security_applies_to_ephemeral_containers() {
     let server = testing::server().await;
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     let namespace = json!({"metadata": {"name": "held", "labels": labels}});
     create(&server, "namespaces", "", namespace).await;
-    create(
-        &server,
-        "serviceaccounts",
-        "held",
-        json!({"metadata": {"name": "default"}}),
-    )
-    .await;
+    create_empty(&server, "serviceaccounts", "held", "default").await;
     create(&server, "pods", "held", pod("web")).await;
     let target = object("pods", "held", "web").with(Subresource::EphemeralContainers);
     let patch = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "busybox",
         "securityContext": {"privileged": true}}]}});
-    let options = WriteOptions::default();
-    let strategic = PatchType::Strategic;
-    let patched = server
-        .patch(&admin(), &target, strategic, Body::from(patch), &options)
-        .await;
-    let refused = patched.unwrap_err();
-    assert_eq!(refused.reason, Reason::Forbidden);
-    assert!(
-        refused
-            .message
-            .contains("violates PodSecurity \"baseline:latest\""),
-        "{}",
-        refused.message
-    );
+    let patched = super::patch(&server, &target, PatchType::Strategic, patch).await;
+    let error = patched.unwrap_err();
+    assert_eq!(error.reason, Reason::Forbidden);
+    assert_contains(&error, "violates PodSecurity \"baseline:latest\"");
 }
 
 #[tokio::test]
-async fn a_resize_is_charged_to_quotas_and_held_to_ranges() {
+async fn resize_respects_quotas_and_limit_ranges() {
     let server = testing::server().await;
     quota(&server, json!({"requests.cpu": "2"})).await;
     let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [{"type": "Container", "min": {"cpu": "100m"}}]}});
@@ -202,7 +218,6 @@ async fn a_resize_is_charged_to_quotas_and_held_to_ranges() {
     web["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
     create(&server, "pods", "default", web).await;
     let target = object("pods", "default", "web").with(Subresource::Resize);
-    let options = WriteOptions::default();
     for (cpu, refusal) in [
         ("2", None),
         (
@@ -217,23 +232,15 @@ async fn a_resize_is_charged_to_quotas_and_held_to_ranges() {
         ),
     ] {
         let patch = json!({"spec": {"containers": [{"name": "app", "resources": {"requests": {"cpu": cpu}}}]}});
-        let patched = server
-            .patch(
-                &admin(),
-                &target,
-                PatchType::Strategic,
-                Body::from(patch),
-                &options,
-            )
-            .await;
+        let patched = super::patch(&server, &target, PatchType::Strategic, patch).await;
         match refusal {
             None => assert_eq!(
-                patched.unwrap().object.value()["spec"]["containers"][0]["resources"]["requests"]["cpu"],
+                patched.unwrap()["spec"]["containers"][0]["resources"]["requests"]["cpu"],
                 cpu
             ),
-            Some(why) => {
-                let refused = patched.unwrap_err();
-                assert!(refused.message.contains(why), "{}", refused.message);
+            Some(message) => {
+                let error = patched.unwrap_err();
+                assert_contains(&error, message);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Quotas hold whatever comes at once: charged in the write's own transaction.
+//! Tests of ResourceQuotas, which are charged in the write's own transaction and so hold under concurrency.
 
 use kontiki_apiserver::testing::{self, Memory, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, Operation, Outcome, WriteOptions};
@@ -9,23 +9,24 @@ use kontiki_registry::{Actor, Component, Ownership};
 use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
-use super::{get, post, put};
+use super::{create_error, fetch, post, put};
 
 const QUOTAS: &str = "resourcequotas";
 
-/// A quota that has been counted.
+/// Creates a quota with the status that its controller would give it.
 pub(crate) async fn quota(server: &ApiServer, hard: Value) {
     let spec = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
     let mut quota = create(server, QUOTAS, "default", spec).await;
     let names = hard.as_object().unwrap().keys();
-    let used: serde_json::Map<String, Value> = names.map(|it| (it.clone(), json!("0"))).collect();
+    let used: serde_json::Map<String, Value> =
+        names.map(|name| (name.clone(), json!("0"))).collect();
     quota["status"] = json!({"hard": hard, "used": used});
     let status = object(QUOTAS, "default", "q").with(Subresource::Status);
     put(server, &status, quota).await.unwrap();
 }
 
 async fn used(server: &ApiServer) -> Value {
-    let quota = get(server, &object(QUOTAS, "default", "q")).await.unwrap();
+    let quota = fetch(server, QUOTAS, "default", "q").await;
     quota["status"]["used"].clone()
 }
 
@@ -34,7 +35,7 @@ fn is_exceeded(status: &Status) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_hundred_creates_at_two_replicas_never_exceed_it() {
+async fn concurrent_creates_on_two_replicas_never_exceed_quota() {
     let memory = Memory::default();
     let server = testing::server_over(memory.clone()).await;
     quota(&server, json!({"pods": "10", "count/pods": "50"})).await;
@@ -52,14 +53,14 @@ async fn a_hundred_creates_at_two_replicas_never_exceed_it() {
                 .map(drop)
         })
     });
-    let mut n_made = 0;
+    let mut n_created = 0;
     for create in creates.collect::<Vec<_>>() {
         match create.await.unwrap() {
-            Ok(()) => n_made += 1,
+            Ok(()) => n_created += 1,
             Err(status) => assert!(is_exceeded(&status), "{status}"),
         }
     }
-    assert_eq!(n_made, 10);
+    assert_eq!(n_created, 10);
     assert_eq!(server.store().snapshot().count("pods"), 10);
     assert_eq!(
         used(&server).await,
@@ -68,7 +69,7 @@ async fn a_hundred_creates_at_two_replicas_never_exceed_it() {
 }
 
 #[tokio::test]
-async fn the_refusal_is_upstreams() {
+async fn quota_errors_match_upstream() {
     let server = testing::server().await;
     quota(&server, json!({"configmaps": "0", "requests.cpu": "1"})).await;
     let maps = collection("configmaps", "default");
@@ -80,9 +81,7 @@ async fn the_refusal_is_upstreams() {
         tail,
         "exceeded quota: q, requested: configmaps=1, used: configmaps=0, limited: configmaps=0"
     );
-    let status = post(&server, &collection("pods", "default"), pod("p"))
-        .await
-        .unwrap_err();
+    let status = create_error(&server, "pods", "default", pod("p")).await;
     assert_eq!(
         status.message,
         "pods \"p\" is forbidden: failed quota: q: must specify requests.cpu for: app"
@@ -90,7 +89,7 @@ async fn the_refusal_is_upstreams() {
 }
 
 #[tokio::test]
-async fn who_is_overtaken_counts_again() {
+async fn create_rechecks_quota_after_conflict() {
     let memory = Memory::default();
     let server = testing::server_over(memory.clone()).await;
     quota(&server, json!({"pods": "1"})).await;
@@ -108,23 +107,21 @@ async fn who_is_overtaken_counts_again() {
         taken,
     );
     memory.overtake_next(kontiki_state::Proposal::batch(vec![update]));
-    let status = post(&server, &collection("pods", "default"), pod("p"))
-        .await
-        .unwrap_err();
+    let status = create_error(&server, "pods", "default", pod("p")).await;
     assert!(is_exceeded(&status), "{status}");
     assert_eq!(server.store().snapshot().count("pods"), 0);
 }
 
 #[tokio::test]
-async fn updates_and_dry_runs_are_judged_and_only_writes_charged() {
+async fn updates_are_charged_and_dry_runs_only_checked() {
     let server = testing::server().await;
     quota(&server, json!({"services": "2", "services.nodeports": "1"})).await;
     let services = collection("services", "default");
-    let of = |name: &str, kind: &str| json!({"metadata": {"name": name}, "spec": {"type": kind, "ports": [{"port": 80}]}});
-    let made = post(&server, &services, of("a", "ClusterIP"))
+    let service_of_type = |name: &str, kind: &str| json!({"metadata": {"name": name}, "spec": {"type": kind, "ports": [{"port": 80}]}});
+    let created = post(&server, &services, service_of_type("a", "ClusterIP"))
         .await
         .unwrap();
-    let mut service = made.object.value();
+    let mut service = created.object.value();
     service["spec"]["type"] = json!("NodePort");
     put(&server, &object("services", "default", "a"), service)
         .await
@@ -135,20 +132,20 @@ async fn updates_and_dry_runs_are_judged_and_only_writes_charged() {
         dry_run: true,
         ..WriteOptions::default()
     };
-    let attempt = |kind: &str| Body::from(of("b", kind));
+    let attempt = |kind: &str| Body::from(service_of_type("b", kind));
     server
         .create(&admin(), &services, attempt("ClusterIP"), &dry)
         .await
         .unwrap();
     assert_eq!(used(&server).await, expected);
-    let refused = server
+    let error = server
         .create(&admin(), &services, attempt("NodePort"), &dry)
         .await;
-    assert!(is_exceeded(&refused.unwrap_err()));
+    assert!(is_exceeded(&error.unwrap_err()));
 }
 
 #[tokio::test]
-async fn a_batch_is_charged_as_a_whole() {
+async fn batch_is_charged_atomically() {
     let server = testing::server().await;
     quota(&server, json!({"pods": "2"})).await;
     let batch = |names: &[&str]| -> Vec<Operation> {

@@ -1,6 +1,5 @@
-//! Addresses of Services: chosen, asked for, taken, given back.
+//! Tests of the allocation and release of ClusterIPs and NodePorts.
 
-use kontiki_apiserver::PatchType::Merge;
 use kontiki_apiserver::testing::{self, Memory, collection, create, object};
 use kontiki_apiserver::{ApiServer, Options};
 use kontiki_base::status::Reason;
@@ -8,7 +7,7 @@ use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Op, Precondition, Proposal};
 use serde_json::{Value, json};
 
-use super::{delete, get, patch, post, put};
+use super::{assert_contains, create_error, delete, get, merge, post, put, remove};
 
 fn service(name: &str, spec: Value) -> Value {
     let mut service = json!({"metadata": {"name": name},
@@ -20,12 +19,12 @@ fn service(name: &str, spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_cluster_ip_is_chosen_kept_and_unique() {
+async fn cluster_ip_is_allocated_stable_and_unique() {
     let server = testing::server().await;
-    let made = create(&server, "services", "default", service("a", json!({}))).await;
-    let ip = made["spec"]["clusterIP"].as_str().unwrap();
+    let created = create(&server, "services", "default", service("a", json!({}))).await;
+    let ip = created["spec"]["clusterIP"].as_str().unwrap();
     assert!(ip.starts_with("10.96."), "{ip}");
-    assert_eq!(made["spec"]["clusterIPs"], json!([ip]));
+    assert_eq!(created["spec"]["clusterIPs"], json!([ip]));
     let again = put(
         &server,
         &object("services", "default", "a"),
@@ -35,47 +34,39 @@ async fn a_cluster_ip_is_chosen_kept_and_unique() {
     .unwrap();
     assert_eq!(
         again["spec"]["clusterIP"], ip,
-        "an update that leaves it out keeps it"
+        "an update that omits the address keeps it"
     );
-    let asked = service("b", json!({"clusterIP": ip}));
-    let status = post(&server, &collection("services", "default"), asked.clone())
-        .await
-        .unwrap_err();
+    let requested = service("b", json!({"clusterIP": ip}));
+    let status = create_error(&server, "services", "default", requested.clone()).await;
     assert_eq!(status.reason, Reason::Invalid);
-    assert!(
-        status.message.contains("provided IP is already allocated"),
-        "{}",
-        status.message
-    );
-    delete(&server, &object("services", "default", "a"))
-        .await
-        .unwrap();
-    post(&server, &collection("services", "default"), asked)
+    assert_contains(&status, "provided IP is already allocated");
+    remove(&server, "services", "default", "a").await;
+    post(&server, &collection("services", "default"), requested)
         .await
         .unwrap();
 }
 
 #[tokio::test]
-async fn a_last_status_whose_addresses_are_gone_already_is_a_conflict() {
+async fn final_status_update_conflicts_if_claim_was_removed() {
     let memory = Memory::default();
     let server = testing::server_over(memory.clone()).await;
     let web = object("services", "default", "web");
-    let mut made = service("web", json!({}));
-    made["metadata"]["finalizers"] = json!(["example.com/balancer"]);
-    let made = create(&server, "services", "default", made).await;
+    let mut created = service("web", json!({}));
+    created["metadata"]["finalizers"] = json!(["example.com/balancer"]);
+    let created = create(&server, "services", "default", created).await;
     delete(&server, &web).await.unwrap();
-    let mut going = get(&server, &web).await.unwrap();
-    going["metadata"]["finalizers"] = json!([]);
-    let ip = made["spec"]["clusterIP"].as_str().unwrap();
+    let mut terminating = get(&server, &web).await.unwrap();
+    terminating["metadata"]["finalizers"] = json!([]);
+    let ip = created["spec"]["clusterIP"].as_str().unwrap();
     memory.overtake_next(Proposal::batch(vec![Op::Delete {
         key: Key::new("clusterips.internal", "", ip),
         pre: Precondition::NONE,
     }]));
     let status = web.clone().with(Subresource::Status);
-    let lost = put(&server, &status, going).await.unwrap_err();
-    assert_eq!(lost.reason, Reason::Conflict);
-    let there = get(&server, &web).await.unwrap();
-    assert_eq!(there["spec"]["clusterIP"], ip);
+    let error = put(&server, &status, terminating).await.unwrap_err();
+    assert_eq!(error.reason, Reason::Conflict);
+    let stored = get(&server, &web).await.unwrap();
+    assert_eq!(stored["spec"]["clusterIP"], ip);
 }
 
 #[tokio::test]
@@ -98,43 +89,29 @@ async fn node_ports_follow_the_type() {
     let server = testing::server().await;
     let ports = json!([{"name": "a", "port": 80}, {"name": "b", "port": 53, "protocol": "UDP"},
         {"name": "c", "port": 53}]);
-    let made = service("a", json!({"type": "NodePort", "ports": ports}));
-    let made = create(&server, "services", "default", made).await;
-    let port = |at: usize| made["spec"]["ports"][at]["nodePort"].as_u64().unwrap();
+    let created = service("a", json!({"type": "NodePort", "ports": ports}));
+    let created = create(&server, "services", "default", created).await;
+    let port = |idx: usize| created["spec"]["ports"][idx]["nodePort"].as_u64().unwrap();
     assert!((30000..=32767).contains(&port(0)));
     assert_ne!(port(0), port(1));
-    assert_eq!(port(1), port(2), "UDP and TCP of one port share");
+    assert_eq!(port(1), port(2), "UDP and TCP share a node port");
     assert_eq!(server.store().snapshot().count("nodeports.internal"), 2);
     let taken = service(
         "b",
         json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port(0)}]}),
     );
-    let status = post(&server, &collection("services", "default"), taken)
-        .await
-        .unwrap_err();
-    assert!(
-        status
-            .message
-            .contains("spec.ports[0].nodePort: Invalid value"),
-        "{}",
-        status.message
-    );
-    assert!(
-        status
-            .message
-            .contains("provided port is already allocated")
-    );
+    let status = create_error(&server, "services", "default", taken).await;
+    assert_contains(&status, "spec.ports[0].nodePort: Invalid value");
+    assert_contains(&status, "provided port is already allocated");
     let a = object("services", "default", "a");
-    let plain = patch(&server, &a, Merge, json!({"spec": {"type": "ClusterIP"}}))
-        .await
-        .unwrap();
+    let plain = merge(&server, &a, json!({"spec": {"type": "ClusterIP"}})).await;
     assert!(plain["spec"]["ports"][0].get("nodePort").is_none());
     assert_eq!(server.store().snapshot().count("nodeports.internal"), 0);
     assert_eq!(server.store().snapshot().count("clusterips.internal"), 1);
 }
 
 #[tokio::test]
-async fn addresses_that_do_not_fit_are_refused() {
+async fn rejects_invalid_and_out_of_range_addresses() {
     let server = testing::server().await;
     let cases = [
         (
@@ -156,18 +133,18 @@ async fn addresses_that_do_not_fit_are_refused() {
             .await
             .unwrap_err();
         assert_eq!(status.reason, Reason::Invalid);
-        assert!(status.message.contains(message), "{}", status.message);
+        assert_contains(&status, message);
     }
 }
 
 #[tokio::test]
-async fn services_have_both_families_where_they_ask_and_the_cluster_has_them() {
+async fn dual_stack_follows_policy_and_cluster_ranges() {
     let target = collection("services", "default");
     let wants = |name: &str, policy: &str| service(name, json!({"ipFamilyPolicy": policy}));
     let server = testing::server().await;
-    let made = wants("a", "PreferDualStack");
-    let made = create(&server, "services", "default", made).await;
-    assert_eq!(made["spec"]["ipFamilies"], json!(["IPv4"]));
+    let created = wants("a", "PreferDualStack");
+    let created = create(&server, "services", "default", created).await;
+    assert_eq!(created["spec"]["ipFamilies"], json!(["IPv4"]));
     for (spec, message) in [
         (
             json!({"ipFamilyPolicy": "RequireDualStack"}),
@@ -183,8 +160,8 @@ async fn services_have_both_families_where_they_ask_and_the_cluster_has_them() {
             "spec.ipFamilies[0]: Unsupported value: \"ipv4\"",
         ),
     ] {
-        let refused = post(&server, &target, service("b", spec)).await;
-        let message_of = refused.unwrap_err().message;
+        let error = post(&server, &target, service("b", spec)).await;
+        let message_of = error.unwrap_err().message;
         assert!(message_of.contains(message), "{message_of}");
     }
 
@@ -196,72 +173,77 @@ async fn services_have_both_families_where_they_ask_and_the_cluster_has_them() {
         ..Options::default()
     };
     let server = testing::server_with_options(Memory::default(), options).await;
-    let made = wants("a", "PreferDualStack");
-    let made = create(&server, "services", "default", made).await;
-    assert_eq!(made["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));
-    let ip = |made: &Value, at: usize| made["spec"]["clusterIPs"][at].as_str().unwrap().to_owned();
-    assert!(ip(&made, 0).starts_with("10.96.") && ip(&made, 1).starts_with("fd00:1::"));
-    assert_eq!(made["spec"]["clusterIP"], ip(&made, 0).as_str());
+    let created = wants("a", "PreferDualStack");
+    let created = create(&server, "services", "default", created).await;
+    assert_eq!(created["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));
+    let ip = |created: &Value, idx: usize| {
+        created["spec"]["clusterIPs"][idx]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    assert!(ip(&created, 0).starts_with("10.96.") && ip(&created, 1).starts_with("fd00:1::"));
+    assert_eq!(created["spec"]["clusterIP"], ip(&created, 0).as_str());
     let claims = |n| assert_eq!(server.store().snapshot().count("clusterips.internal"), n);
     claims(2);
-    // One is given back, and comes again.
+    // The second address is released, and allocated again.
     let a = object("services", "default", "a");
     let single = json!({"spec": {"ipFamilyPolicy": "SingleStack"}});
-    let single = patch(&server, &a, Merge, single).await.unwrap();
-    assert_eq!(single["spec"]["clusterIPs"], json!([ip(&made, 0)]));
+    let single = merge(&server, &a, single).await;
+    assert_eq!(single["spec"]["clusterIPs"], json!([ip(&created, 0)]));
     claims(1);
     let both = json!({"spec": {"ipFamilyPolicy": "RequireDualStack"}});
-    let both = patch(&server, &a, Merge, both).await.unwrap();
-    assert_eq!(ip(&both, 0), ip(&made, 0));
+    let both = merge(&server, &a, both).await;
+    assert_eq!(ip(&both, 0), ip(&created, 0));
     claims(2);
     let only = service("b", json!({"ipFamilies": ["IPv6"]}));
     let only = create(&server, "services", "default", only).await;
     assert!(ip(&only, 0).starts_with("fd00:1::"));
     for taken in [ip(&only, 0), ip(&only, 0).to_uppercase()] {
-        let asked = service("c", json!({"clusterIP": taken}));
-        let refused = post(&server, &target, asked).await.unwrap_err().message;
-        let why = "provided IP is already allocated";
-        assert!(refused.contains(why), "{refused}");
+        let requested = service("c", json!({"clusterIP": taken}));
+        let error = post(&server, &target, requested).await.unwrap_err().message;
+        let detail = "provided IP is already allocated";
+        assert!(error.contains(detail), "{error}");
     }
 }
 
 const CIDRS: &str = "servicecidrs.networking.k8s.io";
 
-/// Lets Services have addresses of a ServiceCIDR, as its controller would.
+/// Marks a ServiceCIDR as ready, as its controller would.
 async fn make_ready(server: &ApiServer, name: &str) {
     let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "",
         "lastTransitionTime": "2027-01-01T00:00:00Z"});
     let status = object(CIDRS, "", name).with(Subresource::Status);
     let ready = json!({"status": {"conditions": [ready]}});
-    patch(server, &status, Merge, ready).await.unwrap();
+    merge(server, &status, ready).await;
 }
 
 #[tokio::test]
-async fn a_service_cidr_that_is_ready_has_addresses_too() {
+async fn ready_service_cidr_adds_addresses() {
     let server = testing::server().await;
-    let asked = service("a", json!({"clusterIP": "10.200.0.9"}));
+    let requested = service("a", json!({"clusterIP": "10.200.0.9"}));
     let target = collection("services", "default");
-    assert!(post(&server, &target, asked.clone()).await.is_err());
+    assert!(post(&server, &target, requested.clone()).await.is_err());
     let more = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.200.0.0/24"]}});
     create(&server, CIDRS, "", more).await;
-    assert!(post(&server, &target, asked.clone()).await.is_err());
+    assert!(post(&server, &target, requested.clone()).await.is_err());
     make_ready(&server, "more").await;
-    post(&server, &target, asked).await.unwrap();
+    post(&server, &target, requested).await.unwrap();
 
-    // Nodes serve no family that the cluster's settings lack.
+    // A ServiceCIDR cannot add an IP family that the cluster is not configured for.
     let other = json!({"metadata": {"name": "other"}, "spec": {"cidrs": ["fd00::/112"]}});
     create(&server, CIDRS, "", other).await;
     make_ready(&server, "other").await;
     let both = service("b", json!({"ipFamilyPolicy": "PreferDualStack"}));
-    let made = create(&server, "services", "default", both).await;
-    assert_eq!(made["spec"]["ipFamilies"], json!(["IPv4"]));
+    let created = create(&server, "services", "default", both).await;
+    assert_eq!(created["spec"]["ipFamilies"], json!(["IPv4"]));
 }
 
 #[tokio::test]
-async fn an_address_that_somebody_keeps_is_given_to_no_service() {
+async fn ip_address_object_reserves_address() {
     let server = testing::server().await;
     let target = collection("services", "default");
-    for (ip, manager, is_kept) in [
+    for (ip, manager, is_reserved) in [
         ("10.96.1.1", "somebody.example.com", true),
         ("10.96.1.2", "ipallocator.k8s.io", false),
     ] {
@@ -270,7 +252,7 @@ async fn an_address_that_somebody_keeps_is_given_to_no_service() {
             "spec": {"parentRef": {"resource": "services", "namespace": "default", "name": "a"}},
         });
         create(&server, "ipaddresses.networking.k8s.io", "", address).await;
-        let asked = post(&server, &target, service("a", json!({"clusterIP": ip})));
-        assert_eq!(asked.await.is_err(), is_kept, "{manager}");
+        let requested = post(&server, &target, service("a", json!({"clusterIP": ip})));
+        assert_eq!(requested.await.is_err(), is_reserved, "{manager}");
     }
 }

@@ -1,4 +1,4 @@
-//! One stored kind, several served versions: each verb speaks the version that it is asked in.
+//! Tests of kinds with several served versions: each verb uses the version of its request.
 
 use futures::StreamExt as _;
 use kontiki_apiserver::testing::{admin, create, server};
@@ -9,7 +9,7 @@ use kontiki_base::status::Reason;
 use kontiki_kinds::built_in::by_path;
 use serde_json::{Value, json};
 
-use crate::{apply, delete, get, patch, post, put};
+use crate::{apply, assert_contains, delete, get, list_as, patch, post, put};
 
 const CPU: &str = "/spec/metrics/0/resource/target/averageUtilization";
 
@@ -64,7 +64,7 @@ async fn objects_are_read_in_each_version() {
 }
 
 #[tokio::test]
-async fn writes_in_the_old_version_keep_what_only_the_new_one_knows() {
+async fn writes_in_old_version_preserve_newer_fields() {
     let server = server_with_autoscaler().await;
     let (old, new) = (autoscaler("v1", "web"), autoscaler("v2", "web"));
     let mut tree = get(&server, &new).await.unwrap();
@@ -94,11 +94,11 @@ async fn every_version_is_checked_by_the_same_rules() {
     let server = server().await;
     let mut tree = v1(50);
     tree["spec"]["maxReplicas"] = json!(0);
-    let refused = post(&server, &autoscaler("v1", ""), tree)
+    let error = post(&server, &autoscaler("v1", ""), tree)
         .await
         .unwrap_err();
     assert_eq!(
-        refused.message,
+        error.message,
         "HorizontalPodAutoscaler.autoscaling \"web\" is invalid: [spec.maxReplicas: Invalid value: 0: must \
          be greater than 0, spec.maxReplicas: Invalid value: 0: must be greater than or equal to \
          `minReplicas`]"
@@ -110,15 +110,15 @@ async fn every_version_is_checked_by_the_same_rules() {
 }
 
 #[tokio::test]
-async fn apply_speaks_the_asked_version() {
+async fn apply_uses_requested_version() {
     let server = server().await;
     let old = autoscaler("v1", "web");
-    let answer = apply(&server, &old, "me", false, v1(40)).await.unwrap();
+    let answer = apply(&server, &old, "me", v1(40)).await.unwrap();
     assert_eq!(answer["spec"]["targetCPUUtilizationPercentage"], 40);
     let entry = &answer["metadata"]["managedFields"][0];
     assert_eq!(entry["apiVersion"], "autoscaling/v1");
     assert!(entry["fieldsV1"]["f:spec"]["f:targetCPUUtilizationPercentage"].is_object());
-    let answer = apply(&server, &old, "me", false, v1(45)).await.unwrap();
+    let answer = apply(&server, &old, "me", v1(45)).await.unwrap();
     assert_eq!(answer["spec"]["targetCPUUtilizationPercentage"], 45);
     let stored = get(&server, &autoscaler("v2", "web")).await.unwrap();
     assert_eq!(stored.pointer(CPU), Some(&json!(45)));
@@ -144,13 +144,10 @@ async fn statuses_are_written_in_each_version() {
 }
 
 #[tokio::test]
-async fn lists_and_watches_speak_the_asked_version() {
+async fn lists_and_watches_use_requested_version() {
     let server = server_with_autoscaler().await;
     let old = autoscaler("v1", "");
-    let page = server
-        .list(&admin(), &old, &ListOptions::default())
-        .await
-        .unwrap();
+    let page = list_as(&server, &admin(), &old).await.unwrap();
     let item = shown_item(&old.kind, &page.items[0]).unwrap().value();
     assert_eq!(item["apiVersion"], "autoscaling/v1");
     assert_eq!(item["spec"]["targetCPUUtilizationPercentage"], 60);
@@ -175,7 +172,7 @@ async fn lists_and_watches_speak_the_asked_version() {
 }
 
 #[tokio::test]
-async fn events_are_one_store_with_two_views() {
+async fn both_event_groups_share_storage() {
     let server = server().await;
     let event = json!({
         "metadata": {"name": "e"},
@@ -192,30 +189,26 @@ async fn events_are_one_store_with_two_views() {
         (&tree["note"], &tree["regarding"]["name"]),
         (&json!("hello"), &json!("p"))
     );
-    // The stricter rules of the newer version hold for what comes through it.
+    // The stricter validation of the newer version applies to objects that are written through it.
     let loose = json!({"metadata": {"name": "f"}, "regarding": {"namespace": "default"}});
     let collection = target("events.k8s.io", "v1", "events", "");
-    let refused = post(&server, &collection, loose).await.unwrap_err();
-    assert_eq!(refused.reason, Reason::Invalid);
-    assert!(
-        refused.message.contains("eventTime: Required value"),
-        "{}",
-        refused.message
-    );
+    let error = post(&server, &collection, loose).await.unwrap_err();
+    assert_eq!(error.reason, Reason::Invalid);
+    assert_contains(&error, "eventTime: Required value");
     let options = ListOptions {
         field_selector: Some("regarding.name=p,reason=Started".into()),
         ..ListOptions::default()
     };
     let page = server.list(&admin(), &collection, &options).await.unwrap();
-    let shown = shown_item(&collection.kind, &page.items[0]).unwrap();
-    assert_eq!(shown.value()["note"], "hello");
+    let converted = shown_item(&collection.kind, &page.items[0]).unwrap();
+    assert_eq!(converted.value()["note"], "hello");
     let options = ListOptions {
         field_selector: Some("involvedObject.name=p".into()),
         ..ListOptions::default()
     };
-    let refused = server.list(&admin(), &collection, &options).await;
+    let error = server.list(&admin(), &collection, &options).await;
     assert_eq!(
-        refused.unwrap_err().message,
+        error.unwrap_err().message,
         "field label not supported: involvedObject.name"
     );
     let selected = ListOptions::default();
@@ -223,8 +216,8 @@ async fn events_are_one_store_with_two_views() {
         .delete_collection(&admin(), &collection, &DeleteOptions::default(), &selected)
         .await
         .unwrap();
-    let shown = shown_item(&collection.kind, &deleted.items[0]).unwrap();
-    assert_eq!(shown.value()["note"], "hello");
+    let converted = shown_item(&collection.kind, &deleted.items[0]).unwrap();
+    assert_eq!(converted.value()["note"], "hello");
     let core = target("", "v1", "events", "e");
     assert!(get(&server, &core).await.is_err());
 }

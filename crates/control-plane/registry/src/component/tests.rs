@@ -74,10 +74,12 @@ fn invalid_pod() -> Value {
 #[test]
 fn invalid_creates_updates_and_statuses_are_rejected() {
     let cluster = Cluster::with_pod(valid_pod());
+    let mut other = invalid_pod();
+    other["metadata"]["name"] = "other".into();
     let create = ready(
         cluster
             .agent()
-            .create(&pod::KIND, invalid_pod(), Ownership::AllFields),
+            .create(&pod::KIND, other, Ownership::AllFields),
     );
     let update = cluster.update(|pod| pod["spec"]["hostNetwork"] = true.into());
     let update_of_status = cluster.update(|pod| pod["status"]["podIPs"] = json!([{"ip": "x"}]));

@@ -1,4 +1,4 @@
-//! The claims on service addresses: which are in use by whom, which are free, and the operations that change that.
+//! The claims on Service addresses: finds free addresses, and builds the operations that claim and release them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,29 +13,29 @@ use kontiki_scheme::kind::Kind;
 use kontiki_state::{Header, Key, Op, Precondition, Snapshot};
 use serde_json::{Value, json};
 
-use super::fields::Needs;
+use super::fields::Allocations;
 use super::networks::{Network, networks};
 use crate::registry::Registry;
 
 /// The label of an IPAddress with the name of the component that has created it.
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
-/// What it says where upstream's allocator made it for a Service. Such an object comes from another cluster, and keeps no
-/// address from the Service that comes with it.
+/// The value of that label for upstream's allocator. Such an object was copied from another cluster, and must not block the
+/// address of the Service that was copied with it.
 const ALLOCATOR: &str = "ipallocator.k8s.io";
-/// Random picks before a search from one end to the other.
-const PICKS: usize = 16;
+/// The number of random attempts before falling back to a linear search.
+const RANDOM_ATTEMPTS: usize = 16;
 
-/// The addresses of the cluster, as this replica knows them, for one Service.
-pub(super) struct Pool<'a> {
+/// Allocates addresses and ports for one Service, from the registry's snapshot.
+pub(super) struct Allocator<'a> {
     registry: &'a Registry,
     kind: &'a Kind,
     snapshot: &'a Snapshot,
     service: Value,
-    /// Picked for this Service already.
+    /// The addresses and ports that were already chosen for this Service.
     picked: BTreeSet<String>,
 }
 
-impl<'a> Pool<'a> {
+impl<'a> Allocator<'a> {
     pub(super) fn new(registry: &'a Registry, kind: &'a Kind, service: &Value) -> Self {
         let service = json!({"metadata": service["metadata"]});
         let snapshot = &registry.snapshot;
@@ -53,14 +53,14 @@ impl<'a> Pool<'a> {
     }
 
     fn is_free(&self, resource: &str, name: &str) -> bool {
-        // People and their controllers keep an address to themselves by an object of its name.
-        let is_kept = || {
+        // Users and their controllers reserve an address by creating an IPAddress with its name.
+        let is_reserved = || {
             let address = self.snapshot.find(IP_ADDRESSES, "", name);
-            address.is_some_and(|it| it.header.label(MANAGED_BY) != Some(ALLOCATOR))
+            address.is_some_and(|address| address.header.label(MANAGED_BY) != Some(ALLOCATOR))
         };
         !self.picked.contains(name)
             && self.snapshot.find(resource, "", name).is_none()
-            && (resource != CLUSTER_IP_CLAIMS || !is_kept())
+            && (resource != CLUSTER_IP_CLAIMS || !is_reserved())
     }
 
     fn networks(&self, family: &str) -> Vec<Network> {
@@ -72,7 +72,7 @@ impl<'a> Pool<'a> {
         !self.networks(family).is_empty()
     }
 
-    /// A free ClusterIP of a family, away from the low ones that people choose by hand.
+    /// A free ClusterIP of a family. Low addresses are used last, because users choose those by hand.
     pub(super) fn free_ip(&mut self, family: &str) -> Result<String, Status> {
         for network in self.networks(family) {
             let low = 256.min(network.last / 16);
@@ -107,7 +107,7 @@ impl<'a> Pool<'a> {
         name: impl Fn(u32) -> String,
     ) -> Option<String> {
         let span = u64::from(end.saturating_sub(low).max(1));
-        let random = (0..PICKS).map(|_| low + self.random().below(span) as u32);
+        let random = (0..RANDOM_ATTEMPTS).map(|_| low + self.random().below(span) as u32);
         let picks: Vec<u32> = random.filter(|offset| *offset < end).collect();
         let first = if resource == CLUSTER_IP_CLAIMS { 1 } else { 0 };
         let mut names = picks
@@ -120,11 +120,11 @@ impl<'a> Pool<'a> {
         Some(found)
     }
 
-    /// Refuses an address that someone else has, or that is not ours to give.
+    /// Rejects an address that is already allocated or outside the Service ranges.
     pub(super) fn check_ip(&self, ip: &str) -> Result<(), Status> {
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
         let networks = self.networks(family);
-        let why = if networks.iter().any(|network| network.has(ip)) {
+        let message = if networks.iter().any(|network| network.contains(ip)) {
             if self.is_free(CLUSTER_IP_CLAIMS, ip) {
                 return Ok(());
             }
@@ -133,17 +133,17 @@ impl<'a> Pool<'a> {
             format!("{family} is not configured on this cluster")
         } else {
             let ranges = networks.iter();
-            let ranges = ranges.map(|it| format!("{}/{}", it.address, it.prefix));
+            let ranges = ranges.map(|network| format!("{}/{}", network.address, network.prefix));
             let ranges = ranges.collect::<Vec<_>>().join(", ");
             format!(
                 "the provided IP ({ip}) is not in the valid range. The range of valid IPs is {ranges}"
             )
         };
-        let detail = format!("failed to allocate IP {ip}: {why}");
+        let detail = format!("failed to allocate IP {ip}: {message}");
         Err(self.invalid(FieldError::invalid("spec.clusterIPs", json!([ip]), detail)))
     }
 
-    pub(super) fn check_port(&self, at: usize, port: u16) -> Result<(), Status> {
+    pub(super) fn check_port(&self, idx: usize, port: u16) -> Result<(), Status> {
         let range = self.registry.service_ranges.node_ports.clone();
         let detail = if !range.contains(&port) {
             format!(
@@ -156,26 +156,29 @@ impl<'a> Pool<'a> {
         } else {
             "provided port is already allocated".to_owned()
         };
-        let field = format!("spec.ports[{at}].nodePort");
+        let field = format!("spec.ports[{idx}].nodePort");
         Err(self.invalid(FieldError::invalid(field, port, detail)))
     }
 
     fn invalid(&self, error: FieldError) -> Status {
-        self.refuse(&[error])
+        self.invalid_fields(&[error])
     }
 
-    pub(super) fn refuse(&self, errors: &[FieldError]) -> Status {
+    pub(super) fn invalid_fields(&self, errors: &[FieldError]) -> Status {
         self.kind.invalid(&self.service, errors)
     }
 
-    /// The operations from one set of addresses to another.
-    pub(super) fn into_claims(self, before: &Needs, after: &Needs) -> Vec<Op> {
+    /// The operations that claim the addresses that are only in `after`, and release those that are only in `before`.
+    pub(super) fn into_claims(self, before: &Allocations, after: &Allocations) -> Vec<Op> {
         let meta = Meta::of(&self.service);
         let (uid, owner) = (meta.uid(), format!("{}/{}", meta.namespace(), meta.name()));
-        let named = |needs: &Needs| -> BTreeSet<(&'static str, String)> {
-            let ips = needs.ips.iter().map(|ip| (CLUSTER_IP_CLAIMS, ip.clone()));
+        let named = |allocations: &Allocations| -> BTreeSet<(&'static str, String)> {
+            let ips = allocations
+                .ips
+                .iter()
+                .map(|ip| (CLUSTER_IP_CLAIMS, ip.clone()));
             ips.chain(
-                needs
+                allocations
                     .ports
                     .iter()
                     .map(|port| (NODE_PORT_CLAIMS, port.to_string())),
@@ -198,7 +201,7 @@ impl<'a> Pool<'a> {
         }
         for (resource, name) in before.difference(&after) {
             let held = self.snapshot.find(resource, "", name);
-            // A claim that is not there, or another's, is not ours to give back.
+            // Only release claims that belong to this Service.
             if held.is_some_and(|held| *held.header.uid == *uid) {
                 let key = Key::new(*resource, "", name.as_str());
                 ops.push(Op::Delete {

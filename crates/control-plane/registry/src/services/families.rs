@@ -6,31 +6,39 @@ use kontiki_base::status::Status;
 use kontiki_kinds::core::service::other_family;
 use serde_json::{Value, json};
 
-use super::claims::Pool;
+use super::claims::Allocator;
 
-/// Adds the second family where the Service wants both, and refuses what the cluster does not have.
-pub(super) fn settle(new: &mut Value, old: Option<&Value>, pool: &Pool<'_>) -> Result<(), Status> {
+/// Adds the second family to a dual-stack Service, and rejects families that the cluster does not have.
+pub(super) fn resolve(
+    new: &mut Value,
+    old: Option<&Value>,
+    allocator: &Allocator<'_>,
+) -> Result<(), Status> {
     let spec = &new["spec"];
     let selector = spec["selector"].as_object();
     if spec["clusterIP"] == "None" && selector.is_none_or(|selector| selector.is_empty()) {
-        return Ok(()); // whoever keeps its endpoints knows
+        return Ok(()); // Headless without a selector: the user manages the endpoints.
     }
-    // A cluster that gained or lost a family changes no Service that did not ask for that.
+    // If the cluster gains or loses a family, a Service only changes when its own fields do.
     let fields = ["ipFamilyPolicy", "clusterIPs", "ipFamilies"];
-    let is_same = old.is_some_and(|old| fields.iter().all(|it| old["spec"][*it] == spec[*it]));
+    let is_same = old.is_some_and(|old| {
+        fields
+            .iter()
+            .all(|field| old["spec"][*field] == spec[*field])
+    });
     if is_same && spec["ipFamilyPolicy"] == "PreferDualStack" {
         return Ok(());
     }
-    let has_both = pool.has_family("IPv6");
+    let is_dual_stack = allocator.has_family("IPv6");
     let policy = spec["ipFamilyPolicy"].as_str().unwrap_or_default();
     let mut errors = Vec::new();
-    if policy == "RequireDualStack" && !has_both {
+    if policy == "RequireDualStack" && !is_dual_stack {
         let detail = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid("spec.ipFamilyPolicy", policy, detail));
     }
     let families = spec["ipFamilies"].as_array();
     for (i, family) in families.into_iter().flatten().enumerate() {
-        if family == "IPv6" && !has_both {
+        if family == "IPv6" && !is_dual_stack {
             let field = format!("spec.ipFamilies[{i}]");
             let detail = "not configured on this cluster";
             errors.push(FieldError::invalid(field, family.clone(), detail));
@@ -46,9 +54,9 @@ pub(super) fn settle(new: &mut Value, old: Option<&Value>, pool: &Pool<'_>) -> R
         }
     }
     if !errors.is_empty() {
-        return Err(pool.refuse(&errors));
+        return Err(allocator.invalid_fields(&errors));
     }
-    let wants_both = has_both && matches!(policy, "PreferDualStack" | "RequireDualStack");
+    let wants_both = is_dual_stack && matches!(policy, "PreferDualStack" | "RequireDualStack");
     if let Some(families) = new["spec"]["ipFamilies"].as_array_mut()
         && let [only] = families.as_slice()
         && wants_both

@@ -7,32 +7,34 @@ use std::net::IpAddr;
 use kontiki_base::status::Status;
 use serde_json::{Map, Value, json};
 
-use super::claims::Pool;
+use super::claims::Allocator;
 
 /// The addresses that a Service holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Needs {
+pub(super) struct Allocations {
     pub(super) ips: BTreeSet<String>,
     pub(super) ports: BTreeSet<u16>,
 }
 
-impl Needs {
-    pub(super) fn of(service: &Value) -> Self {
-        let mut needs = Self::default();
-        if wants_ip(service) {
+impl Allocations {
+    pub(super) fn from_service(service: &Value) -> Self {
+        let mut allocations = Self::default();
+        if needs_cluster_ip(service) {
             let all = addresses(service);
-            needs.ips.extend(all.into_iter().filter(|ip| ip != "None"));
+            allocations
+                .ips
+                .extend(all.into_iter().filter(|ip| ip != "None"));
         }
-        if wants_ports(service) {
+        if needs_node_ports(service) {
             let ports = ports(service)
                 .iter()
                 .filter_map(|port| node_port(&port["nodePort"]));
-            needs.ports.extend(ports);
+            allocations.ports.extend(ports);
         }
-        needs
+        allocations
             .ports
             .extend(node_port(&service["spec"]["healthCheckNodePort"]));
-        needs
+        allocations
     }
 }
 
@@ -52,10 +54,10 @@ fn addresses(service: &Value) -> Vec<String> {
     let first = cluster_ip(service);
     match all.first_mut() {
         _ if first.is_empty() => {}
-        Some(known) => first.clone_into(known),
+        Some(existing) => first.clone_into(existing),
         None => all.push(first.to_owned()),
     }
-    // An address has one claim, however it is written.
+    // Canonicalize, so that all spellings of an address share one claim.
     for address in &mut all {
         if let Ok(ip) = address.parse::<IpAddr>() {
             *address = ip.to_string();
@@ -77,11 +79,11 @@ fn node_port(value: &Value) -> Option<u16> {
         .filter(|port| *port > 0)
 }
 
-pub(super) fn wants_ip(service: &Value) -> bool {
+pub(super) fn needs_cluster_ip(service: &Value) -> bool {
     text(service, "type") != "ExternalName"
 }
 
-fn wants_ports(service: &Value) -> bool {
+fn needs_node_ports(service: &Value) -> bool {
     match text(service, "type") {
         "NodePort" => true,
         "LoadBalancer" => service["spec"]["allocateLoadBalancerNodePorts"] != json!(false),
@@ -89,31 +91,33 @@ fn wants_ports(service: &Value) -> bool {
     }
 }
 
-fn wants_health_check(service: &Value) -> bool {
+fn needs_health_check_port(service: &Value) -> bool {
     text(service, "type") == "LoadBalancer" && text(service, "externalTrafficPolicy") == "Local"
 }
 
 fn spec_mut(service: &mut Value) -> &mut Map<String, Value> {
-    service["spec"].as_object_mut().expect("the caller looked")
+    service["spec"]
+        .as_object_mut()
+        .expect("`allocate` checked that the spec is an object")
 }
 
-/// What an update leaves out it keeps, and what a change of type makes meaningless it drops.
+/// Keeps the allocated fields that an update omits, and drops those that the new type does not use.
 pub(super) fn carry_over(new: &mut Value, old: &Value) {
-    if wants_ip(old) && wants_ip(new) {
+    if needs_cluster_ip(old) && needs_cluster_ip(new) {
         for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             keep_field(new, old, field);
         }
-    } else if !wants_ip(new) && cluster_ip(new) == cluster_ip(old) {
+    } else if !needs_cluster_ip(new) && cluster_ip(new) == cluster_ip(old) {
         for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             spec_mut(new).remove(field);
         }
     }
-    match (wants_ports(old), wants_ports(new)) {
+    match (needs_node_ports(old), needs_node_ports(new)) {
         (true, true) => keep_node_ports(new, old),
         (true, false) if text(new, "type") != "LoadBalancer" => drop_node_ports(new, old),
         _ => {}
     }
-    match (wants_health_check(old), wants_health_check(new)) {
+    match (needs_health_check_port(old), needs_health_check_port(new)) {
         (true, true) => keep_field(new, old, "healthCheckNodePort"),
         (true, false) => {
             spec_mut(new).remove("healthCheckNodePort");
@@ -138,13 +142,17 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
     let Some(list) = new["spec"]["ports"].as_array_mut() else {
         return;
     };
-    // Of several that are alike the first one counts.
-    let known: HashMap<_, _> = ports(old).iter().rev().map(|it| (place(it), it)).collect();
+    // Reversed, so that the first of several equal ports wins.
+    let existing: HashMap<_, _> = ports(old)
+        .iter()
+        .rev()
+        .map(|port| (port_key(port), port))
+        .collect();
     for port in list
         .iter_mut()
         .filter(|port| node_port(&port["nodePort"]).is_none())
     {
-        let same = known.get(&place(port));
+        let same = existing.get(&port_key(port));
         let found = same.and_then(|other| node_port(&other["nodePort"]));
         if let Some(found) = found.filter(|found| !taken.contains(found)) {
             port["nodePort"] = json!(found);
@@ -156,13 +164,13 @@ fn protocol(port: &Value) -> &str {
     port["protocol"].as_str().unwrap_or("TCP")
 }
 
-/// Where a Service listens for one of its ports.
-fn place(port: &Value) -> (Option<i64>, &str) {
+/// The number and protocol of a Service port.
+fn port_key(port: &Value) -> (Option<i64>, &str) {
     (port["port"].as_i64(), protocol(port))
 }
 
 fn drop_node_ports(new: &mut Value, old: &Value) {
-    let before = Needs::of(old).ports;
+    let before = Allocations::from_service(old).ports;
     let Some(list) = new["spec"]["ports"].as_array_mut() else {
         return;
     };
@@ -174,26 +182,34 @@ fn drop_node_ports(new: &mut Value, old: &Value) {
 }
 
 /// Allocates the requested addresses and ports, and checks that those with explicit values are available.
-pub(super) fn fill(new: &mut Value, before: &Needs, pool: &mut Pool<'_>) -> Result<(), Status> {
-    if wants_ip(new) {
-        fill_ips(new, before, pool)?;
+pub(super) fn fill(
+    new: &mut Value,
+    before: &Allocations,
+    allocator: &mut Allocator<'_>,
+) -> Result<(), Status> {
+    if needs_cluster_ip(new) {
+        fill_ips(new, before, allocator)?;
     }
-    if wants_ports(new) {
-        fill_ports(new, before, pool)?;
+    if needs_node_ports(new) {
+        fill_ports(new, before, allocator)?;
     }
-    if wants_health_check(new) && node_port(&new["spec"]["healthCheckNodePort"]).is_none() {
-        let port = pool.free_port()?;
+    if needs_health_check_port(new) && node_port(&new["spec"]["healthCheckNodePort"]).is_none() {
+        let port = allocator.free_port()?;
         spec_mut(new).insert("healthCheckNodePort".into(), json!(port));
     }
     Ok(())
 }
 
-fn fill_ips(new: &mut Value, before: &Needs, pool: &mut Pool<'_>) -> Result<(), Status> {
-    let asked = addresses(new);
-    if cluster_ip(new).is_empty() && !asked.is_empty() {
-        return Ok(()); // validation refuses it, and says why
+fn fill_ips(
+    new: &mut Value,
+    before: &Allocations,
+    allocator: &mut Allocator<'_>,
+) -> Result<(), Status> {
+    let requested = addresses(new);
+    if cluster_ip(new).is_empty() && !requested.is_empty() {
+        return Ok(()); // Validation reports this.
     }
-    if asked.first().is_some_and(|ip| ip == "None") {
+    if requested.first().is_some_and(|ip| ip == "None") {
         let spec = spec_mut(new);
         spec.insert("clusterIP".into(), json!("None"));
         spec.entry("clusterIPs").or_insert_with(|| json!(["None"]));
@@ -202,21 +218,21 @@ fn fill_ips(new: &mut Value, before: &Needs, pool: &mut Pool<'_>) -> Result<(), 
     let families = new["spec"]["ipFamilies"].as_array().cloned();
     let families = families.unwrap_or_default();
     let is_known = |family: &Value| family == "IPv4" || family == "IPv6";
-    if families.len().max(asked.len()) > 2 || !families.iter().all(is_known) {
-        return Ok(()); // validation refuses it, and says why
+    if families.len().max(requested.len()) > 2 || !families.iter().all(is_known) {
+        return Ok(()); // Validation reports this.
     }
     let mut ips = Vec::new();
-    for i in 0..families.len().max(asked.len()) {
-        let wanted = asked.get(i).filter(|ip| !ip.is_empty());
-        let ip = match (wanted, families.get(i).and_then(Value::as_str)) {
+    for i in 0..families.len().max(requested.len()) {
+        let requested_ip = requested.get(i).filter(|ip| !ip.is_empty());
+        let ip = match (requested_ip, families.get(i).and_then(Value::as_str)) {
             (Some(ip), _) if before.ips.contains(ip) => ip.clone(),
-            // Another address in place of one that is set is refused by validation.
+            // Validation rejects a change of an allocated address.
             (Some(_), _) if i < before.ips.len() => return Ok(()),
             (Some(ip), _) => {
-                pool.check_ip(ip)?;
+                allocator.check_ip(ip)?;
                 ip.clone()
             }
-            (None, family) => pool.free_ip(family.unwrap_or("IPv4"))?,
+            (None, family) => allocator.free_ip(family.unwrap_or("IPv4"))?,
         };
         ips.push(ip);
     }
@@ -226,34 +242,38 @@ fn fill_ips(new: &mut Value, before: &Needs, pool: &mut Pool<'_>) -> Result<(), 
     Ok(())
 }
 
-fn fill_ports(new: &mut Value, before: &Needs, pool: &mut Pool<'_>) -> Result<(), Status> {
-    let asked: Vec<u16> = ports(new)
+fn fill_ports(
+    new: &mut Value,
+    before: &Allocations,
+    allocator: &mut Allocator<'_>,
+) -> Result<(), Status> {
+    let requested: Vec<u16> = ports(new)
         .iter()
         .filter_map(|p| node_port(&p["nodePort"]))
         .collect();
-    let mut known = before.ports.clone();
-    for (at, number) in asked.into_iter().enumerate() {
-        if known.insert(number) {
-            pool.check_port(at, number)?;
+    let mut existing = before.ports.clone();
+    for (idx, number) in requested.into_iter().enumerate() {
+        if existing.insert(number) {
+            allocator.check_port(idx, number)?;
         }
     }
     let Some(list) = new["spec"]["ports"].as_array_mut() else {
         return Ok(());
     };
-    // The same port over TCP and UDP shares one node port, as upstream. Two protocols of each are kept: one of them is
-    // another than that of the port at hand.
+    // As upstream, the same port over TCP and UDP shares one node port. Two protocols per number are enough to remember,
+    // because at least one of them differs from that of the current port.
     let mut given: HashMap<Option<i64>, Vec<(String, u16)>> = HashMap::new();
     for port in list.iter_mut() {
-        let (number, protocol) = place(port);
+        let (number, protocol) = port_key(port);
         let (given, protocol) = (given.entry(number).or_default(), protocol.to_owned());
         let shared = given.iter().find(|(other, _)| *other != protocol);
         let shared = shared.map(|(_, node_port)| *node_port);
         let chosen = match node_port(&port["nodePort"]).or(shared) {
             Some(chosen) => chosen,
-            None => pool.free_port()?,
+            None => allocator.free_port()?,
         };
         port["nodePort"] = json!(chosen);
-        if given.len() < 2 && given.iter().all(|(known, _)| *known != protocol) {
+        if given.len() < 2 && given.iter().all(|(existing, _)| *existing != protocol) {
             given.push((protocol, chosen));
         }
     }

@@ -28,16 +28,16 @@ impl Default for ServiceRanges {
     }
 }
 
-/// Addresses that Services may have.
+/// A range of Service addresses.
 #[derive(PartialEq, Eq)]
 pub(super) struct Network {
     pub(super) address: IpAddr,
     pub(super) prefix: u8,
-    /// Offset of the last address, which nobody gets.
+    /// The offset of the last address, which is never allocated.
     pub(super) last: u32,
 }
 
-/// The networks of a family, `IPv4` or `IPv6`: the cluster's own first.
+/// The networks of a family, `IPv4` or `IPv6`, starting with the configured one.
 pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str) -> Vec<Network> {
     let is_v4 = family == "IPv4";
     let own = if is_v4 {
@@ -45,7 +45,7 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
     } else {
         ranges.ipv6.map(|net| (net.addr().into(), net.prefix_len()))
     };
-    // A ServiceCIDR adds addresses and no family: nodes serve those of the cluster's settings.
+    // A ServiceCIDR cannot add a family, because nodes only serve the configured ones.
     let Some(own) = own else {
         return Vec::new();
     };
@@ -67,11 +67,12 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
     all
 }
 
-/// Whether Services may have addresses of a ServiceCIDR.
+/// Whether addresses may be allocated from a ServiceCIDR.
 fn is_ready(object: &Object, value: &Value) -> bool {
     let conditions = value["status"]["conditions"].as_array();
     let mut conditions = conditions.into_iter().flatten();
-    !object.header.deleting && conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
+    !object.header.deleting
+        && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 impl Network {
@@ -93,8 +94,8 @@ impl Network {
         }
     }
 
-    /// Whether it has an address to give, which neither its first is nor its last.
-    pub(super) fn has(&self, ip: &str) -> bool {
+    /// Whether `ip` can be allocated from this network, which excludes its first and last address.
+    pub(super) fn contains(&self, ip: &str) -> bool {
         let offset = match (self.address, ip.parse()) {
             (IpAddr::V4(first), Ok(IpAddr::V4(ip))) => u32::from(ip).checked_sub(first.into()),
             (IpAddr::V6(first), Ok(IpAddr::V6(ip))) => {

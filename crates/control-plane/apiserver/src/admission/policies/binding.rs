@@ -1,17 +1,17 @@
-//! A ValidatingAdmissionPolicyBinding, read once for each of its revisions.
+//! A ValidatingAdmissionPolicyBinding, parsed once per revision.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::super::matching::Criteria;
+use super::super::matching::MatchCriteria;
 
-/// Where a policy holds, with which parameters, and what a failure brings.
+/// The scope and parameters of a policy, and the actions on failure.
 pub(super) struct Binding {
     pub(super) name: String,
     /// Name of the policy.
     pub(super) policy: String,
-    pub(super) criteria: Criteria,
-    /// `paramRef`, null when there is none.
+    pub(super) criteria: MatchCriteria,
+    /// `paramRef`, or null.
     pub(super) param_ref: Value,
     /// `validationActions`.
     pub(super) actions: Value,
@@ -25,9 +25,9 @@ impl<'de> Deserialize<'de> for Binding {
         let object = Value::deserialize(deserializer)?;
         let spec = &object["spec"];
         let actions = &spec["validationActions"];
-        let has = |wanted: &str| {
+        let has = |name: &str| {
             let mut actions = actions.as_array().into_iter().flatten();
-            actions.any(|action| action == wanted)
+            actions.any(|action| action == name)
         };
         Ok(Self {
             name: object["metadata"]["name"]
@@ -35,7 +35,7 @@ impl<'de> Deserialize<'de> for Binding {
                 .unwrap_or_default()
                 .to_owned(),
             policy: spec["policyName"].as_str().unwrap_or_default().to_owned(),
-            criteria: Criteria::of_policy(&spec["matchResources"], true),
+            criteria: MatchCriteria::from_policy(&spec["matchResources"], true),
             param_ref: spec["paramRef"].clone(),
             denies: has("Deny"),
             warns: has("Warn"),

@@ -4,33 +4,32 @@ use kontiki_base::status::Reason;
 use kontiki_cel::{Budget, Value as Cel, Variables, admission};
 use serde_json::Value;
 
-use super::super::expressions::limited;
+use super::super::expressions::evaluate_limited;
 use super::policy::{Annotation, Policy, Validation};
 
-/// Upstream's limit of a message that an expression made.
+/// Upstream's limit on the result of a `messageExpression`.
 const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 /// Upstream's limit of an audit annotation's value.
 const MAX_ANNOTATION_BYTES: usize = 10 * 1024;
 
-/// The result of an evaluation.
 #[derive(Debug, Default)]
 pub(super) struct Decision {
-    /// Validations that do not hold, with their places.
-    pub(super) failures: Vec<(usize, Verdict)>,
+    /// Failed validations, with their indexes.
+    pub(super) failures: Vec<(usize, Violation)>,
     pub(super) annotations: Vec<(String, String)>,
-    /// Annotations that could not be made and must be.
-    pub(super) broken_annotations: Vec<String>,
+    /// Errors of audit annotations that could not be evaluated. Each one denies the request.
+    pub(super) annotation_errors: Vec<String>,
 }
 
-/// Why a request should be refused.
+/// The message and reason of a failed validation.
 #[derive(Debug)]
-pub(super) struct Verdict {
+pub(super) struct Violation {
     pub(super) message: String,
     pub(super) reason: Reason,
 }
 
 impl Policy {
-    /// Evaluates all of it for one set of parameters.
+    /// Evaluates the policy for one parameter object.
     pub(super) fn decide<'a>(
         &'a self,
         variables: Variables<'a>,
@@ -40,38 +39,38 @@ impl Policy {
             .with("params", params.map_or(Cel::Null, Cel::json))
             .with_lazy(admission::VARIABLES, &self.variables);
         let mut decision = Decision::default();
-        match self.conditions.hold(&variables) {
+        match self.conditions.evaluate_all(&variables) {
             Ok(true) => {}
             Ok(false) => return decision,
-            Err(why) => {
+            Err(error) => {
                 decision
                     .failures
-                    .extend(self.failed(why).map(|verdict| (0, verdict)));
+                    .extend(self.failed(error).map(|violation| (0, violation)));
                 return decision;
             }
         }
         let mut budget = Budget::units(kontiki_cel::TOTAL_UNITS);
         for (i, validation) in self.validations.iter().enumerate() {
-            let verdict = self.validate(validation, &variables, &mut budget);
+            let violation = self.validate(validation, &variables, &mut budget);
             decision
                 .failures
-                .extend(verdict.map(|verdict| (i, verdict)));
+                .extend(violation.map(|violation| (i, violation)));
         }
         for annotation in &self.annotations {
             match annotation.value(&variables, &mut budget) {
                 Ok(None) => {}
                 Ok(Some(value)) => decision.annotations.push((annotation.key.clone(), value)),
-                Err(_) if self.may_fail => {}
-                Err(why) => decision.broken_annotations.push(why),
+                Err(_) if self.ignores_failures => {}
+                Err(error) => decision.annotation_errors.push(error),
             }
         }
         decision
     }
 
-    /// What a failure to evaluate means.
-    fn failed(&self, message: String) -> Option<Verdict> {
+    /// The result of an evaluation error under the failure policy.
+    fn failed(&self, message: String) -> Option<Violation> {
         let reason = Reason::Invalid;
-        (!self.may_fail).then_some(Verdict { message, reason })
+        (!self.ignores_failures).then_some(Violation { message, reason })
     }
 
     fn validate<'a>(
@@ -79,18 +78,18 @@ impl Policy {
         validation: &'a Validation,
         variables: &Variables<'a>,
         budget: &mut Budget,
-    ) -> Option<Verdict> {
+    ) -> Option<Violation> {
         let program = &validation.program;
-        match limited(budget, |part| program.evaluate_bool(variables, part)) {
+        match evaluate_limited(budget, |part| program.evaluate_bool(variables, part)) {
             Ok(true) => None,
-            Ok(false) => Some(Verdict {
+            Ok(false) => Some(Violation {
                 message: validation.message(variables, budget),
                 reason: validation.reason,
             }),
-            Err(why) => {
+            Err(error) => {
                 let expression = &validation.expression;
                 self.failed(format!(
-                    "expression '{expression}' resulted in error: {why}"
+                    "expression '{expression}' resulted in error: {error}"
                 ))
             }
         }
@@ -98,10 +97,10 @@ impl Policy {
 }
 
 impl Validation {
-    /// The message that its expression makes, else the one that stands there, else the rule itself.
+    /// The result of `messageExpression`, or else `message`, or else the failed expression.
     fn message<'a>(&'a self, variables: &Variables<'a>, budget: &mut Budget) -> String {
-        let made = self.message_program.as_ref().and_then(|program| {
-            match limited(budget, |part| program.evaluate(variables, part)) {
+        let created = self.message_program.as_ref().and_then(|program| {
+            match evaluate_limited(budget, |part| program.evaluate(variables, part)) {
                 Ok(Cel::String(text)) => Some(text.trim().to_owned()),
                 _ => None,
             }
@@ -109,7 +108,7 @@ impl Validation {
         let is_usable = |message: &String| {
             !message.is_empty() && message.len() <= MAX_MESSAGE_BYTES && !message.contains('\n')
         };
-        match made.filter(is_usable) {
+        match created.filter(is_usable) {
             Some(message) => message,
             None if self.message.is_empty() => format!("failed expression: {}", self.expression),
             None => self.message.clone(),
@@ -123,8 +122,8 @@ impl Annotation {
         variables: &Variables<'a>,
         budget: &mut Budget,
     ) -> Result<Option<String>, String> {
-        let evaluated = limited(budget, |part| self.program.evaluate(variables, part));
-        match evaluated.map_err(|why| why.to_string())? {
+        let evaluated = evaluate_limited(budget, |part| self.program.evaluate(variables, part));
+        match evaluated.map_err(|error| error.to_string())? {
             Cel::String(text) => {
                 let text = text.trim();
                 let end = text.floor_char_boundary(MAX_ANNOTATION_BYTES);

@@ -10,7 +10,7 @@ use super::super::{Request, matching};
 use super::binding::Binding;
 use super::policy::Policy;
 
-/// Parameters of one evaluation each; one evaluation without any where none are asked for.
+/// One entry per evaluation. A policy without parameters is evaluated once, with `None`.
 pub(super) async fn collect(
     policy: &Policy,
     binding: &Binding,
@@ -22,11 +22,11 @@ pub(super) async fn collect(
     };
     let reference = &binding.param_ref;
     let served = request.server.kinds();
-    let known = served.by_gvk(api_version, kind);
-    let known =
-        known.ok_or_else(|| format!("paramKind kind `{api_version}, Kind={kind}` not known"))?;
+    let param_kind = served.by_gvk(api_version, kind);
+    let param_kind = param_kind
+        .ok_or_else(|| format!("paramKind kind `{api_version}, Kind={kind}` not known"))?;
     let text = |field: &str| reference[field].as_str().unwrap_or_default();
-    let namespace = match (known.namespaced(), text("namespace")) {
+    let namespace = match (param_kind.namespaced(), text("namespace")) {
         (false, "") => "",
         (false, _) => {
             return Err(
@@ -37,7 +37,7 @@ pub(super) async fn collect(
         (true, "") => matching::namespace_of(request, None),
         (true, namespace) => namespace,
     };
-    if known.namespaced() && namespace.is_empty() {
+    if param_kind.namespaced() && namespace.is_empty() {
         return Err(
             "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources"
                 .to_owned(),
@@ -47,13 +47,14 @@ pub(super) async fn collect(
     let found: Vec<Arc<Object>> = match (text("name"), &reference["selector"]) {
         ("", Value::Null) => return Err("one of name or selector must be provided".to_owned()),
         ("", selector) => {
-            let selector = LabelSelector::from_value(selector).map_err(|why| why.to_string())?;
-            let all = snapshot.list(known.resource(), Some(namespace), None);
+            let selector =
+                LabelSelector::from_value(selector).map_err(|error| error.to_string())?;
+            let all = snapshot.list(param_kind.resource(), Some(namespace), None);
             all.filter(|object| selector.matches(&object.header.labels))
                 .collect()
         }
         (name, _) => snapshot
-            .find(known.resource(), namespace, name)
+            .find(param_kind.resource(), namespace, name)
             .into_iter()
             .collect(),
     };
@@ -64,10 +65,10 @@ pub(super) async fn collect(
     }
     let mut params = Vec::with_capacity(found.len());
     for object in found {
-        // In the version that the policy names, by way of a webhook if need be.
-        let shown = request.server.shown(known, object).await;
-        let shown = shown.map_err(|why| why.message)?;
-        params.push(Some(Arc::new(shown.value())));
+        // Convert to the version that `paramKind` names, which may call a webhook.
+        let converted_param = request.server.to_version(param_kind, object).await;
+        let converted_param = converted_param.map_err(|error| error.message)?;
+        params.push(Some(Arc::new(converted_param.value())));
     }
     Ok(params)
 }

@@ -1,4 +1,4 @@
-//! A ValidatingAdmissionPolicy, compiled once for each of its revisions.
+//! A ValidatingAdmissionPolicy, compiled once per revision.
 
 use kontiki_base::status::Reason;
 use kontiki_cel::admission::{condition, policy, policy_conditions, without_authorizer};
@@ -7,25 +7,23 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::super::expressions::Conditions;
-use super::super::matching::Criteria;
+use super::super::matching::MatchCriteria;
 
-/// What must hold, and of which requests.
 pub(super) struct Policy {
     pub(super) name: String,
-    pub(super) criteria: Criteria,
+    pub(super) criteria: MatchCriteria,
     /// `paramKind` as `(apiVersion, kind)`.
     pub(super) param_kind: Option<(String, String)>,
     /// Whether failures to evaluate are ignored.
-    pub(super) may_fail: bool,
+    pub(super) ignores_failures: bool,
     pub(super) conditions: Conditions,
     pub(super) variables: Vec<(String, Program)>,
     pub(super) validations: Vec<Validation>,
     pub(super) annotations: Vec<Annotation>,
-    /// Why it can't be used: a policy from before expressions were checked.
-    pub(super) broken: Option<String>,
+    /// The compilation error, if any.
+    pub(super) compile_error: Option<String>,
 }
 
-/// One rule.
 pub(super) struct Validation {
     pub(super) expression: String,
     pub(super) program: Program,
@@ -34,7 +32,6 @@ pub(super) struct Validation {
     pub(super) reason: Reason,
 }
 
-/// A value for the audit log.
 pub(super) struct Annotation {
     pub(super) key: String,
     pub(super) program: Program,
@@ -50,24 +47,24 @@ impl<'de> Deserialize<'de> for Policy {
         });
         let has_params = param_kind.is_some();
         let conditions = policy_conditions(has_params);
-        let mut made = Self {
+        let mut compiled = Self {
             name: object["metadata"]["name"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned(),
-            criteria: Criteria::of_policy(&spec["matchConstraints"], false),
+            criteria: MatchCriteria::from_policy(&spec["matchConstraints"], false),
             param_kind,
-            may_fail: spec["failurePolicy"] == "Ignore",
+            ignores_failures: spec["failurePolicy"] == "Ignore",
             conditions: Conditions::new(&spec["matchConditions"], &conditions),
             variables: Vec::new(),
             validations: Vec::new(),
             annotations: Vec::new(),
-            broken: None,
+            compile_error: None,
         };
-        if let Err(why) = made.compile(spec, policy(has_params)) {
-            made.broken = Some(format!("compilation error: {why}"));
+        if let Err(error) = compiled.compile(spec, policy(has_params)) {
+            compiled.compile_error = Some(format!("compilation error: {error}"));
         }
-        Ok(made)
+        Ok(compiled)
     }
 }
 
@@ -75,23 +72,23 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
-fn each<'a>(spec: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+fn items<'a>(spec: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     spec[field].as_array().into_iter().flatten()
 }
 
 impl Policy {
     fn compile(&mut self, spec: &Value, mut environment: Environment) -> Result<(), CompileError> {
-        for variable in each(spec, "variables") {
+        for variable in items(spec, "variables") {
             let name = text(variable, "name");
             let program = Program::compile(text(variable, "expression"), &environment)?;
             environment.add_lazy(name, program.result().clone());
             self.variables.push((name.to_owned(), program));
         }
-        for validation in each(spec, "validations") {
+        for validation in items(spec, "validations") {
             self.validations
                 .push(Validation::new(validation, &environment)?);
         }
-        for annotation in each(spec, "auditAnnotations") {
+        for annotation in items(spec, "auditAnnotations") {
             let source = text(annotation, "valueExpression");
             self.annotations.push(Annotation {
                 key: text(annotation, "key").to_owned(),

@@ -1,21 +1,19 @@
-//! Admission policies: tables of rules and what becomes of a write.
+//! Tests of ValidatingAdmissionPolicies: messages, actions, scope, parameters and the cost budget.
 
 use kontiki_base::status::Reason;
 use serde_json::{Value, json};
 
-use crate::body::Body;
-use crate::options::{DeleteOptions, WriteOptions};
+use crate::request::body::Body;
+use crate::request::{DeleteOptions, WriteOptions};
 use crate::server::ApiServer;
 use crate::testing::{admin, collection, create, object, server};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// A policy about ConfigMaps, and a binding that denies; both with fields of the test's own.
+/// Creates a policy on ConfigMaps and a binding that denies. `spec` and `binding` override their fields.
 async fn bind(server: &ApiServer, spec: Value, binding: Value) {
     let merged = |mut base: Value, over: Value| {
-        for (field, value) in over.as_object().into_iter().flatten() {
-            base[field] = value.clone();
-        }
+        json_patch::merge(&mut base, &over);
         base
     };
     let policy = merged(
@@ -25,28 +23,18 @@ async fn bind(server: &ApiServer, spec: Value, binding: Value) {
         spec,
     );
     let policy = json!({"metadata": {"name": "rules"}, "spec": policy});
-    create(
-        server,
-        &format!("validatingadmissionpolicies.{GROUP}"),
-        "",
-        policy,
-    )
-    .await;
+    let policies = format!("validatingadmissionpolicies.{GROUP}");
+    create(server, &policies, "", policy).await;
     let binding = merged(
         json!({"policyName": "rules", "validationActions": ["Deny"]}),
         binding,
     );
     let binding = json!({"metadata": {"name": "here"}, "spec": binding});
-    create(
-        server,
-        &format!("validatingadmissionpolicybindings.{GROUP}"),
-        "",
-        binding,
-    )
-    .await;
+    let bindings = format!("validatingadmissionpolicybindings.{GROUP}");
+    create(server, &bindings, "", binding).await;
 }
 
-/// Creates a ConfigMap: its warnings, or reason and message of the refusal.
+/// Creates a ConfigMap. Returns the warnings, or the reason and message of the error.
 async fn write(server: &ApiServer, data: Value) -> Result<Vec<String>, (Reason, String)> {
     let body = json!({"metadata": {"name": "m", "labels": {"app": "a"}}, "data": data});
     let target = collection("configmaps", "default");
@@ -59,15 +47,15 @@ async fn write(server: &ApiServer, data: Value) -> Result<Vec<String>, (Reason, 
         .map_err(|status| (status.reason, status.message))
 }
 
-fn denied(reason: Reason, why: &str) -> Result<Vec<String>, (Reason, String)> {
+fn denied(reason: Reason, detail: &str) -> Result<Vec<String>, (Reason, String)> {
     let message = format!(
-        "configmaps \"m\" is forbidden: ValidatingAdmissionPolicy 'rules' with binding 'here' denied request: {why}"
+        "configmaps \"m\" is forbidden: ValidatingAdmissionPolicy 'rules' with binding 'here' denied request: {detail}"
     );
     Err((reason, message))
 }
 
 #[tokio::test]
-async fn rules_refuse_with_the_message_that_they_have() {
+async fn validations_deny_with_configured_message() {
     let rule = |fields: Value| json!({"validations": [fields]});
     for (spec, expected) in [
         (
@@ -149,7 +137,7 @@ async fn rules_refuse_with_the_message_that_they_have() {
 }
 
 #[tokio::test]
-async fn a_binding_may_warn_or_only_note() {
+async fn warn_and_audit_actions_admit_request() {
     let server = server().await;
     let spec = json!({"validations": [{"expression": "false", "message": "no"}]});
     bind(
@@ -164,7 +152,7 @@ async fn a_binding_may_warn_or_only_note() {
 }
 
 #[tokio::test]
-async fn a_binding_says_where() {
+async fn binding_match_resources_limit_scope() {
     for (resources, is_bound) in [
         (
             json!({"objectSelector": {"matchLabels": {"app": "a"}}}),
@@ -243,7 +231,7 @@ async fn parameters_are_found_by_name_or_selector() {
 }
 
 #[tokio::test]
-async fn updates_and_deletions_are_judged() {
+async fn policies_apply_to_deletions() {
     let server = server().await;
     let expression = "request.operation != 'DELETE' || oldObject.data.a != '1'";
     bind(
@@ -254,14 +242,14 @@ async fn updates_and_deletions_are_judged() {
     .await;
     write(&server, json!({"a": "1"})).await.expect("created");
     let target = object("configmaps", "default", "m");
-    let refused = server
+    let rejected = server
         .delete(&admin(), &target, &DeleteOptions::default())
         .await;
-    assert!(refused.is_err_and(|why| why.reason == Reason::Invalid));
+    assert!(rejected.is_err_and(|error| error.reason == Reason::Invalid));
 }
 
 #[tokio::test]
-async fn a_runaway_rule_refuses_within_its_budget() {
+async fn expensive_rule_exceeds_cost_budget() {
     let server = server().await;
     let nested = "object.data.all(a, object.data.all(b, object.data.all(c, object.data.all(d, a + b + c + d != ''))))";
     bind(
@@ -274,7 +262,7 @@ async fn a_runaway_rule_refuses_within_its_budget() {
         (0..200).map(|i| (format!("k{i}"), "v".into())).collect();
     let (_, message) = write(&server, Value::Object(data))
         .await
-        .expect_err("too much");
+        .expect_err("the rule exceeds the budget");
     assert!(
         message.ends_with("operation cancelled: actual cost limit exceeded"),
         "{message}"

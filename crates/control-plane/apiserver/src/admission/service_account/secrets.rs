@@ -9,16 +9,16 @@ use super::items;
 
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
-/// What an account that enforces its lists allows.
-struct Limits<'a> {
+/// The secrets that an enforcing account allows.
+struct AllowedSecrets<'a> {
     account: &'a str,
     mountable: BTreeSet<&'a str>,
     pull: BTreeSet<&'a str>,
 }
 
-/// Why a new pod may not use what it names; nothing is said of accounts that do not enforce.
-pub(super) fn of_pod(account: &Value, pod: &Value) -> Result<(), String> {
-    let Some(limits) = Limits::of(account) else {
+/// Checks the secrets that a new pod refers to. Accounts without the annotation allow all.
+pub(super) fn check_pod(account: &Value, pod: &Value) -> Result<(), String> {
+    let Some(limits) = AllowedSecrets::from_account(account) else {
         return Ok(());
     };
     let spec = &pod["spec"];
@@ -28,17 +28,17 @@ pub(super) fn of_pod(account: &Value, pod: &Value) -> Result<(), String> {
     limits.pull_secrets(&spec["imagePullSecrets"])
 }
 
-/// The same of containers that are added to a pod which runs.
-pub(super) fn of_ephemeral_containers(account: &Value, pod: &Value) -> Result<(), String> {
-    let Some(limits) = Limits::of(account) else {
+/// Like `check_pod`, for ephemeral containers.
+pub(super) fn check_ephemeral_containers(account: &Value, pod: &Value) -> Result<(), String> {
+    let Some(limits) = AllowedSecrets::from_account(account) else {
         return Ok(());
     };
     let containers = &pod["spec"]["ephemeralContainers"];
     limits.containers("ephemeral container", containers)
 }
 
-impl<'a> Limits<'a> {
-    fn of(account: &'a Value) -> Option<Self> {
+impl<'a> AllowedSecrets<'a> {
+    fn from_account(account: &'a Value) -> Option<Self> {
         let meta = Meta::of(account);
         let enforces = meta.annotation(ENFORCE).is_some_and(is_true);
         enforces.then(|| Self {
@@ -59,42 +59,42 @@ impl<'a> Limits<'a> {
         })
     }
 
-    fn containers(&self, what: &str, containers: &Value) -> Result<(), String> {
+    fn containers(&self, container_kind: &str, containers: &Value) -> Result<(), String> {
         for container in items(containers) {
             let container_name = text(&container["name"]);
             for variable in items(&container["env"]) {
                 let reference = &variable["valueFrom"]["secretKeyRef"];
                 self.reference(reference, || {
                     let variable = text(&variable["name"]);
-                    format!("{what} {container_name} with envVar {variable}")
+                    format!("{container_kind} {container_name} with envVar {variable}")
                 })?;
             }
             for from in items(&container["envFrom"]) {
                 self.reference(&from["secretRef"], || {
-                    format!("{what} {container_name} with envFrom")
+                    format!("{container_kind} {container_name} with envFrom")
                 })?;
             }
         }
         Ok(())
     }
 
-    fn reference(&self, reference: &Value, who: impl Fn() -> String) -> Result<(), String> {
+    fn reference(&self, reference: &Value, describe: impl Fn() -> String) -> Result<(), String> {
         if !reference.is_object() {
             return Ok(());
         }
         let secret = text(&reference["name"]);
         self.allow(secret, || {
-            format!("{} referencing secret.secretName=\"{secret}\"", who())
+            format!("{} referencing secret.secretName=\"{secret}\"", describe())
         })
     }
 
-    fn allow(&self, secret: &str, who: impl Fn() -> String) -> Result<(), String> {
+    fn allow(&self, secret: &str, describe: impl Fn() -> String) -> Result<(), String> {
         if self.mountable.contains(secret) {
             return Ok(());
         }
         Err(format!(
             "{} is not allowed because service account {} does not reference that secret",
-            who(),
+            describe(),
             self.account
         ))
     }
@@ -106,8 +106,8 @@ impl<'a> Limits<'a> {
             .find(|(_, name)| !self.pull.contains(name))
         {
             None => Ok(()),
-            Some((at, name)) => Err(format!(
-                "imagePullSecrets[{at}].name=\"{name}\" is not allowed because service account {} does not reference \
+            Some((idx, name)) => Err(format!(
+                "imagePullSecrets[{idx}].name=\"{name}\" is not allowed because service account {} does not reference \
                  that imagePullSecret",
                 self.account
             )),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_outside_the_accounts_lists_are_refused_by_place() {
+    fn unlisted_secrets_are_rejected_with_their_location() {
         let env = |name: &str| {
             json!([{"name": "c", "env": [
                 {"name": "V", "valueFrom": {"secretKeyRef": {"name": name, "key": "k"}}}]}])
@@ -151,7 +151,7 @@ mod tests {
         let env_from =
             |name: &str| json!([{"name": "c", "envFrom": [{"secretRef": {"name": name}}]}]);
         let not = "is not allowed because service account robot does not reference that";
-        for (spec, why) in [
+        for (spec, message) in [
             (json!({"containers": env("mine")}), String::new()),
             (
                 json!({"volumes": [{"secret": {"secretName": "other"}}]}),
@@ -175,13 +175,13 @@ mod tests {
             ),
         ] {
             let pod = json!({"spec": spec});
-            let refused = of_pod(&account("true"), &pod).err().unwrap_or_default();
-            assert_eq!(refused, why);
-            assert_eq!(of_pod(&account("no"), &pod), Ok(()));
+            let refused = check_pod(&account("true"), &pod).err().unwrap_or_default();
+            assert_eq!(refused, message);
+            assert_eq!(check_pod(&account("no"), &pod), Ok(()));
         }
         let pod = json!({"spec": {"ephemeralContainers": env("other")}});
-        assert!(of_pod(&account("1"), &pod).is_ok());
-        let refused = of_ephemeral_containers(&account("1"), &pod).unwrap_err();
+        assert!(check_pod(&account("1"), &pod).is_ok());
+        let refused = check_ephemeral_containers(&account("1"), &pod).unwrap_err();
         assert!(refused.starts_with("ephemeral container c with envVar V"));
     }
 }

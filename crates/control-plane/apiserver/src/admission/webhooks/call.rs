@@ -7,39 +7,39 @@ use serde_json::{Value, json};
 
 use super::super::Request;
 use super::super::review::{Versioned, request_json};
-use super::answer;
-use super::configuration::Hook;
+use super::configuration::Webhook;
+use super::response;
 
-/// What a hook said.
+/// A webhook's valid response.
 #[derive(Debug, Default)]
-pub(super) struct Reply {
-    /// Why not.
-    pub(super) refusal: Option<Status>,
-    /// JSON of a JSON patch.
+pub(super) struct WebhookResponse {
+    /// Set if the webhook denied the request.
+    pub(super) denial: Option<Status>,
+    /// A JSON patch (RFC 6902).
     pub(super) patch: Option<Value>,
     pub(super) warnings: Vec<String>,
     pub(super) annotations: Vec<(String, String)>,
 }
 
-/// Why a hook said nothing.
+/// Why there is no valid response.
 #[derive(Debug)]
-pub(super) enum Failure {
-    /// It failed: its failure policy says what this means.
+pub(super) enum CallError {
+    /// The call failed. The webhook's failure policy decides what happens.
     Call(String),
-    /// The request is not for it, whatever its policy.
+    /// The request cannot be sent to this webhook, and fails regardless of the failure policy.
     Request(Status),
 }
 
-impl Hook {
-    /// Asks about a request; the new object is in the stored version.
+impl Webhook {
+    /// Sends the request for review. `new` is in the storage version.
     pub(super) async fn call(
         &self,
         request: &Request<'_>,
         kind: &Kind,
         new: Option<&Value>,
-    ) -> Result<Reply, Failure> {
-        if request.dry_run && !self.is_harmless {
-            return Err(Failure::Request(Status::bad_request(format!(
+    ) -> Result<WebhookResponse, CallError> {
+        if request.dry_run && !self.supports_dry_run {
+            return Err(CallError::Request(Status::bad_request(format!(
                 "admission webhook {:?} does not support dry run",
                 self.name
             ))));
@@ -50,26 +50,31 @@ impl Hook {
             Some(left) => left.min(self.timeout),
             None => self.timeout,
         };
-        let posted = request.server.post_json(&self.peer, body, timeout).await;
-        let reply = posted.map_err(|why| {
+        let posted = request
+            .server
+            .0
+            .outbound
+            .post_json(&self.peer, body, timeout)
+            .await;
+        let reply = posted.map_err(|error| {
             let url = self.peer.destination.shown(self.timeout);
-            Failure::Call(format!("failed to call webhook: Post {url:?}: {why}"))
+            CallError::Call(format!("failed to call webhook: Post {url:?}: {error}"))
         })?;
-        answer::read(self, &uid, &reply)
-            .map_err(|why| Failure::Call(format!("received invalid webhook response: {why}")))
+        response::parse(self, &uid, &reply)
+            .map_err(|error| CallError::Call(format!("received invalid webhook response: {error}")))
     }
 
     fn review(&self, request: &Request<'_>, kind: &Kind, new: Option<&Value>, uid: &str) -> Bytes {
         let versioned = Versioned::new(request, kind, new);
-        let mut asked = request_json(request, &versioned);
-        asked.insert("uid".into(), uid.into());
+        let mut review_request = request_json(request, &versioned);
+        review_request.insert("uid".into(), uid.into());
         let object = |found: Option<&Value>| found.cloned().unwrap_or_default();
-        asked.insert("object".into(), object(versioned.new.as_deref()));
-        asked.insert("oldObject".into(), object(versioned.old.as_deref()));
+        review_request.insert("object".into(), object(versioned.new.as_deref()));
+        review_request.insert("oldObject".into(), object(versioned.old.as_deref()));
         let review = json!({
             "apiVersion": self.review_version,
             "kind": "AdmissionReview",
-            "request": asked,
+            "request": review_request,
         });
         review.to_string().into()
     }

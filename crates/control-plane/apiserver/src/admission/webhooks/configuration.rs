@@ -9,12 +9,12 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::super::Request;
-use super::super::expressions::{Conditions, Source};
-use super::super::matching::{Criteria, name_of};
+use super::super::expressions::{Conditions, VariableSource};
+use super::super::matching::{MatchCriteria, name_of};
 use super::super::review::Versioned;
-use crate::authz::forbidden_because;
-use crate::options::Target;
-use crate::outbound::Peer;
+use crate::authz::forbidden_target;
+use crate::extensions::outbound::Peer;
+use crate::request::Target;
 
 /// Upstream's default of `timeoutSeconds`.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
@@ -22,23 +22,22 @@ const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
 /// A MutatingWebhookConfiguration or a ValidatingWebhookConfiguration.
 pub(super) struct Configuration {
     pub(super) name: String,
-    pub(super) hooks: Vec<Hook>,
+    pub(super) hooks: Vec<Webhook>,
 }
 
-/// One webhook.
-pub(super) struct Hook {
+pub(super) struct Webhook {
     pub(super) name: String,
     pub(super) peer: Peer,
     pub(super) timeout: Duration,
     /// Whether requests are accepted if the webhook fails (`failurePolicy: Ignore`).
-    pub(super) may_fail: bool,
-    /// Whether it may be asked about what will not be written.
-    pub(super) is_harmless: bool,
-    /// Whether it wants to see what later ones made of the object.
-    pub(super) is_reinvoked: bool,
+    pub(super) ignores_failures: bool,
+    /// Whether it may be called for dry runs (`sideEffects` is `None` or `NoneOnDryRun`).
+    pub(super) supports_dry_run: bool,
+    /// `reinvocationPolicy: IfNeeded`.
+    pub(super) reinvoke_if_needed: bool,
     /// `admission.k8s.io/v1` or `.../v1beta1`.
     pub(super) review_version: &'static str,
-    criteria: Criteria,
+    criteria: MatchCriteria,
     conditions: Conditions,
 }
 
@@ -51,12 +50,12 @@ impl<'de> Deserialize<'de> for Configuration {
                 .as_str()
                 .unwrap_or_default()
                 .to_owned(),
-            hooks: hooks.map(Hook::new).collect(),
+            hooks: hooks.map(Webhook::new).collect(),
         })
     }
 }
 
-impl Hook {
+impl Webhook {
     fn new(webhook: &Value) -> Self {
         let seconds = webhook["timeoutSeconds"].as_u64();
         let versions = webhook["admissionReviewVersions"].as_array();
@@ -68,20 +67,20 @@ impl Hook {
         });
         Self {
             name: webhook["name"].as_str().unwrap_or_default().to_owned(),
-            peer: Peer::of_client_config(&webhook["clientConfig"]),
+            peer: Peer::from_client_config(&webhook["clientConfig"]),
             timeout: Duration::from_secs(seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS).max(1)),
-            may_fail: webhook["failurePolicy"] == "Ignore",
-            is_harmless: ["None", "NoneOnDryRun"]
+            ignores_failures: webhook["failurePolicy"] == "Ignore",
+            supports_dry_run: ["None", "NoneOnDryRun"]
                 .iter()
-                .any(|known| webhook["sideEffects"] == *known),
-            is_reinvoked: webhook["reinvocationPolicy"] == "IfNeeded",
+                .any(|class| webhook["sideEffects"] == *class),
+            reinvoke_if_needed: webhook["reinvocationPolicy"] == "IfNeeded",
             review_version: version.unwrap_or("admission.k8s.io/v1"),
-            criteria: Criteria::of_webhook(webhook),
+            criteria: MatchCriteria::from_webhook(webhook),
             conditions: Conditions::new(&webhook["matchConditions"], &admission::conditions()),
         }
     }
 
-    /// The version in which the hook wants to judge the request, if it does.
+    /// The version in which to send the request, or `None` if the webhook does not match it.
     pub(super) fn matched(
         &self,
         request: &Request<'_>,
@@ -94,17 +93,20 @@ impl Hook {
             return Ok(Some(kind));
         }
         let versioned = Versioned::new(request, &kind, new);
-        let source = Source::new(request, &versioned, false);
+        let source = VariableSource::new(request, &versioned, false);
         let request_type = admission::request_type();
-        match self.conditions.hold(&source.variables(&request_type)) {
+        match self
+            .conditions
+            .evaluate_all(&source.variables(&request_type))
+        {
             Ok(holds) => Ok(holds.then_some(kind)),
-            Err(_) if self.may_fail => Ok(None),
-            Err(why) => {
+            Err(_) if self.ignores_failures => Ok(None),
+            Err(error) => {
                 let target = Target {
                     name: name_of(request, new).to_owned(),
                     ..request.target.clone()
                 };
-                Err(forbidden_because(&target, &why))
+                Err(forbidden_target(&target, &error))
             }
         }
     }

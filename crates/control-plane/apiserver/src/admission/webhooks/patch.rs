@@ -7,22 +7,22 @@ use serde_json::Value;
 
 use super::super::Request;
 use super::super::review::Versioned;
-use super::call::Reply;
-use super::configuration::Hook;
-use crate::decode::{check_type, match_namespace, strict_errors};
+use super::call::WebhookResponse;
+use super::configuration::Webhook;
 use crate::patch::json;
+use crate::request::decode::{check_type, match_namespace, strict_errors};
 
-fn internal(why: impl std::fmt::Display) -> Status {
-    Status::internal(format!("Internal error occurred: {why}"))
+fn internal(message: impl std::fmt::Display) -> Status {
+    Status::internal(format!("Internal error occurred: {message}"))
 }
 
-/// Changes the object, which is in the stored version; answers whether it is another now.
+/// Patches the object, which is in the storage version. Returns whether it changed.
 pub(super) fn apply(
     request: &Request<'_>,
-    hook: &Hook,
+    hook: &Webhook,
     kind: &Kind,
     object: &mut Option<Value>,
-    reply: &Reply,
+    reply: &WebhookResponse,
 ) -> Result<bool, Status> {
     let Some(patch) = &reply.patch else {
         return Ok(false);
@@ -33,18 +33,20 @@ pub(super) fn apply(
             hook.name
         )));
     };
-    let shown = Versioned::new(request, kind, Some(stored)).new;
-    let mut new = shown.map(std::borrow::Cow::into_owned).unwrap_or_default();
-    json::apply(&mut new, patch).map_err(|why| internal(why.message))?;
+    let converted = Versioned::new(request, kind, Some(stored)).new;
+    let mut new = converted
+        .map(std::borrow::Cow::into_owned)
+        .unwrap_or_default();
+    json::apply(&mut new, patch).map_err(|error| internal(error.message))?;
     let patched = Size::of(&new).check("the object that a webhook patched");
     patched.map_err(internal)?;
-    // A Binding or another body of an action has no kind of ours to be checked against.
+    // The body of a subresource, such as a Binding, does not have the schema of `kind`.
     if stored["kind"] == kind.stored().kind() {
-        check_type(kind, &mut new).map_err(|why| internal(why.message))?;
+        check_type(kind, &mut new).map_err(|error| internal(error.message))?;
         let (server, target) = (request.server, request.target);
         server.check_item_count(target, kind, &new)?;
         strict_errors(kind, &mut new).map_err(internal)?;
-        match_namespace(target, &mut new).map_err(|why| internal(why.message))?;
+        match_namespace(target, &mut new).map_err(|error| internal(error.message))?;
         server.apply_defaults(target, kind, &mut new)?;
         kind.to_stored(&mut new);
     }

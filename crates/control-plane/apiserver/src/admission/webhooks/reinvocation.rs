@@ -4,55 +4,55 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// Where the mutating phase of one request stands.
+/// The state of one request's mutating phase, which has at most two rounds.
 #[derive(Debug, Default)]
 pub(in crate::admission) struct Reinvocation {
-    is_second: bool,
-    /// The chain has to be gone through again.
-    is_wanted: bool,
-    /// Hooks that were called and want to be called again when the object changes.
+    is_second_round: bool,
+    /// A webhook changed the object, so a second round is needed.
+    needs_second_round: bool,
+    /// Called webhooks with `reinvocationPolicy: IfNeeded`, after which the object has not changed yet.
     called: BTreeSet<String>,
-    /// Those of them behind which it did.
+    /// Webhooks to call in the second round.
     due: BTreeSet<String>,
-    /// The object as the last round left it.
-    left: Option<Value>,
+    /// The object at the end of the first round.
+    last_output: Option<Value>,
 }
 
 impl Reinvocation {
     /// Whether webhooks have to be called again. That happens once at most.
-    pub(in crate::admission) fn begins_again(&mut self) -> bool {
-        let again = self.is_wanted && !self.is_second;
-        self.is_second |= again;
+    pub(in crate::admission) fn start_next_round(&mut self) -> bool {
+        let again = self.needs_second_round && !self.is_second_round;
+        self.is_second_round |= again;
         again
     }
 
-    /// The hooks' turn in a round: other plugins may have changed the object since the last one.
+    /// Starts the webhooks' part of a round. Other plugins may have changed the object since the first round.
     pub(super) fn enter(&mut self, object: Option<&Value>) {
-        if self.is_second && self.left.as_ref() != object {
+        if self.is_second_round && self.last_output.as_ref() != object {
             self.changed();
         }
     }
 
-    /// The hooks' turn is over.
+    /// Ends the webhooks' part of a round.
     pub(super) fn leave(&mut self, object: Option<&Value>) {
-        // Only a second round compares.
-        if self.is_wanted && !self.is_second {
-            self.left = object.cloned();
+        // The copy is only needed for a second round.
+        if self.needs_second_round && !self.is_second_round {
+            self.last_output = object.cloned();
         }
     }
 
-    /// Whether a hook that matches is to be called: all are in the first round, none for the first time in the second.
+    /// Whether to call a matching webhook. The second round only calls webhooks that the first one called.
     pub(super) fn is_due(&self, uid: &str) -> bool {
-        !self.is_second || self.due.contains(uid)
+        !self.is_second_round || self.due.contains(uid)
     }
 
-    /// A hook was called.
-    pub(super) fn called(&mut self, uid: String, wants_more: bool, changed: bool) {
+    /// Records a call, and whether it changed the object.
+    pub(super) fn called(&mut self, uid: String, reinvoke: bool, changed: bool) {
         if changed {
             self.changed();
-            self.is_wanted = true;
+            self.needs_second_round = true;
         }
-        if wants_more {
+        if reinvoke {
             self.called.insert(uid);
         }
     }
@@ -67,19 +67,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hooks_before_a_change_are_asked_once_more() {
+    fn earlier_webhooks_are_reinvoked_once_after_change() {
         let mut state = Reinvocation::default();
         state.enter(None);
         assert!(state.is_due("a") && state.is_due("b"));
         state.called("a".into(), true, false);
         state.called("b".into(), true, true);
         state.leave(None);
-        assert!(state.begins_again());
+        assert!(state.start_next_round());
         state.enter(None);
-        assert!(state.is_due("a"), "b changed the object behind it");
-        assert!(!state.is_due("b"), "nothing changed behind b");
-        assert!(!state.is_due("c"), "never for the first time");
+        assert!(state.is_due("a"), "b changed the object after a");
+        assert!(!state.is_due("b"), "nothing changed after b");
+        assert!(!state.is_due("c"), "c was not called in the first round");
         state.called("a".into(), true, true);
-        assert!(!state.begins_again());
+        assert!(!state.start_next_round());
     }
 }

@@ -1,4 +1,4 @@
-//! Webhooks against a real TLS server: refusals, patches, time-outs, dry runs, reinvocation, selectors.
+//! Tests of webhooks against a real TLS server: denials, patches, timeouts, dry runs, reinvocation and selectors.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use kontiki_base::status::{Reason, Status};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::body::Body;
-use crate::options::{DeleteOptions, WriteOptions, Written};
-use crate::outbound::tests::{Extension, Reply};
+use crate::extensions::outbound::tests::{Extension, Reply};
+use crate::request::body::Body;
+use crate::request::{DeleteOptions, WriteOptions, Written};
 use crate::server::ApiServer;
 use crate::testing::{admin, collection, create, object};
 
@@ -34,7 +34,7 @@ fn patched(review: &Value, patch: &Value) -> Reply {
     reply(review, response)
 }
 
-/// A webhook for ConfigMaps, with fields of the test's own.
+/// A webhook for ConfigMaps. `fields` overrides its defaults.
 fn hook(extension: &Extension, path: &str, fields: Value) -> Value {
     let mut hook = json!({
         "name": format!("{}.example.com", path.trim_start_matches('/')),
@@ -43,9 +43,7 @@ fn hook(extension: &Extension, path: &str, fields: Value) -> Value {
         "sideEffects": "None",
         "admissionReviewVersions": ["v1"],
     });
-    for (field, value) in fields.as_object().into_iter().flatten() {
-        hook[field] = value.clone();
-    }
+    json_patch::merge(&mut hook, &fields);
     hook
 }
 
@@ -63,23 +61,27 @@ async fn mutating(server: &ApiServer, hooks: Vec<Value>) {
     configure(server, "mutatingwebhookconfigurations", "changers", hooks).await;
 }
 
-async fn try_create(server: &ApiServer, map: Value, dry_run: bool) -> Result<Written, Status> {
+async fn try_create(
+    server: &ApiServer,
+    config_map: Value,
+    dry_run: bool,
+) -> Result<Written, Status> {
     let options = WriteOptions {
         dry_run,
         ..WriteOptions::default()
     };
     let target = collection("configmaps", "default");
     server
-        .create(&admin(), &target, Body::from(map), &options)
+        .create(&admin(), &target, Body::from(config_map), &options)
         .await
 }
 
-fn map(name: &str) -> Value {
+fn config_map(name: &str) -> Value {
     json!({"metadata": {"name": name, "labels": {"app": name}}, "data": {"a": "1"}})
 }
 
 #[tokio::test]
-async fn a_refusal_has_the_hooks_words_and_code() {
+async fn denial_has_webhook_message_and_code() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&seen);
     let extension = Extension::start(&[NAME], move |path, review| {
@@ -96,12 +98,12 @@ async fn a_refusal_has_the_hooks_words_and_code() {
     .await;
     let server = extension.server().await;
     validating(&server, vec![hook(&extension, "/deny", json!({}))]).await;
-    let refused = try_create(&server, map("a"), false)
+    let error = try_create(&server, config_map("a"), false)
         .await
         .expect_err("denied");
-    assert_eq!(refused.reason, Reason::Forbidden);
+    assert_eq!(error.reason, Reason::Forbidden);
     assert_eq!(
-        refused.message,
+        error.message,
         "admission webhook \"deny.example.com\" denied the request: not today"
     );
     let review = seen.lock().pop().expect("a review");
@@ -122,7 +124,7 @@ async fn a_refusal_has_the_hooks_words_and_code() {
 }
 
 #[tokio::test]
-async fn deletions_are_judged_too_and_silence_is_told() {
+async fn mutating_webhook_can_deny_deletion_without_message() {
     let extension = Extension::start(&[NAME], |_, review| {
         let is_deletion = review["request"]["operation"] == "DELETE"
             && review["request"]["object"].is_null()
@@ -132,21 +134,23 @@ async fn deletions_are_judged_too_and_silence_is_told() {
     .await;
     let server = extension.server().await;
     mutating(&server, vec![hook(&extension, "/keep", json!({}))]).await;
-    try_create(&server, map("a"), false).await.expect("allowed");
+    try_create(&server, config_map("a"), false)
+        .await
+        .expect("allowed");
     let target = object("configmaps", "default", "a");
-    let refused = server
+    let error = server
         .delete(&admin(), &target, &DeleteOptions::default())
         .await;
-    let refused = refused.expect_err("denied");
-    assert_eq!(refused.reason, Reason::BadRequest);
+    let error = error.expect_err("denied");
+    assert_eq!(error.reason, Reason::BadRequest);
     assert_eq!(
-        refused.message,
+        error.message,
         "admission webhook \"keep.example.com\" denied the request without explanation"
     );
 }
 
 #[tokio::test]
-async fn patches_are_applied_in_order_and_must_leave_an_object_of_its_kind() {
+async fn patches_apply_in_order_and_result_is_checked() {
     let extension = Extension::start(&[NAME], |path, review| {
         let data = &review["request"]["object"]["data"];
         let patch = match path {
@@ -169,24 +173,26 @@ async fn patches_are_applied_in_order_and_must_leave_an_object_of_its_kind() {
     let hooks = ["/first", "/second", "/broken", "/moves"];
     let hooks = hooks.map(|path| hook(&extension, path, json!({})));
     mutating(&server, hooks.into()).await;
-    let written = try_create(&server, map("a"), false).await.expect("allowed");
+    let written = try_create(&server, config_map("a"), false)
+        .await
+        .expect("allowed");
     let data = written.object.value()["data"].clone();
     assert_eq!(
         data,
         json!({"a": "1", "first": "yes", "second": "saw first"})
     );
     for a in ["break", "move"] {
-        let mut bad = map("b");
+        let mut bad = config_map("b");
         bad["data"]["a"] = a.into();
-        let refused = try_create(&server, bad, false)
+        let error = try_create(&server, bad, false)
             .await
-            .expect_err("no ConfigMap");
-        assert_eq!(refused.reason, Reason::InternalError, "{refused}");
+            .expect_err("the patched object is invalid");
+        assert_eq!(error.reason, Reason::InternalError, "{error}");
     }
 }
 
 #[tokio::test]
-async fn failures_mean_what_the_policy_says() {
+async fn call_errors_follow_failure_policy() {
     let extension = Extension::start(&[NAME], |path, review| match path {
         "/hangs" => Reply::Never,
         "/giant" => Reply::Bytes(limits::WEBHOOK_REPLY_BYTES + 1),
@@ -199,7 +205,7 @@ async fn failures_mean_what_the_policy_says() {
     .await;
     for (path, expected) in [
         ("/hangs", "context deadline exceeded"),
-        ("/giant", "the reply is longer than"),
+        ("/giant", "the response is larger than"),
         (
             "/stranger",
             "received invalid webhook response: expected response.uid=",
@@ -213,40 +219,39 @@ async fn failures_mean_what_the_policy_says() {
             let server = extension.server().await;
             let fields = json!({"failurePolicy": policy, "timeoutSeconds": 1});
             validating(&server, vec![hook(&extension, path, fields)]).await;
-            let written = try_create(&server, map("a"), false).await;
+            let written = try_create(&server, config_map("a"), false).await;
             if policy == "Ignore" {
-                written.expect("goes on without it");
+                written.expect("the failure is ignored");
                 continue;
             }
-            let refused = written.expect_err("must not go on");
-            assert_eq!(refused.reason, Reason::InternalError);
+            let error = written.expect_err("the failure rejects the request");
+            assert_eq!(error.reason, Reason::InternalError);
             let start = "Internal error occurred: failed calling webhook \"";
-            assert!(refused.message.starts_with(start), "{}", refused.message);
-            assert!(refused.message.contains(expected), "{}", refused.message);
+            assert!(error.message.starts_with(start), "{}", error.message);
+            assert!(error.message.contains(expected), "{}", error.message);
         }
     }
 }
 
 #[tokio::test]
-async fn a_dry_run_asks_only_who_has_no_side_effects() {
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let log = Arc::clone(&seen);
-    let extension = Extension::start(&[NAME], move |_, review| {
-        log.lock().push(review["request"]["dryRun"].clone());
-        reply(&review, json!({"allowed": true}))
-    })
-    .await;
+async fn dry_run_calls_webhook_without_side_effects() {
+    let (extension, seen) = requests::recording_webhook().await;
     let server = extension.server().await;
     let fields = json!({"sideEffects": "NoneOnDryRun"});
     validating(&server, vec![hook(&extension, "/pure", fields)]).await;
-    try_create(&server, map("a"), true)
+    try_create(&server, config_map("a"), true)
         .await
-        .expect("may be asked");
-    assert_eq!(*seen.lock(), [true]);
+        .expect("the webhook supports dry runs");
+    let dry_runs: Vec<_> = seen
+        .lock()
+        .iter()
+        .map(|request| request["dryRun"].clone())
+        .collect();
+    assert_eq!(dry_runs, [true]);
 }
 
 #[tokio::test]
-async fn hooks_are_asked_again_when_a_later_one_changes_the_object() {
+async fn webhook_is_reinvoked_after_later_change() {
     let calls = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&calls);
     let extension = Extension::start(&[NAME], move |path, review| {
@@ -272,7 +277,9 @@ async fn hooks_are_asked_again_when_a_later_one_changes_the_object() {
         hook(&extension, "/late", json!({})),
     ];
     mutating(&server, hooks).await;
-    let written = try_create(&server, map("a"), false).await.expect("allowed");
+    let written = try_create(&server, config_map("a"), false)
+        .await
+        .expect("allowed");
     assert_eq!(written.object.value()["data"]["early"], "saw late");
     assert_eq!(*calls.lock(), ["/early", "/once", "/late", "/early"]);
 }
@@ -288,9 +295,7 @@ async fn selectors_rules_and_conditions_choose_the_requests() {
     .await;
     let rule = |fields: Value| {
         let mut rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
-        for (field, value) in fields.as_object().into_iter().flatten() {
-            rule[field] = value.clone();
-        }
+        json_patch::merge(&mut rule, &fields);
         json!({"rules": [rule]})
     };
     let condition =
@@ -340,13 +345,13 @@ async fn selectors_rules_and_conditions_choose_the_requests() {
     ] {
         let server = extension.server().await;
         validating(&server, vec![hook(&extension, "/deny", fields.clone())]).await;
-        let written = try_create(&server, map("a"), false).await;
+        let written = try_create(&server, config_map("a"), false).await;
         assert_eq!(written.is_err(), is_seen, "{fields}");
     }
 }
 
 #[tokio::test]
-async fn an_equal_resource_is_shown_in_the_version_that_the_rule_names() {
+async fn equivalent_match_converts_to_rule_version() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&seen);
     let extension = Extension::start(&[NAME], move |_, review| {
@@ -368,14 +373,14 @@ async fn an_equal_resource_is_shown_in_the_version_that_the_rule_names() {
     let stored = create(&server, resource, "default", scaler).await;
     assert_eq!(stored["apiVersion"], "autoscaling/v2");
     assert_eq!(stored["metadata"]["labels"]["seen"], "true");
-    let request = seen.lock().pop().expect("asked");
+    let request = seen.lock().pop().expect("the webhook was called");
     assert_eq!(request["kind"]["version"], "v1");
     assert_eq!(request["requestKind"]["version"], "v2");
     assert_eq!(request["object"]["apiVersion"], "autoscaling/v1");
 }
 
 #[tokio::test]
-async fn nobody_locks_himself_out() {
+async fn webhook_configurations_are_exempt_from_webhooks() {
     let extension = Extension::start(&[NAME], |_, review| {
         reply(&review, json!({"allowed": false}))
     })
@@ -385,7 +390,7 @@ async fn nobody_locks_himself_out() {
         {"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]},
     ]});
     validating(&server, vec![hook(&extension, "/all", all)]).await;
-    try_create(&server, map("a"), false)
+    try_create(&server, config_map("a"), false)
         .await
         .expect_err("denied");
     let resource = "validatingwebhookconfigurations.admissionregistration.k8s.io";
@@ -393,8 +398,8 @@ async fn nobody_locks_himself_out() {
     let deleted = server
         .delete(&admin(), &target, &DeleteOptions::default())
         .await;
-    deleted.expect("stays possible");
-    try_create(&server, map("a"), false)
+    deleted.expect("webhook configurations are exempt");
+    try_create(&server, config_map("a"), false)
         .await
-        .expect("nobody is asked");
+        .expect("the webhook is gone");
 }

@@ -6,15 +6,15 @@ use url::Url;
 
 use super::mapping::{ClaimMappings, ClaimRule, Mapping, UserRule};
 use super::provider::Source;
-use crate::outbound::{Trust, direct};
-use crate::service_accounts::ISSUER as SERVICE_ACCOUNT_ISSUER;
+use crate::authn::service_accounts::ISSUER as SERVICE_ACCOUNT_ISSUER;
+use crate::extensions::outbound::{Trust, direct};
 
 const KIND: &str = "AuthenticationConfiguration";
 const VERSIONS: [&str; 2] = [
     "apiserver.config.k8s.io/v1",
     "apiserver.config.k8s.io/v1beta1",
 ];
-/// The most issuers, as in Kubernetes.
+/// Maximum number of issuers, as in Kubernetes.
 const ISSUERS: usize = 64;
 
 /// A field of an `AuthenticationConfiguration` that is invalid or not supported.
@@ -87,18 +87,21 @@ pub(super) fn parse(mut tree: Value) -> Result<Vec<Authenticator>, ConfigError> 
         return Err(invalid("apiVersion", expected));
     }
     if file.anonymous.is_some() {
-        let why = "not supported: health checks are always anonymous, other requests never";
-        return Err(invalid("anonymous", why));
+        let message = "not supported: health checks are always anonymous, other requests never";
+        return Err(invalid("anonymous", message));
     }
     if file.jwt.len() > ISSUERS {
         return Err(invalid("jwt", format!("must have at most {ISSUERS} items")));
     }
     let mut found = Vec::new();
     for (idx, entry) in file.jwt.into_iter().enumerate() {
-        let at = format!("jwt[{idx}]");
-        let jwt = Jwt::deserialize(entry).map_err(|error| invalid(&at, error))?;
+        let path = format!("jwt[{idx}]");
+        let jwt = Jwt::deserialize(entry).map_err(|error| invalid(&path, error))?;
         let authenticator = jwt.validate(&found);
-        found.push(authenticator.map_err(|it| invalid(format!("{at}.{}", it.field), it.problem))?);
+        found.push(
+            authenticator
+                .map_err(|error| invalid(format!("{path}.{}", error.field), error.problem))?,
+        );
     }
     Ok(found)
 }
@@ -143,13 +146,13 @@ impl Jwt {
 impl Issuer {
     fn source(&self) -> Result<Source, ConfigError> {
         if !self.egress_selector_type.is_empty() {
-            let why = "not supported: replicas connect to the provider directly";
-            return Err(invalid("issuer.egressSelectorType", why));
+            let message = "not supported: replicas connect to the provider directly";
+            return Err(invalid("issuer.egressSelectorType", message));
         }
         https_url("issuer.url", &self.url)?;
         if self.url == SERVICE_ACCOUNT_ISSUER {
-            let why = "must not be the issuer of ServiceAccount tokens";
-            return Err(invalid("issuer.url", why));
+            let message = "must not be the issuer of ServiceAccount tokens";
+            return Err(invalid("issuer.url", message));
         }
         let base = self.url.trim_end_matches('/');
         let discovery_url = match self.discovery_url.as_str() {
@@ -186,8 +189,8 @@ impl Issuer {
             "MatchAny" => Ok(()),
             "" if audiences.len() == 1 => Ok(()),
             _ => {
-                let why = "must be MatchAny, and may only be left out for a single audience";
-                Err(invalid("issuer.audienceMatchPolicy", why))
+                let message = "must be MatchAny, and may only be left out for a single audience";
+                Err(invalid("issuer.audienceMatchPolicy", message))
             }
         }
     }
@@ -200,8 +203,8 @@ fn https_url(field: &str, text: &str) -> Result<Url, ConfigError> {
     }
     let has_user = !url.username().is_empty() || url.password().is_some();
     if has_user || url.query().is_some() || url.fragment().is_some() {
-        let why = "must not contain a user name, a password, a query or a fragment";
-        return Err(invalid(field, why));
+        let message = "must not contain a user name, a password, a query or a fragment";
+        return Err(invalid(field, message));
     }
     Ok(url)
 }

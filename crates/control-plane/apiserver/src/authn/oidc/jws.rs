@@ -14,7 +14,7 @@ use super::Rejection;
 
 /// The longest token that is parsed. Tokens that list hundreds of groups have about 16 KiB.
 const TOKEN_BYTES: usize = 128 * 1024;
-/// The most keys of one provider. A token without a key id is tried with each.
+/// Maximum number of keys of one provider. A token without a key id is tried with each.
 const KEYS: usize = 100;
 
 /// A parsed token. Its claims cannot be trusted before `verify` has succeeded.
@@ -43,7 +43,7 @@ pub(super) struct Key {
 
 enum Material {
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
-    /// An uncompressed point. Its length tells the curve, which ring checks against the algorithm.
+    /// An uncompressed point. Its length determines the curve, which ring checks against the algorithm.
     Ec(Vec<u8>),
 }
 
@@ -117,7 +117,7 @@ impl Key {
             return None;
         }
         let bytes = |name: &str| decode(jwk[name].as_str()?.trim_end_matches('='));
-        // Some providers keep the sign byte of a number, which ring refuses.
+        // Some providers keep the sign byte of a number, which ring rejects.
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|b| *b == 0).collect());
         let material = match (jwk["kty"].as_str()?, jwk["crv"].as_str()) {
             ("RSA", _) => Material::Rsa(RsaPublicKeyComponents {

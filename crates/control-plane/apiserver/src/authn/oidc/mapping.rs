@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::Rejection;
 use super::config::{ConfigError, invalid};
-use crate::options::User;
+use crate::request::User;
 
 /// The extra attribute that identifies a token in the audit log.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
@@ -78,7 +78,7 @@ struct Rule {
 }
 
 struct Expression {
-    /// Its path in the configuration.
+    /// The expression's path in the configuration.
     field: String,
     /// The name of its only variable.
     variable: &'static str,
@@ -125,7 +125,7 @@ impl Mapping {
         Ok(mapping)
     }
 
-    fn add_claim_rule(&mut self, at: &str, rule: ClaimRule) -> Result<(), ConfigError> {
+    fn add_claim_rule(&mut self, parent: &str, rule: ClaimRule) -> Result<(), ConfigError> {
         match (rule.claim.is_empty(), rule.expression.is_empty()) {
             (false, true) if rule.message.is_empty() => {
                 if self
@@ -133,26 +133,26 @@ impl Mapping {
                     .insert(rule.claim, rule.required_value)
                     .is_some()
                 {
-                    return Err(invalid(format!("{at}.claim"), "duplicate value"));
+                    return Err(invalid(format!("{parent}.claim"), "duplicate value"));
                 }
             }
             (true, false) if rule.required_value.is_empty() => {
-                let field = format!("{at}.expression");
+                let field = format!("{parent}.expression");
                 self.claim_rules.push(Rule {
                     condition: Expression::compile(field, "claims", &rule.expression, true)?,
                     message: rule.message,
                 });
             }
             _ => {
-                let why = "expected either claim and requiredValue, or expression and message";
-                return Err(invalid(at, why));
+                let detail = "expected either claim and requiredValue, or expression and message";
+                return Err(invalid(parent, detail));
             }
         }
         Ok(())
     }
 
-    fn add_extra(&mut self, at: &str, extra: ExtraMapping) -> Result<(), ConfigError> {
-        let invalid_key = |why| Err(invalid(format!("{at}.key"), why));
+    fn add_extra(&mut self, parent: &str, extra: ExtraMapping) -> Result<(), ConfigError> {
+        let invalid_key = |error| Err(invalid(format!("{parent}.key"), error));
         let (domain, path) = extra.key.split_once('/').unwrap_or_default();
         let is_path_char = |c: char| {
             c.is_ascii_lowercase() || c.is_ascii_digit() || "/-._~%!$&'()*+,;=:".contains(c)
@@ -165,7 +165,7 @@ impl Mapping {
         if domain.ends_with(".k8s.io") || domain.ends_with(".kubernetes.io") {
             return invalid_key("k8s.io, kubernetes.io and their subdomains are reserved");
         }
-        let field = format!("{at}.valueExpression");
+        let field = format!("{parent}.valueExpression");
         let value = Expression::compile(field, "claims", &extra.value_expression, false)?;
         match self.extra.insert(extra.key, value) {
             Some(_) => invalid_key("duplicate value"),
@@ -181,7 +181,7 @@ impl Mapping {
         }
         self.claim_rules
             .iter()
-            .try_for_each(|it| it.check(claims))?;
+            .try_for_each(|rule| rule.check(claims))?;
         let mut user = User {
             name: self.username(claims)?,
             ..User::default()
@@ -204,7 +204,9 @@ impl Mapping {
         }
         let info = json!({"username": user.name, "uid": user.uid, "groups": user.groups,
             "extra": user.extra});
-        self.user_rules.iter().try_for_each(|it| it.check(&info))?;
+        self.user_rules
+            .iter()
+            .try_for_each(|rule| rule.check(&info))?;
         Ok(user)
     }
 
@@ -216,7 +218,9 @@ impl Mapping {
             }
             Attribute::Claim { name, .. }
                 if name == "email"
-                    && claims.get("email_verified").is_some_and(|it| *it != true) =>
+                    && claims
+                        .get("email_verified")
+                        .is_some_and(|verified| *verified != true) =>
             {
                 Err(Rejection::claim("email_verified", "is not true"))
             }
@@ -237,9 +241,9 @@ fn require_email_verified(
     let rules = rules.iter().map(|rule| &rule.expression);
     let extra = mappings.extra.iter().map(|extra| &extra.value_expression);
     let mut expressions = rules.chain(extra).chain([username]);
-    if selects(username, "email") && !expressions.any(|it| selects(it, "email_verified")) {
-        let why = "uses claims.email, so it, a claim validation rule or an extra mapping must use claims.email_verified";
-        return Err(invalid("claimMappings.username.expression", why));
+    if selects(username, "email") && !expressions.any(|source| selects(source, "email_verified")) {
+        let message = "uses claims.email, so it, a claim validation rule or an extra mapping must use claims.email_verified";
+        return Err(invalid("claimMappings.username.expression", message));
     }
     Ok(())
 }
@@ -258,11 +262,14 @@ fn selects(source: &str, name: &str) -> bool {
 
 impl Attribute {
     fn compile(name: &str, given: ClaimOrExpression) -> Result<Option<Self>, ConfigError> {
-        let at = format!("claimMappings.{name}");
-        let invalid_prefix = |why| Err(invalid(format!("{at}.prefix"), why));
+        let parent = format!("claimMappings.{name}");
+        let invalid_prefix = |error| Err(invalid(format!("{parent}.prefix"), error));
         let (has_claim, has_expression) = (!given.claim.is_empty(), !given.expression.is_empty());
         match (has_claim, has_expression, given.prefix) {
-            (true, true, _) => Err(invalid(&at, "claim and expression are mutually exclusive")),
+            (true, true, _) => Err(invalid(
+                &parent,
+                "claim and expression are mutually exclusive",
+            )),
             (true, false, Some(prefix)) => {
                 let name = given.claim;
                 Ok(Some(Self::Claim { name, prefix }))
@@ -270,7 +277,7 @@ impl Attribute {
             (true, false, None) => invalid_prefix("required with claim; use \"\" for no prefix"),
             (false, _, Some(_)) => invalid_prefix("can only be set together with claim"),
             (false, true, None) => {
-                let field = format!("{at}.expression");
+                let field = format!("{parent}.expression");
                 let expression = Expression::compile(field, "claims", &given.expression, false)?;
                 Ok(Some(Self::Expression(expression)))
             }
@@ -303,7 +310,10 @@ impl Attribute {
         }
         let values = strings(&claims[name])
             .ok_or_else(|| Rejection::claim(name, "is not a string or a list of strings"))?;
-        Ok(values.iter().map(|it| format!("{prefix}{it}")).collect())
+        Ok(values
+            .iter()
+            .map(|value| format!("{prefix}{value}"))
+            .collect())
     }
 }
 
@@ -327,11 +337,11 @@ impl Expression {
         if source.is_empty() {
             return Err(invalid(field, "required"));
         }
-        let of = match variable {
+        let variable_type = match variable {
             "user" => user_type(),
             _ => Type::map(Type::String, Type::Dyn),
         };
-        let environment = Environment::new().with(variable, of);
+        let environment = Environment::new().with(variable, variable_type);
         let program = if is_condition {
             Program::compile_to(source, &environment, &[Type::Bool])
         } else {
@@ -378,7 +388,7 @@ fn user_type() -> Type {
         ("groups", Type::list(Type::String)),
         ("extra", Type::map(Type::String, Type::list(Type::String))),
     ];
-    let fields = fields.map(|(name, of)| (name.to_owned(), of));
+    let fields = fields.map(|(name, variable_type)| (name.to_owned(), variable_type));
     Type::object("kubernetes.UserInfo", fields)
 }
 

@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 use url::Url;
 
 use super::jws::Key;
-use crate::outbound::{self, Trust, direct};
+use crate::extensions::outbound;
+use crate::extensions::outbound::{Trust, direct};
 
 /// Time between fetches, and so the longest time for which a withdrawn key is still accepted.
 const REFRESH_PERIOD: Duration = Duration::from_secs(300);
@@ -45,7 +46,7 @@ pub(super) struct Source {
 pub(super) struct Provider {
     pub(super) source: Source,
     state: watch::Receiver<State>,
-    wanted: Arc<Notify>,
+    refresh_requested: Arc<Notify>,
     fetching: JoinHandle<()>,
 }
 
@@ -62,19 +63,19 @@ enum FetchError {
     Request(Url, outbound::Error),
     #[error("GET {0}: {1}")]
     Response(Url, String),
-    #[error("no answer within {FETCH_TIMEOUT:?}")]
+    #[error("no response within {FETCH_TIMEOUT:?}")]
     Timeout,
 }
 
 impl Provider {
     pub(super) fn start(source: Source) -> Self {
         let (sender, state) = watch::channel(State::default());
-        let wanted = Arc::new(Notify::new());
-        let fetching = keep_fetching(source.clone(), sender, Arc::clone(&wanted));
+        let refresh_requested = Arc::new(Notify::new());
+        let fetching = keep_fetching(source.clone(), sender, Arc::clone(&refresh_requested));
         Self {
             source,
             state,
-            wanted,
+            refresh_requested,
             fetching: spawn(TaskKind::Housekeeping, fetching),
         }
     }
@@ -87,7 +88,7 @@ impl Provider {
     pub(super) async fn refresh(&self) {
         let mut state = self.state.clone();
         let is_down = state.borrow_and_update().error.is_some();
-        self.wanted.notify_one();
+        self.refresh_requested.notify_one();
         if !is_down {
             let _ = timeout(REFRESH_WAIT, state.changed()).await;
         }
@@ -100,7 +101,11 @@ impl Drop for Provider {
     }
 }
 
-async fn keep_fetching(source: Source, state: watch::Sender<State>, wanted: Arc<Notify>) {
+async fn keep_fetching(
+    source: Source,
+    state: watch::Sender<State>,
+    refresh_requested: Arc<Notify>,
+) {
     let issuer = &source.issuer;
     loop {
         let fetched = timeout(FETCH_TIMEOUT, fetch_keys(&source)).await;
@@ -124,18 +129,18 @@ async fn keep_fetching(source: Source, state: watch::Sender<State>, wanted: Arc<
             }
         };
         sleep(FETCH_GAP).await;
-        let _ = timeout(period, wanted.notified()).await;
+        let _ = timeout(period, refresh_requested.notified()).await;
     }
 }
 
 async fn fetch_keys(source: &Source) -> Result<Vec<Key>, FetchError> {
     let url = &source.discovery_url;
     let discovery = get_json(url, &source.trust).await?;
-    let invalid = |url: &Url, why: String| FetchError::Response(url.clone(), why);
+    let invalid = |url: &Url, message: String| FetchError::Response(url.clone(), message);
     let named = &discovery["issuer"];
     if *named != source.issuer {
-        let why = format!("the provider calls itself {named}; issuer.url must be exactly that");
-        return Err(invalid(url, why));
+        let message = format!("the provider's issuer is {named}; issuer.url must match it exactly");
+        return Err(invalid(url, message));
     }
     let keys_url = discovery["jwks_uri"].as_str().map(Url::parse);
     let Some(Ok(keys_url)) = keys_url else {
@@ -143,8 +148,8 @@ async fn fetch_keys(source: &Source) -> Result<Vec<Key>, FetchError> {
     };
     let keys = Key::all(&get_json(&keys_url, &source.trust).await?);
     if keys.is_empty() {
-        let why = "it has no RSA, P-256 or P-384 signing key";
-        return Err(invalid(&keys_url, why.into()));
+        let message = "it has no RSA, P-256 or P-384 signing key";
+        return Err(invalid(&keys_url, message.into()));
     }
     Ok(keys)
 }

@@ -1,4 +1,4 @@
-//! The rules for configurations, claims and signatures. `tests/cluster/oidc.rs` logs in at a real provider.
+//! Tests of OIDC configurations, claims and signatures. The cluster tests log in at a real provider.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -28,7 +28,7 @@ fn username_by(expression: &str) -> Value {
 }
 
 #[test]
-fn invalid_and_unsupported_fields_are_refused_by_name() {
+fn config_errors_name_the_field() {
     let error = |tree| config::parse(tree).err().unwrap().to_string();
     let issuer = |field: &str, value: Value| json!({"issuer": {field: value}});
     let mapping = |field: &str, value: Value| json!({"claimMappings": {field: value}});
@@ -158,7 +158,7 @@ fn claims_are_mapped_and_validated_by_expressions() {
 }
 
 #[test]
-fn tokens_are_only_valid_in_their_time() {
+fn checks_exp_and_nbf_claims() {
     let check = |claims| check_times(&claims, 1_000_000);
     assert_eq!(check(json!({"exp": 1000.5, "nbf": 1060})), Ok(()));
     assert_eq!(check(json!({"exp": 1000})), Err(Rejection::Expired));
@@ -198,8 +198,8 @@ fn only_signatures_of_the_providers_keys_are_accepted() {
         assert_eq!(verify(&token), Some(Err(Rejection::Signature)));
     }
     for name in ["none", "HS256", "ES512"] {
-        let refused = Err(Rejection::Algorithm(name.into()));
-        assert_eq!(verify(&sign(json!({"alg": name}))), Some(refused));
+        let error = Err(Rejection::Algorithm(name.into()));
+        assert_eq!(verify(&sign(json!({"alg": name}))), Some(error));
     }
     assert_eq!(verify(&sign(json!({"alg": "ES256", "crit": ["x"]}))), None);
 }

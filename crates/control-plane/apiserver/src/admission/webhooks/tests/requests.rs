@@ -1,9 +1,9 @@
-//! What a review says of a request: subresources with objects of their own, streams, the options as they were sent.
+//! Tests of the contents of an AdmissionReview: subresources with their own kinds, streams, and the client's options.
 
 use kontiki_scheme::kind::Subresource;
 
 use super::*;
-use crate::options::{FieldValidation, PatchType, Propagation};
+use crate::request::{FieldValidation, PatchType, Propagation};
 use crate::testing::deployment;
 
 fn rules(operation: &str, group: &str, resource: &str) -> Value {
@@ -12,8 +12,8 @@ fn rules(operation: &str, group: &str, resource: &str) -> Value {
     ]})
 }
 
-/// A webhook server that notes the requests it is asked about and lets them pass.
-async fn witness() -> (Extension, Arc<Mutex<Vec<Value>>>) {
+/// A webhook server that records and allows all requests.
+pub(super) async fn recording_webhook() -> (Extension, Arc<Mutex<Vec<Value>>>) {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&seen);
     let extension = Extension::start(&[NAME], move |_, review| {
@@ -25,8 +25,8 @@ async fn witness() -> (Extension, Arc<Mutex<Vec<Value>>>) {
 }
 
 #[tokio::test]
-async fn a_scale_is_judged_as_a_scale() {
-    let (extension, seen) = witness().await;
+async fn scale_review_contains_scale_object() {
+    let (extension, seen) = recording_webhook().await;
     let server = extension.server().await;
     create(&server, "deployments.apps", "default", deployment("web", 2)).await;
     let hooks = ["deployments", "deployments/scale", "*/scale"];
@@ -48,7 +48,7 @@ async fn a_scale_is_judged_as_a_scale() {
     let patched = server
         .patch(&admin(), &target, PatchType::Merge, patch, &options)
         .await;
-    patched.expect("nobody minds");
+    patched.expect("allowed");
     let seen = std::mem::take(&mut *seen.lock());
     assert_eq!(seen.len(), 2, "not the rule for deployments: {seen:?}");
     for request in seen {
@@ -72,7 +72,7 @@ async fn a_scale_is_judged_as_a_scale() {
 }
 
 #[tokio::test]
-async fn a_hook_changes_a_scale_and_through_it_the_workload() {
+async fn mutated_scale_changes_workload() {
     let extension = Extension::start(&[NAME], |_, review| {
         patched(
             &review,
@@ -98,8 +98,8 @@ async fn a_hook_changes_a_scale_and_through_it_the_workload() {
 }
 
 #[tokio::test]
-async fn a_stream_is_judged_by_its_options_and_has_none_of_a_write() {
-    let (extension, seen) = witness().await;
+async fn connect_review_contains_exec_options() {
+    let (extension, seen) = recording_webhook().await;
     let server = extension.server().await;
     let hooks = [("/all", "pods"), ("/exec", "pods/status")];
     let hooks =
@@ -109,10 +109,10 @@ async fn a_stream_is_judged_by_its_options_and_has_none_of_a_write() {
     let mut exec =
         json!({"apiVersion": "v1", "kind": "PodExecOptions", "command": ["sh"], "stdout": true});
     let admitted = server.admit_connect(&admin(), &target, &mut exec).await;
-    admitted.expect("nobody minds");
+    admitted.expect("allowed");
     let seen = std::mem::take(&mut *seen.lock());
     let [request] = seen.as_slice() else {
-        panic!("one rule is about it: {seen:?}");
+        panic!("expected one matching rule: {seen:?}");
     };
     assert_eq!(request["operation"], "CONNECT");
     assert_eq!(
@@ -131,10 +131,10 @@ async fn a_stream_is_judged_by_its_options_and_has_none_of_a_write() {
 }
 
 #[tokio::test]
-async fn a_deletion_tells_its_options() {
-    let (extension, seen) = witness().await;
+async fn delete_review_contains_delete_options() {
+    let (extension, seen) = recording_webhook().await;
     let server = extension.server().await;
-    let stored = create(&server, "configmaps", "default", map("a")).await;
+    let stored = create(&server, "configmaps", "default", config_map("a")).await;
     validating(&server, vec![hook(&extension, "/d", json!({}))]).await;
     let target = object("configmaps", "default", "a");
     let uid = stored["metadata"]["uid"].as_str().map(str::to_owned);
@@ -146,8 +146,8 @@ async fn a_deletion_tells_its_options() {
         ..DeleteOptions::default()
     };
     let deleted = server.delete(&admin(), &target, &options).await;
-    deleted.expect("nobody minds");
-    let request = seen.lock().pop().expect("asked");
+    deleted.expect("allowed");
+    let request = seen.lock().pop().expect("the webhook was called");
     let expected = json!({
         "apiVersion": "meta.k8s.io/v1", "kind": "DeleteOptions", "dryRun": ["All"], "gracePeriodSeconds": 0,
         "preconditions": {"uid": uid}, "propagationPolicy": "Foreground",
@@ -156,7 +156,7 @@ async fn a_deletion_tells_its_options() {
 }
 
 #[tokio::test]
-async fn a_refusal_keeps_the_code_reason_and_details_that_it_was_given() {
+async fn denial_keeps_code_reason_and_details() {
     let extension = Extension::start(&[NAME], |_, review| {
         let status = json!({"code": 451, "reason": "AlreadyExists", "message": "the law",
             "details": {"causes": [{"reason": "Law", "message": "forbids"}], "retryAfterSeconds": 7}});
@@ -165,7 +165,7 @@ async fn a_refusal_keeps_the_code_reason_and_details_that_it_was_given() {
     .await;
     let server = extension.server().await;
     validating(&server, vec![hook(&extension, "/law", json!({}))]).await;
-    // Also an apply, which would take such a reason of the store for a lost race.
+    // Use an apply, which would retry if it mistook this `AlreadyExists` for the store's.
     let target = object("configmaps", "default", "a");
     let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
     let options = WriteOptions {
@@ -176,13 +176,13 @@ async fn a_refusal_keeps_the_code_reason_and_details_that_it_was_given() {
     let applied = server
         .patch(&admin(), &target, patch, Body::from(config), &options)
         .await;
-    let refused = applied.expect_err("refused");
-    assert_eq!(refused.http_code(), 451);
+    let error = applied.expect_err("refused");
+    assert_eq!(error.http_code(), 451);
     let expected = json!({
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 451,
         "reason": "AlreadyExists",
         "message": "admission webhook \"law.example.com\" denied the request: the law",
         "details": {"causes": [{"reason": "Law", "message": "forbids"}], "retryAfterSeconds": 7},
     });
-    assert_eq!(refused.to_json(), expected);
+    assert_eq!(error.to_json(), expected);
 }

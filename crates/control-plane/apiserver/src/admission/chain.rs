@@ -1,0 +1,174 @@
+//! The list of admission plugins, and the two phases that run them.
+
+use kontiki_base::status::Status;
+use kontiki_scheme::admission::Requester;
+use serde_json::Value;
+
+use super::{
+    Effects, Operation, Plugin, Request, certificates, claim_resize, external_ips, limit_ranger,
+    pod_security, pod_topology_labels, policies, resource_quota, service_account, storage_in_use,
+    trace_context, webhooks,
+};
+use crate::request::{Context, Target, WriteOptions};
+use crate::server::ApiServer;
+
+/// All plugins with their names: first our own, then upstream's in the order of its `AllOrderedPlugins`. Plugins that only concern one kind are
+/// hooks of that kind, which `kontiki-registry` calls.
+static PLUGINS: &[(&str, &dyn Plugin)] = &[
+    ("TraceContext", &trace_context::TraceContext),
+    ("LimitRanger", &limit_ranger::LimitRanger),
+    ("ServiceAccount", &service_account::ServiceAccount),
+    ("PodSecurity", &pod_security::PodSecurity),
+    (
+        "StorageObjectInUseProtection",
+        &storage_in_use::StorageObjectInUseProtection,
+    ),
+    ("PersistentVolumeClaimResize", &claim_resize::ClaimResize),
+    ("CertificateApproval", &certificates::Approval),
+    ("CertificateSigning", &certificates::Signing),
+    (
+        "DenyServiceExternalIPs",
+        &external_ips::DenyServiceExternalIps,
+    ),
+    ("PodTopologyLabels", &pod_topology_labels::PodTopologyLabels),
+    ("MutatingAdmissionWebhook", &webhooks::Mutating),
+    ("ValidatingAdmissionPolicy", &policies::Policies),
+    ("ValidatingAdmissionWebhook", &webhooks::Validating),
+    ("ResourceQuota", &resource_quota::ResourceQuotas),
+];
+
+impl Request<'_> {
+    /// The mutating phase.
+    pub(crate) async fn mutate(
+        &self,
+        new: &mut Value,
+        effects: &mut Effects,
+    ) -> Result<(), Status> {
+        let user = &self.context.user;
+        let requester = Requester {
+            name: &user.name,
+            uid: &user.uid,
+            groups: &user.groups,
+            extra: Some(&user.extra),
+        };
+        self.server.registry().admit(
+            &self.target.kind,
+            self.target.subresource,
+            requester,
+            new,
+            self.old,
+        )?;
+        self.mutate_by_plugins(new, effects).await
+    }
+
+    pub(crate) async fn mutate_by_plugins(
+        &self,
+        new: &mut Value,
+        effects: &mut Effects,
+    ) -> Result<(), Status> {
+        loop {
+            for (name, plugin) in PLUGINS.iter().filter(|(_, plugin)| plugin.handles(self)) {
+                let admitted = plugin.mutate(self, new, effects).await;
+                self.flush_annotations(effects);
+                admitted.inspect_err(|error| log_rejection(name, error))?;
+            }
+            if !effects.reinvocation.start_next_round() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The validating phase. `new` is `None` for a deletion.
+    pub(crate) async fn validate(
+        &self,
+        new: Option<&Value>,
+        effects: &mut Effects,
+    ) -> Result<(), Status> {
+        if self.operation == Operation::Delete
+            && let Some(old) = self.old
+        {
+            self.server
+                .registry()
+                .admit_delete(&self.target.kind, old)?;
+        }
+        self.validate_by_plugins(new, effects).await
+    }
+
+    pub(crate) async fn validate_by_plugins(
+        &self,
+        new: Option<&Value>,
+        effects: &mut Effects,
+    ) -> Result<(), Status> {
+        for (name, plugin) in PLUGINS.iter().filter(|(_, plugin)| plugin.handles(self)) {
+            let admitted = plugin.validate(self, new, effects).await;
+            self.flush_annotations(effects);
+            admitted.inspect_err(|error| log_rejection(name, error))?;
+        }
+        Ok(())
+    }
+
+    /// Runs both phases for a request that stores no object itself. Returns the warnings.
+    async fn admit(&self, body: &mut Value) -> Result<Vec<String>, Status> {
+        let mut effects = Effects::for_request(self);
+        self.mutate_by_plugins(body, &mut effects).await?;
+        self.validate_by_plugins(Some(body), &mut effects).await?;
+        Ok(effects.warnings)
+    }
+
+    fn flush_annotations(&self, effects: &mut Effects) {
+        for (key, value) in effects.annotations.drain(..) {
+            self.context.audit.annotate(&key, || value);
+        }
+    }
+
+    pub(super) fn is_handled(&self) -> bool {
+        PLUGINS.iter().any(|(_, plugin)| plugin.handles(self))
+    }
+}
+
+fn log_rejection(plugin: &str, message: &Status) {
+    tracing::debug!(plugin, error = message.message, "rejected by admission");
+}
+
+impl ApiServer {
+    /// Admission of a POST to the subresources `binding`, `eviction` and `token`. Returns the warnings.
+    pub(crate) async fn admit_action(
+        &self,
+        context: &Context,
+        target: &Target,
+        body: &mut Value,
+        options: &WriteOptions,
+    ) -> Result<Vec<String>, Status> {
+        let request = Request {
+            server: self,
+            context,
+            target,
+            operation: Operation::Create,
+            old: None,
+            dry_run: options.dry_run,
+            options: Some(options.into()),
+        };
+        request.admit(body).await
+    }
+
+    /// Admits a stream to a pod, node or Service, after authorization and before anything reaches a node. `options` is
+    /// upstream's options object, such as `PodExecOptions` or `NodeProxyOptions`, including its `apiVersion` and `kind`.
+    /// Webhooks may change it. Returns the warnings.
+    pub async fn admit_connect(
+        &self,
+        context: &Context,
+        target: &Target,
+        options: &mut Value,
+    ) -> Result<Vec<String>, Status> {
+        let request = Request {
+            server: self,
+            context,
+            target,
+            operation: Operation::Connect,
+            old: None,
+            dry_run: false,
+            options: None,
+        };
+        request.admit(options).await
+    }
+}

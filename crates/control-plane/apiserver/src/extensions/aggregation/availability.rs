@@ -1,0 +1,218 @@
+//! Checks whether aggregated API servers are available. Every replica fetches their resources, which are also needed for
+//! discovery; the leader writes the result to the APIService objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use http::Request;
+use http::header::{ACCEPT, HeaderValue};
+use http_body_util::{BodyExt as _, Full};
+use kontiki_base::limits;
+use kontiki_kinds::extensions::api_service::{KIND, available};
+use kontiki_scheme::kind::Subresource;
+use kontiki_state::Interest;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use super::Delegation;
+use crate::extensions::outbound::{Body, Error, whole};
+use crate::request::{Context, Target, User, WriteOptions};
+use crate::server::ApiServer;
+use crate::verbs::modify::Change;
+
+/// Time between checks while no APIService changes.
+const PERIOD: Duration = Duration::from_secs(10);
+/// Minimum time between checks.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+/// Upstream's timeout for a check.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The user name of the server's own requests, which aggregated API servers know from upstream.
+const USER: &str = "system:kube-aggregator";
+
+/// The result of a check, for the condition `Available`.
+struct Availability {
+    is_available: bool,
+    reason: &'static str,
+    message: String,
+}
+
+impl ApiServer {
+    /// Checks all aggregated API servers periodically, until aborted. `is_writer` says whether this replica updates the conditions.
+    #[deprecated = "watch_extensions=>monitor_extensions later 428910051"]
+    pub async fn watch_extensions(self, is_writer: impl Fn() -> bool + Send + Sync) {
+        let changed = Arc::new(Notify::new());
+        let waker = Arc::clone(&changed);
+        let services = Interest::resource(Arc::clone(KIND.resource()));
+        let wake = Arc::new(move || waker.notify_one());
+        let _subscription = self.store().subscribe(&services, wake);
+        loop {
+            let existing = self.registered();
+            self.look_at_extensions(is_writer()).await;
+            // A user who has just created an APIService is waiting for it. Changes of the conditions that are written here also
+            // arrive, and are ignored.
+            let changed_services = async {
+                while self.registered() == existing {
+                    changed.notified().await;
+                }
+            };
+            let _ = tokio::time::timeout(PERIOD, changed_services).await;
+            tokio::time::sleep(MIN_INTERVAL).await;
+        }
+    }
+
+    /// The delegations without their availability. That can flap if only some pods of a Service respond, which must not
+    /// trigger another check.
+    pub(super) fn registered(&self) -> Vec<Delegation> {
+        let mut all = self.delegations();
+        all.iter_mut()
+            .for_each(|delegation| delegation.is_available = false);
+        all
+    }
+
+    /// Checks each aggregated API server once.
+    #[deprecated = "look_at_extensions=>check_extensions later 428910050"]
+    pub async fn look_at_extensions(&self, is_writer: bool) {
+        let delegations = self.delegations();
+        self.prune_caches(&delegations);
+        let checks = delegations.iter().map(|delegation| async move {
+            let availability = self.probe(delegation).await;
+            if availability.is_available {
+                let _ = tokio::time::timeout(TIMEOUT, self.refresh_openapi(delegation)).await;
+            }
+            if is_writer && let Err(error) = self.update_condition(delegation, &availability).await {
+                tracing::warn!(apiservice = delegation.name, %error, "failed to update the APIService's condition");
+            }
+        });
+        join_all(checks).await;
+    }
+
+    fn prune_caches(&self, existing: &[Delegation]) {
+        let mut discovered = self.0.aggregation.resource_lists.write();
+        discovered.retain(|name, _| existing.iter().any(|delegation| delegation.name == *name));
+        let mut described = self.0.aggregation.openapi.write();
+        described.retain(|name, _| existing.iter().any(|delegation| delegation.name == *name));
+    }
+
+    async fn probe(&self, delegation: &Delegation) -> Availability {
+        let path = format!("/apis/{}/{}", delegation.group, delegation.version);
+        let discovery = tokio::time::timeout(TIMEOUT, self.resources(delegation, &path)).await;
+        let availability = |is_available, reason, message| Availability {
+            is_available,
+            reason,
+            message,
+        };
+        match discovery.unwrap_or(Err(Error::Timeout)) {
+            Ok(list) => {
+                let mut discovered = self.0.aggregation.resource_lists.write();
+                discovered.insert(delegation.name.clone(), Arc::new(list));
+                availability(true, "Passed", "all checks passed".to_owned())
+            }
+            Err(Error::Unreachable(error)) if error.ends_with(" not found") => {
+                availability(false, "ServiceNotFound", error)
+            }
+            Err(Error::Unreachable(error)) if error.starts_with("no endpoints") => {
+                availability(false, "MissingEndpoints", error)
+            }
+            Err(Error::Unreachable(error)) if error.starts_with("no service port") => {
+                availability(false, "ServicePortError", error)
+            }
+            Err(error) => {
+                let url = format!("https://{}{path}", delegation.destination.authority());
+                let message = match error {
+                    Error::Code(code) => format!("bad status from {url}: {code}"),
+                    error => {
+                        format!("failing or missing response from {url}: Get {url:?}: {error}")
+                    }
+                };
+                availability(false, "FailedDiscoveryCheck", message)
+            }
+        }
+    }
+
+    async fn resources(&self, delegation: &Delegation, path: &str) -> Result<Value, Error> {
+        let bytes = self.fetch(delegation, path).await?;
+        serde_json::from_slice(&bytes).map_err(|error| Error::Unreachable(error.to_string()))
+    }
+
+    /// GETs `path` from an aggregated API server, as the aggregator's own user.
+    pub(super) async fn fetch(&self, delegation: &Delegation, path: &str) -> Result<Bytes, Error> {
+        let body: Body = Full::new(Bytes::new())
+            .map_err(|never| match never {})
+            .boxed_unsync();
+        let mut request = Request::new(body);
+        *request.uri_mut() = path
+            .parse()
+            .map_err(|_| Error::Unreachable(format!("invalid URL path {path:?}")))?;
+        let headers = request.headers_mut();
+        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        headers.insert("x-remote-user", HeaderValue::from_static(USER));
+        headers.insert("x-remote-group", HeaderValue::from_static("system:masters"));
+        let response = self.exchange(&self.peer_of(delegation), request).await?;
+        if !response.status().is_success() {
+            return Err(Error::Code(response.status().as_u16()));
+        }
+        whole(response.into_body(), limits::EXTENSION_DISCOVERY_BYTES).await
+    }
+
+    async fn update_condition(
+        &self,
+        delegation: &Delegation,
+        availability: &Availability,
+    ) -> Result<(), kontiki_base::status::Status> {
+        let target = Target::object(&KIND, "", delegation.name.as_str()).with(Subresource::Status);
+        let context = Context {
+            user: User {
+                name: USER.to_owned(),
+                ..User::default()
+            },
+            ..Context::default()
+        };
+        let (now, options) = (self.now_rfc3339(), WriteOptions::default());
+        let written = self.modify(&context, &target, &options, |old, _| {
+            Ok(Change {
+                skips_admission: true,
+                ..Change::to(with_condition(old, availability, &now))
+            })
+        });
+        match written.await {
+            // The APIService was deleted meanwhile.
+            Err(error) if error.reason == kontiki_base::status::Reason::NotFound => Ok(()),
+            other => other.map(drop),
+        }
+    }
+}
+
+/// The object with the updated condition, which is unchanged if nothing in it is different.
+fn with_condition(old: &Value, availability: &Availability, now: &str) -> Value {
+    let status = if availability.is_available {
+        "True"
+    } else {
+        "False"
+    };
+    let before = available(old);
+    if before.is_some_and(|delegation| {
+        delegation["status"] == status
+            && delegation["reason"] == availability.reason
+            && delegation["message"] == availability.message
+    }) {
+        return old.clone();
+    }
+    let since = match before {
+        Some(before) if before["status"] == status => before["lastTransitionTime"].clone(),
+        _ => now.into(),
+    };
+    let mut new = old.clone();
+    if !new["status"].is_object() {
+        new["status"] = json!({});
+    }
+    new["status"]["conditions"] = json!([{
+        "type": "Available",
+        "status": status,
+        "reason": availability.reason,
+        "message": availability.message,
+        "lastTransitionTime": since,
+    }]);
+    new
+}

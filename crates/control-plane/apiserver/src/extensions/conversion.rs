@@ -1,0 +1,173 @@
+//! Conversion of custom objects between versions: either only `apiVersion` changes, or a webhook converts (`ConversionReview`).
+
+pub(crate) mod ownership;
+mod selectors;
+
+use std::time::Duration;
+
+use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::size::Size;
+use kontiki_base::limits::NESTING_DEPTH;
+use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
+use serde_json::{Value, json};
+
+use crate::extensions::outbound::Peer;
+use crate::server::ApiServer;
+
+/// Upstream's timeout for a conversion.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The default version of `ConversionReview`.
+const V1: &str = "apiextensions.k8s.io/v1";
+
+impl ApiServer {
+    /// Converts objects to another version with the kind's webhook. Without a webhook they are returned unchanged, and
+    /// `Kind::from_stored` and `Kind::to_storage` do the whole conversion.
+    pub(crate) async fn convert_by_webhook(
+        &self,
+        kind: &Kind,
+        objects: Vec<Value>,
+        api_version: &str,
+    ) -> Result<Vec<Value>, Status> {
+        let webhook = kind.definition().and_then(|crd| crd.webhook.as_ref());
+        let pending: Vec<usize> = (objects.iter().enumerate())
+            .filter(|(_, object)| object["apiVersion"] != api_version)
+            .map(|(idx, _)| idx)
+            .collect();
+        let Some(webhook) = webhook.filter(|_| !pending.is_empty()) else {
+            return Ok(objects);
+        };
+        let sent: Vec<&Value> = pending.iter().map(|idx| &objects[*idx]).collect();
+        let failed = |message: String| {
+            let from = sent[0]["apiVersion"].as_str().unwrap_or_default();
+            let kind = kind.kind();
+            Status::internal(format!(
+                "conversion webhook for {from}, Kind={kind} failed: {message}"
+            ))
+        };
+        // Boxed, so that the future of every request does not grow by the size of this rare call.
+        let results = Box::pin(self.call_conversion_webhook(webhook, &sent, api_version))
+            .await
+            .map_err(failed)?;
+        let mut objects = objects;
+        for (idx, result) in pending.into_iter().zip(results) {
+            let original = std::mem::take(&mut objects[idx]);
+            objects[idx] = with_metadata_of(original, result);
+        }
+        Ok(objects)
+    }
+
+    async fn call_conversion_webhook(
+        &self,
+        webhook: &Value,
+        objects: &[&Value],
+        api_version: &str,
+    ) -> Result<Vec<Value>, String> {
+        let uid = self.options().random.uuid();
+        let version = review_version(webhook);
+        let review = json!({
+            "apiVersion": version,
+            "kind": "ConversionReview",
+            "request": {"uid": uid, "desiredAPIVersion": api_version, "objects": objects},
+        });
+        let peer = Peer::from_client_config(&webhook["clientConfig"]);
+        let reply = self
+            .0
+            .outbound
+            .post_json(&peer, review.to_string().into(), TIMEOUT)
+            .await
+            .map_err(|error| {
+                let url = peer.destination.shown(TIMEOUT);
+                format!("Post {url:?}: {error}")
+            })?;
+        let mut reply: Value = serde_json::from_slice(&reply).map_err(|error| error.to_string())?;
+        let response = reply["response"].take();
+        // Upstream does not compare the uid in v1beta1, so those webhooks may omit it.
+        let uid = (version == V1).then_some(&*uid);
+        check(&response, uid, objects, api_version)
+    }
+}
+
+/// The first of the webhook's `conversionReviewVersions` that this server supports.
+fn review_version(webhook: &Value) -> &'static str {
+    let versions = webhook["conversionReviewVersions"].as_array();
+    let mut versions = versions.into_iter().flatten();
+    let supported = versions.find_map(|version| match version.as_str() {
+        Some("v1") => Some(V1),
+        Some("v1beta1") => Some("apiextensions.k8s.io/v1beta1"),
+        _ => None,
+    });
+    supported.unwrap_or(V1)
+}
+
+/// Validates a response against the objects that were sent, and returns the converted objects.
+fn check(
+    response: &Value,
+    uid: Option<&str>,
+    objects: &[&Value],
+    api_version: &str,
+) -> Result<Vec<Value>, String> {
+    if let Some(uid) = uid.filter(|uid| response["uid"] != **uid) {
+        let given = response["uid"].as_str().unwrap_or_default();
+        return Err(format!("expected response.uid={uid:?}, got {given:?}"));
+    }
+    let result = &response["result"];
+    if result["status"] != "Success" {
+        let message = result["message"].as_str().unwrap_or_default();
+        return Err(message.to_owned());
+    }
+    let converted = response["convertedObjects"].as_array();
+    let converted = converted.cloned().unwrap_or_default();
+    if converted.len() != objects.len() {
+        let (expected, given) = (objects.len(), converted.len());
+        return Err(format!(
+            "webhook returned {given} objects, expected {expected}"
+        ));
+    }
+    for (idx, (after, before)) in converted.iter().zip(objects).enumerate() {
+        if after["apiVersion"] != api_version {
+            return Err(format!(
+                "invalid converted object at index {idx}: invalid groupVersion (expected {api_version}, received {})",
+                after["apiVersion"].as_str().unwrap_or_default()
+            ));
+        }
+        for field in ["name", "namespace", "uid"] {
+            if after["metadata"][field] != before["metadata"][field] {
+                return Err(format!(
+                    "invalid converted object at index {idx}: must have the same {field}"
+                ));
+            }
+        }
+        let size = Size::of(after);
+        size.check("the converted object")
+            .map_err(|error| error.0)?;
+        if size.depth > NESTING_DEPTH && size.depth > Size::of(before).depth {
+            return Err(format!(
+                "invalid converted object at index {idx}: nested deeper than {NESTING_DEPTH}"
+            ));
+        }
+        if after["kind"] != before["kind"] {
+            return Err(format!(
+                "invalid converted object at index {idx}: must have the same kind"
+            ));
+        }
+    }
+    Ok(converted)
+}
+
+/// Restores the original metadata, except for labels and annotations, which a webhook may change.
+fn with_metadata_of(mut original: Value, mut converted: Value) -> Value {
+    let mut metadata = std::mem::take(metadata_mut(&mut original));
+    let changed = std::mem::take(metadata_mut(&mut converted));
+    for field in ["labels", "annotations"] {
+        match changed.get(field) {
+            Some(value) => metadata.insert(field.to_owned(), value.clone()),
+            None => metadata.remove(field),
+        };
+    }
+    converted["metadata"] = Value::Object(metadata);
+    converted
+}
+
+#[cfg(test)]
+mod tests;

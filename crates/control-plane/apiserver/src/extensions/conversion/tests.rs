@@ -1,0 +1,253 @@
+//! Tests of conversion webhooks: the validation of responses, and calls to a real TLS server.
+
+use futures::StreamExt as _;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::extensions::outbound::tests::{Extension, Reply};
+use crate::request::body::Body;
+use crate::request::{
+    GetOptions, ListOptions, PatchType, Target, WatchEvent, WatchOptions, WriteOptions,
+};
+use crate::testing::{admin, define};
+
+const NAME: &str = "hook.default.svc";
+
+/// A kind with two versions: the first has one field for what are two fields in the second.
+fn definition(extension: &Extension) -> Value {
+    let version = |name: &str, is_stored: bool, fields: Value| {
+        json!({"name": name, "served": true, "storage": is_stored, "schema": {
+            "openAPIV3Schema": {"type": "object", "properties": {
+                "spec": {"type": "object", "properties": fields}}}}})
+    };
+    let text = json!({"type": "string"});
+    json!({
+        "metadata": {"name": "people.example.com"},
+        "spec": {"group": "example.com", "scope": "Cluster",
+            "names": {"plural": "people", "kind": "Person"},
+            "conversion": {"strategy": "Webhook", "webhook": {
+                "clientConfig": extension.client_config("/convert"),
+                "conversionReviewVersions": ["v1"]}},
+            "versions": [
+                version("v1", true, json!({"name": text})),
+                version("v2", false, json!({"first": text, "last": text})),
+            ]},
+    })
+}
+
+fn convert(review: &Value) -> Reply {
+    let request = &review["request"];
+    let requested = request["desiredAPIVersion"].as_str().unwrap_or_default();
+    let objects = request["objects"].as_array().into_iter().flatten();
+    let one = |object: &Value| {
+        let (mut object, spec) = (object.clone(), &object["spec"]);
+        let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
+        object["spec"] = if requested.ends_with("v1") {
+            json!({"name": format!("{} {}", text("first"), text("last"))})
+        } else {
+            let name = text("name");
+            let (first, last) = name.split_once(' ').unwrap_or((&name, ""));
+            object["metadata"]["labels"] = json!({"last": last});
+            json!({"first": first, "last": last})
+        };
+        object["apiVersion"] = requested.into();
+        object
+    };
+    let converted: Vec<Value> = objects.map(one).collect();
+    Reply::Json(json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview",
+        "response": {"uid": request["uid"], "result": {"status": "Success"},
+            "convertedObjects": converted},
+    }))
+}
+
+/// Creates a Person through the version that is not stored.
+async fn create_ada(server: &ApiServer) -> Result<Value, Status> {
+    let ada = json!({"apiVersion": "example.com/v2", "kind": "Person",
+"metadata": {"name": "ada"}, "spec": {"first": "Ada", "last": "Lovelace"}});
+    let (people, options) = (target(server, "v2", ""), WriteOptions::default());
+    let written = server
+        .create(&admin(), &people, ada.into(), &options)
+        .await?;
+    Ok(written.object.value())
+}
+
+fn target(server: &ApiServer, version: &str, name: &str) -> Target {
+    let kinds = server.kinds();
+    let kind = kinds.by_path("example.com", version, "people");
+    Target::object(kind.expect("a served version"), "", name)
+}
+
+#[tokio::test]
+async fn webhook_converts_between_versions() {
+    let extension = Extension::start(&[NAME], |_, review| convert(&review)).await;
+    let server = extension.server().await;
+    define(&server, definition(&extension)).await;
+    let options = WriteOptions::default();
+    let created = create_ada(&server).await.expect("created");
+    assert_eq!(created["spec"], json!({"first": "Ada", "last": "Lovelace"}));
+    let stored = server
+        .store()
+        .snapshot()
+        .find("people.example.com", "", "ada");
+    assert_eq!(
+        stored.expect("stored").value()["spec"],
+        json!({"name": "Ada Lovelace"})
+    );
+    let ada = target(&server, "v1", "ada");
+    let read = server.get(&admin(), &ada, &GetOptions::default()).await;
+    let read = read.expect("read").value();
+    assert_eq!(read["spec"], json!({"name": "Ada Lovelace"}));
+    let change = json!({"spec": {"last": "King"}});
+    let ada = target(&server, "v2", "ada");
+    let patched = server
+        .patch(&admin(), &ada, PatchType::Merge, change.into(), &options)
+        .await;
+    let patched = patched.expect("patched").object.value();
+    assert_eq!(patched["spec"], json!({"first": "Ada", "last": "King"}));
+    let all = target(&server, "v2", "");
+    let page = server.list(&admin(), &all, &ListOptions::default()).await;
+    assert_eq!(
+        page.expect("listed").items[0].value()["spec"]["last"],
+        "King"
+    );
+}
+
+#[tokio::test]
+async fn managed_fields_and_selectors_use_converted_objects() {
+    let extension = Extension::start(&[NAME], |_, review| convert(&review)).await;
+    let server = extension.server().await;
+    define(&server, definition(&extension)).await;
+    let write = async |version: &str, manager: &str, format, spec: Value| {
+        let options = WriteOptions {
+            field_manager: Some(manager.into()),
+            ..WriteOptions::default()
+        };
+        let body = json!({"apiVersion": format!("example.com/{version}"), "kind": "Person",
+            "metadata": {"name": "ada"}, "spec": spec});
+        let target = target(&server, version, "ada");
+        let written = server
+            .patch(&admin(), &target, format, Body::from(body), &options)
+            .await;
+        written.map(|written| written.object.value())
+    };
+    let apply = PatchType::Apply { force: false };
+    let full = json!({"first": "Ada", "last": "Lovelace"});
+    write("v2", "me", apply, full).await.expect("applied");
+    let taken = json!({"name": "Ada King"});
+    let error = write("v1", "other", apply, taken.clone()).await;
+    assert_eq!(
+        error.expect_err("another manager owns the field").message,
+        "Apply failed with 1 conflict: conflict with \"me\": .spec.last"
+    );
+    let patched = write("v1", "other", PatchType::Merge, taken).await;
+    let patched = patched.expect("patched");
+    let entry = &patched["metadata"]["managedFields"][0];
+    assert_eq!(entry["manager"], "me");
+    assert_eq!(entry["fieldsV1"]["f:spec"], json!({"f:first": {}}));
+
+    for (version, found) in [("v1", 0), ("v2", 1)] {
+        let options = ListOptions {
+            label_selector: Some("last=King".into()),
+            ..ListOptions::default()
+        };
+        let people = target(&server, version, "");
+        let page = server.list(&admin(), &people, &options).await;
+        assert_eq!(page.expect("listed").items.len(), found, "{version}");
+    }
+    let options = WatchOptions {
+        label_selector: Some("last=King".into()),
+        ..WatchOptions::default()
+    };
+    let people = target(&server, "v2", "");
+    let watch = server.watch(&admin(), &people, &options).await;
+    let mut watch = watch.expect("a watch");
+    let first = watch.next().await.expect("an event");
+    assert!(matches!(first, Ok(WatchEvent::Added(_))), "{first:?}");
+    let back = json!({"name": "Ada Lovelace"});
+    let patched = write("v1", "other", PatchType::Merge, back).await;
+    patched.expect("patched");
+    let next = watch.next().await.expect("an event");
+    assert!(matches!(next, Ok(WatchEvent::Deleted(_))), "{next:?}");
+}
+
+#[tokio::test]
+async fn uses_first_supported_review_version() {
+    // Like Tekton's webhooks, which use v1beta1 and omit the uid.
+    let extension = Extension::start(&[NAME], |_, review| {
+        assert_eq!(review["apiVersion"], "apiextensions.k8s.io/v1beta1");
+        let Reply::Json(mut reply) = convert(&review) else {
+            return Reply::Code(500, "");
+        };
+        reply["response"]["uid"] = Value::Null;
+        Reply::Json(reply)
+    })
+    .await;
+    let server = extension.server().await;
+    let mut definition = definition(&extension);
+    definition["spec"]["conversion"]["webhook"]["conversionReviewVersions"] =
+        json!(["v1alpha1", "v1beta1", "v1"]);
+    define(&server, definition).await;
+    let created = create_ada(&server).await.expect("created");
+    assert_eq!(created["spec"]["first"], "Ada");
+}
+
+#[tokio::test]
+async fn webhook_error_fails_request() {
+    let extension = Extension::start(&[NAME], |_, _| Reply::Code(500, "")).await;
+    let server = extension.server().await;
+    define(&server, definition(&extension)).await;
+    let error = create_ada(&server).await.expect_err("the conversion fails");
+    let expected = "conversion webhook for example.com/v2, Kind=Person failed: Post";
+    assert!(error.message.contains(expected), "{}", error.message);
+}
+
+#[test]
+fn response_must_match_request() {
+    let before = json!({"apiVersion": "g/v1", "kind": "K", "metadata": {"name": "a"}});
+    let after = json!({"apiVersion": "g/v2", "kind": "K", "metadata": {"name": "a"}});
+    let response = |uid: &str, status: &str, objects: Value| {
+        json!({"uid": uid, "result": {"status": status, "message": "no"},
+            "convertedObjects": objects})
+    };
+    let read = |response: Value| check(&response, Some("u"), &[&before], "g/v2");
+    assert_eq!(
+        read(response("u", "Success", json!([after]))),
+        Ok(vec![after.clone()])
+    );
+    for (wrong, message) in [
+        (
+            response("x", "Success", json!([after])),
+            "expected response.uid=\"u\", got \"x\"",
+        ),
+        (response("u", "Failed", json!([after])), "no"),
+        (
+            response("u", "Success", json!([])),
+            "webhook returned 0 objects, expected 1",
+        ),
+        (
+            response("u", "Success", json!([before])),
+            "invalid converted object at index 0: invalid groupVersion (expected g/v2, received g/v1)",
+        ),
+        (
+            response(
+                "u",
+                "Success",
+                json!([{"apiVersion": "g/v2", "kind": "K", "metadata": {"name": "b"}}]),
+            ),
+            "invalid converted object at index 0: must have the same name",
+        ),
+    ] {
+        assert_eq!(read(wrong), Err(message.to_owned()));
+    }
+}
+
+#[test]
+fn webhook_can_only_change_labels_and_annotations() {
+    let original = json!({"metadata": {"name": "a", "uid": "u", "labels": {"x": "1"}}});
+    let converted = json!({"spec": {}, "metadata": {"name": "b", "annotations": {"y": "2"}}});
+    assert_eq!(
+        with_metadata_of(original, converted),
+        json!({"spec": {}, "metadata": {"name": "a", "uid": "u", "annotations": {"y": "2"}}})
+    );
+}

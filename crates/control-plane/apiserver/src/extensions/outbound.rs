@@ -1,0 +1,185 @@
+//! HTTPS requests from the control plane to extensions (webhooks and aggregated API servers), addressed by URL or by Service.
+//!
+//! ```text
+//! Peer (destination, trust) ─ resolve a ready pod of the Service ─ dial ─ TLS ─ one request ─ response of limited size
+//! ```
+//!
+//! Redirects are not followed, and connections are pooled. `guard` lists the forbidden addresses. Connections are opened by a
+//! [`Dialer`], because a replica may have no route to pods.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use http::{Method, Request, Response, Uri};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use kontiki_base::clock::SharedClock;
+use kontiki_base::limits;
+use kontiki_base::random::Random;
+use kontiki_state::Store;
+
+mod connect;
+mod dial;
+pub mod direct;
+mod guard;
+mod peer;
+mod pool;
+mod resolve;
+mod self_signed;
+#[cfg(test)]
+pub(crate) mod tests;
+mod tls;
+
+pub use dial::{Address, Dialer, Direct, Io};
+pub(crate) use guard::is_forbidden;
+pub use peer::{Destination, Peer, Trust};
+use pool::Pool;
+pub(crate) use resolve::endpoints;
+pub use tls::Identity;
+
+pub type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
+
+/// How replicas reach extensions.
+#[derive(Clone)]
+pub struct OutboundOptions {
+    pub dialer: Arc<dyn Dialer>,
+    /// Whether extensions may have loopback addresses. This is useful on a laptop. On a server, it would let users who can
+    /// configure webhooks reach local services of the machine.
+    pub allow_loopback: bool,
+}
+
+impl Default for OutboundOptions {
+    fn default() -> Self {
+        Self {
+            dialer: Arc::new(Direct),
+            allow_loopback: false,
+        }
+    }
+}
+
+/// Why a request failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Error {
+    /// The connection or the TLS handshake failed.
+    Unreachable(String),
+    Timeout,
+    /// The response body exceeds this many bytes.
+    TooLarge(usize),
+    /// The response has this unsuccessful status code.
+    Code(u16),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(message) => f.write_str(message),
+            Self::Timeout => f.write_str("context deadline exceeded"),
+            Self::TooLarge(limit) => write!(f, "the response is larger than {limit} bytes"),
+            Self::Code(404) => f.write_str("the server could not find the requested resource"),
+            Self::Code(401) => {
+                f.write_str("the server has asked for the client to provide credentials")
+            }
+            Self::Code(code @ 500..) => write!(
+                f,
+                "an error on the server (code {code}) has prevented the request from succeeding"
+            ),
+            Self::Code(code) => write!(
+                f,
+                "the server responded with the status code {code} but did not return more information"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// The HTTPS client for extensions. It resolves Services through the local store.
+pub(crate) struct Client {
+    store: Store,
+    clock: SharedClock,
+    random: Arc<dyn Random>,
+    options: OutboundOptions,
+    pool: Arc<Pool>,
+}
+
+impl Client {
+    pub(crate) fn new(
+        store: Store,
+        clock: SharedClock,
+        random: Arc<dyn Random>,
+        options: OutboundOptions,
+    ) -> Self {
+        Self {
+            store,
+            clock,
+            random,
+            options,
+            pool: Arc::default(),
+        }
+    }
+
+    /// POSTs JSON and reads the body of a successful response, all within `timeout`.
+    pub(crate) async fn post_json(
+        &self,
+        peer: &Peer,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Error> {
+        let url = peer.destination.path_with_timeout(timeout);
+        let mut request = Request::new(
+            Full::new(body)
+                .map_err(|never| match never {})
+                .boxed_unsync(),
+        );
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = url
+            .parse::<Uri>()
+            .map_err(|error| Error::Unreachable(error.to_string()))?;
+        let headers = request.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        headers.insert(USER_AGENT, HeaderValue::from_static("kontiki-admission"));
+        let exchange = async {
+            let response = self.exchange(peer, request).await?;
+            if !response.status().is_success() {
+                return Err(Error::Code(response.status().as_u16()));
+            }
+            whole(response.into_body(), limits::WEBHOOK_REPLY_BYTES).await
+        };
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .unwrap_or(Err(Error::Timeout))
+    }
+
+    /// Sends a request and returns the head of its response. The URI must be a path; `Host` is set here.
+    pub(crate) async fn exchange(
+        &self,
+        peer: &Peer,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, Error> {
+        let host = HeaderValue::try_from(peer.destination.authority())
+            .map_err(|error| Error::Unreachable(error.to_string()))?;
+        request.headers_mut().insert(HOST, host);
+        self.send(peer, request).await
+    }
+}
+
+/// Reads a whole body of at most `limit` bytes.
+#[deprecated = "whole=>read_body later 428910058"]
+pub async fn whole(mut body: Incoming, limit: usize) -> Result<Bytes, Error> {
+    let mut bytes = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Error::Unreachable(error.to_string()))?;
+        if let Ok(data) = frame.into_data() {
+            if bytes.len() + data.len() > limit {
+                return Err(Error::TooLarge(limit));
+            }
+            bytes.extend_from_slice(&data);
+        }
+    }
+    Ok(bytes.freeze())
+}

@@ -1,0 +1,94 @@
+//! Sends one request, over an idle connection or a new one.
+
+use std::error::Error as _;
+use std::sync::Arc;
+
+use http::{Request, Response};
+use hyper::body::{Body as _, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use kontiki_base::limits;
+use kontiki_base::task::{TaskKind, spawn};
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+
+use super::{Body, Client, Error, Peer, tls};
+
+impl Client {
+    /// Sends a request. The connection returns to the pool once the response has been read.
+    pub(super) async fn send(
+        &self,
+        peer: &Peer,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, Error> {
+        let key = peer.key();
+        let mut request = request;
+        // The peer may have closed an idle connection without our noticing. In that case, the request is returned unsent.
+        while let Some(mut sender) = self.pool.take(&key, self.clock.monotonic()) {
+            match sender.try_send_request(request).await {
+                Ok(response) => return Ok(self.recycle(key, sender, response)),
+                Err(mut failed) => match failed.take_message() {
+                    Some(unsent) => request = unsent,
+                    None => return Err(with_cause(failed.error())),
+                },
+            }
+        }
+        let mut sender = self.connect(peer).await?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|error| with_cause(&error))?;
+        Ok(self.recycle(key, sender, response))
+    }
+
+    async fn connect(&self, peer: &Peer) -> Result<SendRequest<Body>, Error> {
+        let address = self.resolve(&peer.destination).await?;
+        let config = Arc::new(tls::config(peer)?);
+        let name = ServerName::try_from(peer.destination.server_name())
+            .map_err(|error| Error::Unreachable(format!("tls: {error}")))?;
+        let dialing = self.options.dialer.dial(&address);
+        let opening = async {
+            let stream = dialing.await.map_err(|error| {
+                let (ip, port) = (address.ip, address.port);
+                Error::Unreachable(format!("dial tcp {ip}:{port}: connect: {error}"))
+            })?;
+            let stream = TlsConnector::from(config).connect(name, stream).await;
+            let stream = stream.map_err(|error| Error::Unreachable(format!("tls: {error}")))?;
+            let opened = http1::handshake(TokioIo::new(stream)).await;
+            opened.map_err(|error| with_cause(&error))
+        };
+        let opened = tokio::time::timeout(limits::OUTBOUND_CONNECT_TIMEOUT, opening).await;
+        let (sender, connection) = opened.unwrap_or(Err(Error::Timeout))?;
+        spawn(TaskKind::Connection, async move {
+            // Errors of the connection are also reported by the request.
+            let _ = connection.with_upgrades().await;
+        });
+        Ok(sender)
+    }
+
+    /// Returns the connection to the pool once the response has been read to its end. Dropping the response closes it.
+    fn recycle(
+        &self,
+        key: String,
+        mut sender: SendRequest<Body>,
+        response: Response<Incoming>,
+    ) -> Response<Incoming> {
+        let now = self.clock.monotonic();
+        if response.body().is_end_stream() && !sender.is_ready() {
+            return response;
+        }
+        let pool = Arc::clone(&self.pool);
+        spawn(TaskKind::Request, async move {
+            if sender.ready().await.is_ok() {
+                pool.put(key, now, sender);
+            }
+        });
+        response
+    }
+}
+
+/// Converts an error, and includes its source in the message.
+pub(super) fn with_cause(message: &hyper::Error) -> Error {
+    let cause = message.source().map(|source| format!(": {source}"));
+    Error::Unreachable(format!("{message}{}", cause.unwrap_or_default()))
+}

@@ -1,0 +1,89 @@
+//! TLS settings for connections to extensions: the trusted authorities, and the client certificate.
+
+use std::sync::Arc;
+
+use kontiki_base::tls::AnyCertificate;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+
+use super::self_signed::SelfSignedVerifier;
+use super::{Error, Peer, Trust};
+
+/// Where Debian keeps the machine's authorities.
+const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// A client certificate and its key.
+pub struct Identity {
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Identity")
+    }
+}
+
+impl Identity {
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, String> {
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
+        let chain = chain.map_err(|error| format!("certificate: {error}"))?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("key: {error}"))?;
+        Ok(Self { chain, key })
+    }
+}
+
+/// The TLS configuration for a peer.
+pub(super) fn config(peer: &Peer) -> Result<ClientConfig, Error> {
+    let provider = Arc::new(ring::default_provider());
+    let failed = |error: String| Error::Unreachable(format!("tls: {error}"));
+    let verifier: Arc<dyn ServerCertVerifier> = match &peer.trust {
+        Trust::Insecure => Arc::new(AnyCertificate(Arc::clone(&provider))),
+        Trust::Bundle(pem) => verifier(pem, &provider).map_err(failed)?,
+        Trust::System => {
+            let pem = std::fs::read(SYSTEM_BUNDLE)
+                .map_err(|error| failed(format!("{SYSTEM_BUNDLE}: {error}")))?;
+            verifier(&pem, &provider).map_err(failed)?
+        }
+    };
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| failed(error.to_string()))?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    match &peer.identity {
+        None => Ok(builder.with_no_client_auth()),
+        Some(identity) => builder
+            .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())
+            .map_err(|error| failed(error.to_string())),
+    }
+}
+
+pub(super) fn verifier(
+    pem: &[u8],
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let (mut roots, mut certificates) = (RootCertStore::empty(), Vec::new());
+    for certificate in CertificateDer::pem_slice_iter(pem) {
+        let certificate =
+            certificate.map_err(|error| format!("unable to load root certificates: {error}"))?;
+        // Skip invalid certificates, and keep the others.
+        if roots.add(certificate.clone()).is_ok() {
+            certificates.push(certificate);
+        }
+    }
+    if roots.is_empty() {
+        return Err("unable to load root certificates: no valid certificate data seen".to_owned());
+    }
+    let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
+        .build()
+        .map_err(|error| error.to_string())?;
+    Ok(Arc::new(SelfSignedVerifier {
+        inner,
+        certificates,
+    }))
+}

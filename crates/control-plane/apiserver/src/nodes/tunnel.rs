@@ -1,0 +1,184 @@
+//! What the verbs need from nodes: streams to their agents, and the times of their last heartbeats. The dispatcher implements
+//! both traits.
+//!
+//! The clients' streaming protocols are not handled here.
+
+mod io;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+pub use io::TunnelIo;
+use kontiki_base::status::{Reason, Status};
+use tokio::sync::mpsc;
+
+/// Options of a pod's log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogOptions {
+    /// Optional if the pod has only one container.
+    pub container: Option<String>,
+    /// Keep the stream open.
+    pub follow: bool,
+    /// The log of the previous instance of the container.
+    pub previous: bool,
+    /// Only lines of the last seconds.
+    pub since_seconds: Option<i64>,
+    /// Only lines after this moment (RFC 3339).
+    pub since_time: Option<String>,
+    /// Prefix each line with its time.
+    pub timestamps: bool,
+    /// Only the last lines.
+    pub tail_lines: Option<i64>,
+    /// Stop after this many bytes.
+    pub limit_bytes: Option<i64>,
+}
+
+/// A log request to a node, with the pod and container resolved.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogRequest {
+    pub namespace: String,
+    pub pod: String,
+    pub pod_uid: String,
+    /// `container` is always set.
+    pub options: LogOptions,
+}
+
+pub type LogStream = BoxStream<'static, Result<Bytes, Status>>;
+
+/// What an agent should connect a stream to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NodeRequest {
+    /// Exec or attach.
+    RemoteCommand(RemoteCommand),
+    /// A port on the loopback interface of a pod.
+    PortForward(PodPort),
+    /// A port on the address of a pod.
+    DialPod(PodPort),
+    /// The agent itself, which speaks HTTP/1.1 with the paths of a kubelet.
+    Http,
+}
+
+/// An exec or attach in a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RemoteCommand {
+    pub pod_uid: String,
+    pub container: String,
+    /// `None` to attach to the container's main process.
+    pub command: Option<Vec<String>>,
+    pub stdin: bool,
+    pub stdout: bool,
+    pub stderr: bool,
+    pub tty: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PodPort {
+    pub pod_uid: String,
+    pub port: u16,
+}
+
+/// Channels of a remote command, numbered as Kubernetes' protocols number them.
+pub mod channel {
+    /// Also the only channel of a plain byte stream.
+    pub const STDIN: u8 = 0;
+    pub const STDOUT: u8 = 1;
+    pub const STDERR: u8 = 2;
+    /// The exit status, as a `v1.Status` in JSON.
+    pub const ERROR: u8 = 3;
+    /// Terminal size changes.
+    pub const RESIZE: u8 = 4;
+}
+
+/// A chunk of data on one channel. A plain byte stream only uses channel 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Frame {
+    pub channel: u8,
+    /// At most `limits::TUNNEL_CHUNK_BYTES`.
+    pub data: Bytes,
+    /// Nothing follows on this channel.
+    pub is_end: bool,
+}
+
+impl Frame {
+    pub fn data(channel: u8, data: impl Into<Bytes>) -> Self {
+        Self {
+            channel,
+            data: data.into(),
+            is_end: false,
+        }
+    }
+
+    pub fn end(channel: u8) -> Self {
+        Self {
+            channel,
+            data: Bytes::new(),
+            is_end: true,
+        }
+    }
+}
+
+/// An open stream to an agent. Dropping both halves cancels the agent's work for it.
+pub struct Tunnel {
+    /// Sending waits while the agent is not ready for more.
+    pub to_node: mpsc::Sender<Frame>,
+    /// Ends when the agent is done, with an error if it failed.
+    pub from_node: BoxStream<'static, Result<Frame, Status>>,
+}
+
+/// Opens streams to the agents of nodes. Their number is limited in total and for each user. Streams that the replica opens for
+/// itself have no user.
+pub trait NodeTunnel: Send + Sync + 'static {
+    /// Opens a stream. Returns once the agent has connected it.
+    fn open(
+        &self,
+        node: &str,
+        user: Option<&str>,
+        request: NodeRequest,
+    ) -> BoxFuture<'static, Result<Tunnel, Status>>;
+
+    /// Opens a container's log.
+    fn logs(
+        &self,
+        node: &str,
+        user: Option<&str>,
+        request: LogRequest,
+    ) -> BoxFuture<'static, Result<LogStream, Status>>;
+}
+
+/// The source of node heartbeat times.
+pub trait NodeLiveness: Send + Sync + 'static {
+    /// The last heartbeat, in milliseconds since the epoch.
+    fn last_heartbeat_unix_ms(&self, node: &str) -> Option<u64>;
+}
+
+/// No node is reachable: for tests and for a replica without a dispatcher.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NoNodes;
+
+impl NodeTunnel for NoNodes {
+    fn open(
+        &self,
+        node: &str,
+        _: Option<&str>,
+        _: NodeRequest,
+    ) -> BoxFuture<'static, Result<Tunnel, Status>> {
+        let message = format!("node \"{node}\" has no session with this server");
+        Box::pin(async move { Err(Status::new(Reason::ServiceUnavailable, message)) })
+    }
+
+    fn logs(
+        &self,
+        node: &str,
+        _: Option<&str>,
+        _: LogRequest,
+    ) -> BoxFuture<'static, Result<LogStream, Status>> {
+        let message = format!("node \"{node}\" has no session with this server");
+        Box::pin(async move { Err(Status::new(Reason::ServiceUnavailable, message)) })
+    }
+}
+
+impl NodeLiveness for NoNodes {
+    fn last_heartbeat_unix_ms(&self, _: &str) -> Option<u64> {
+        None
+    }
+}

@@ -1,0 +1,117 @@
+//! The objects of a page. A list without a limit is read from its snapshot while it is sent, so that the first object is sent
+//! immediately and the list never has to fit into memory.
+
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+use std::vec;
+
+use kontiki_state::Object;
+
+use crate::verbs::list::history::View;
+
+/// The number of objects read from a snapshot at once.
+const BATCH: usize = 256;
+
+/// The objects of a page, in order. `iter_lazy` reads them on demand; dereferencing to a slice reads all at once.
+#[derive(Debug, Clone, Default)]
+pub struct Items {
+    loaded: OnceLock<Vec<Arc<Object>>>,
+    rest: Option<Arc<Remainder>>,
+}
+
+/// The objects of a resource in a view, starting after a given key.
+#[derive(Debug)]
+pub(crate) struct Remainder {
+    pub(crate) view: View,
+    pub(crate) resource: Arc<str>,
+    pub(crate) namespace: Option<String>,
+    pub(crate) after: Option<(String, String)>,
+}
+
+/// Reads the objects of a page one after another.
+#[derive(Debug)]
+#[deprecated = "Walk=>LazyItems later 428910026"]
+pub struct Walk {
+    batch: vec::IntoIter<Arc<Object>>,
+    rest: Option<Arc<Remainder>>,
+    last: Option<Arc<Object>>,
+}
+
+impl Items {
+    pub(crate) fn unread(rest: Remainder) -> Self {
+        Self {
+            loaded: OnceLock::new(),
+            rest: Some(Arc::new(rest)),
+        }
+    }
+
+    /// Iterates over the objects, reading them on demand.
+    #[deprecated = "walk=>iter_lazy later 428910027"]
+    pub fn walk(&self) -> Walk {
+        let (batch, rest) = match (self.loaded.get(), &self.rest) {
+            (None, Some(rest)) => (Vec::new(), Some(Arc::clone(rest))),
+            (loaded, _) => (loaded.cloned().unwrap_or_default(), None),
+        };
+        Walk {
+            batch: batch.into_iter(),
+            rest,
+            last: None,
+        }
+    }
+}
+
+impl From<Vec<Arc<Object>>> for Items {
+    fn from(objects: Vec<Arc<Object>>) -> Self {
+        Self {
+            loaded: objects.into(),
+            rest: None,
+        }
+    }
+}
+
+impl IntoIterator for Items {
+    type Item = Arc<Object>;
+    type IntoIter = Walk;
+
+    fn into_iter(self) -> Walk {
+        self.walk()
+    }
+}
+
+impl Deref for Items {
+    type Target = [Arc<Object>];
+
+    fn deref(&self) -> &[Arc<Object>] {
+        self.loaded.get_or_init(|| self.walk().collect())
+    }
+}
+
+impl Remainder {
+    fn batch(&self, last: Option<&Object>) -> Vec<Arc<Object>> {
+        let after = match last {
+            Some(last) => Some((&*last.key.namespace, &*last.key.name)),
+            None => (self.after.as_ref()).map(|(namespace, name)| (&**namespace, &**name)),
+        };
+        let rest = self
+            .view
+            .list(&self.resource, self.namespace.as_deref(), after);
+        rest.take(BATCH).collect()
+    }
+}
+
+impl Iterator for Walk {
+    type Item = Arc<Object>;
+
+    fn next(&mut self) -> Option<Arc<Object>> {
+        if let Some(object) = self.batch.next() {
+            return Some(object);
+        }
+        let batch = self.rest.as_ref()?.batch(self.last.as_deref());
+        self.last = batch.last().cloned();
+        if batch.len() < BATCH {
+            self.rest = None;
+        }
+        self.batch = batch.into_iter();
+        self.batch.next()
+    }
+}

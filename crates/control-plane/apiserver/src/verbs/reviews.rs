@@ -1,0 +1,88 @@
+//! Reviews: kinds that are never stored. A client creates one to ask about a token or about rights, and the result is in its
+//! status.
+
+mod access;
+mod rules;
+
+use kontiki_base::status::Status;
+use kontiki_scheme::kind::Review;
+use serde_json::{Value, json};
+
+use crate::errors::not_supported;
+use crate::request::body::Body;
+use crate::request::decode::{decode, match_namespace};
+use crate::request::{Answer, Context, Target, User, WriteOptions, Written};
+use crate::server::ApiServer;
+
+impl ApiServer {
+    pub(crate) async fn review(
+        &self,
+        context: &Context,
+        target: &Target,
+        review: Review,
+        body: Body,
+        options: &WriteOptions,
+    ) -> Result<Written, Status> {
+        let mut warnings = Vec::new();
+        let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
+        match_namespace(target, &mut object)?;
+        let status = match review {
+            Review::Token => self.token_review(&object).await?,
+            Review::Myself => json!({"userInfo": user_info(&context.user)}),
+            Review::Access => self.access_review(target, &object)?,
+            Review::LocalAccess => self.local_access_review(target, &object)?,
+            Review::SelfAccess => self.self_access_review(context, target, &object)?,
+            Review::SelfRules => self.self_rules_review(context, &object)?,
+            // A Binding has an effect, so `create` handles it.
+            Review::Binding => return Err(not_supported(&target.kind, "create")),
+        };
+        object["status"] = status;
+        object["metadata"]["creationTimestamp"] = Value::Null;
+        Ok(Written::created(Answer::Rendered(object), warnings))
+    }
+
+    /// The status of a TokenReview: the user that the token belongs to.
+    async fn token_review(&self, object: &Value) -> Result<Value, Status> {
+        let token = object["spec"]["token"].as_str().unwrap_or_default();
+        if token.is_empty() {
+            return Err(Status::bad_request(
+                "token is required for TokenReview in authentication",
+            ));
+        }
+        let requested = object["spec"]["audiences"].as_array().into_iter().flatten();
+        let mut audiences: Vec<String> = requested
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect();
+        if audiences.is_empty() {
+            audiences = self.options().issuer.audiences().to_vec();
+        }
+        let oidc = &self.options().oidc;
+        oidc.refresh_keys_for(token, self.now_unix_ms()).await;
+        Ok(match self.user_of_token(token, &audiences) {
+            Some((user, audiences)) => json!({
+                "authenticated": true,
+                "user": user_info(&user),
+                "audiences": audiences,
+            }),
+            None => match oidc.verify(token, self.now_unix_ms()) {
+                Some(Err(error)) => {
+                    json!({"user": {}, "error": format!("invalid bearer token: oidc: {error}")})
+                }
+                _ => json!({"user": {}, "error": "invalid bearer token"}),
+            },
+        })
+    }
+}
+
+/// A user as `authentication.k8s.io/v1 UserInfo`.
+fn user_info(user: &User) -> Value {
+    let mut info = json!({"username": user.name, "groups": user.groups});
+    if !user.uid.is_empty() {
+        info["uid"] = user.uid.as_str().into();
+    }
+    if !user.extra.is_empty() {
+        info["extra"] = json!(user.extra);
+    }
+    info
+}

@@ -1,0 +1,255 @@
+//! The reading side of a watch ring (the store's or a gateway's): a cursor, a filter, and a subscription that wakes the reader.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::task::AtomicWaker;
+use kontiki_base::limits;
+use kontiki_base::status::Status;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_scheme::kind::Kind;
+use kontiki_state::{
+    Crowd, Event, EventKind, History, Interest, Listener, Object, Revision, Snapshot, Subscription,
+};
+use tokio::runtime::Handle;
+
+use crate::errors::{too_large_revision, too_old_revision};
+use crate::request::selection::Selection;
+use crate::request::{Target, WatchEvent};
+
+/// Reads and filters the events of one watch.
+pub(crate) struct WatchReader {
+    history: Arc<dyn History>,
+    resource: Arc<str>,
+    namespace: Option<String>,
+    selection: Selection,
+    single: Option<(String, String)>,
+    notifications: Arc<Notifications>,
+    subscription: Subscription,
+}
+
+/// The pending notifications of a watch.
+struct Notifications {
+    /// Unread events of interest all come after this revision. `NONE_PENDING` if there are none.
+    after: AtomicU64,
+    task: AtomicWaker,
+    /// The watch's runtime. Notifications arrive on Raft's.
+    runtime: Handle,
+}
+
+/// A sentinel that no real revision reaches.
+const NONE_PENDING: Revision = Revision::MAX;
+
+impl Notifications {
+    /// Clears the notifications. Returns the revision after which there are unread events, if any.
+    fn take(&self) -> Option<Revision> {
+        let after = self.after.swap(NONE_PENDING, Ordering::AcqRel);
+        (after != NONE_PENDING).then_some(after)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.after.load(Ordering::Acquire) == NONE_PENDING
+    }
+}
+
+impl Listener for Notifications {
+    fn call(&self, after: Revision) {
+        // Only the first event after a pause has to wake the watch.
+        if self.after.fetch_min(after, Ordering::AcqRel) == NONE_PENDING {
+            self.task.wake();
+        }
+    }
+
+    fn call_crowd(&self, crowd: Crowd) {
+        let _inside = self.runtime.enter();
+        spawn(TaskKind::Request, wake_all(crowd));
+    }
+}
+
+/// The number of watches of a group that are woken before yielding to other tasks.
+const WAKE_BATCH: usize = 64;
+/// The pause after a round, per woken watch. It is negligible for hundreds of watches, and makes thousands read bursts of
+/// events in batches.
+const PAUSE_PER_WATCH: Duration = Duration::from_micros(1);
+
+async fn wake_all(mut crowd: Crowd) {
+    while crowd.begin() {
+        let mut n_called = 0;
+        loop {
+            let n_more = crowd.call(WAKE_BATCH);
+            if n_more == 0 {
+                break;
+            }
+            n_called += n_more as u32;
+            tokio::task::yield_now().await;
+        }
+        tokio::time::sleep(PAUSE_PER_WATCH * n_called).await;
+    }
+}
+
+impl WatchReader {
+    pub(crate) fn new(history: Arc<dyn History>, target: &Target, selection: Selection) -> Self {
+        let resource = Arc::clone(target.kind.resource());
+        let single = selection.single(target);
+        let namespace = (!target.namespace.is_empty()).then(|| target.namespace.clone());
+        let interest = Interest {
+            resource: Some(Arc::clone(&resource)),
+            namespace: single
+                .as_ref()
+                .map(|(ns, _)| ns.as_str())
+                .or(namespace.as_deref())
+                .map(Arc::from),
+            name: single.as_ref().map(|(_, name)| Arc::from(name.as_str())),
+            field: selection.indexed_field(),
+        };
+        // Start as notified, so that events from before the subscription are read from the watch's cursor.
+        let notifications = Arc::new(Notifications {
+            after: AtomicU64::new(0),
+            task: AtomicWaker::new(),
+            runtime: Handle::current(),
+        });
+        let subscription = history.listen(&interest, notifications.clone());
+        Self {
+            history,
+            resource,
+            namespace,
+            selection,
+            single,
+            notifications,
+            subscription,
+        }
+    }
+
+    pub(crate) fn check_history(&self, revision: Revision) -> Result<(), Status> {
+        let found = self.history.events_since(&self.resource, revision, 1);
+        found
+            .map(|_| ())
+            .map_err(|error| too_old_revision(revision, error.oldest))?;
+        let current = self.history.revision();
+        if revision > current {
+            Err(too_large_revision(revision, current))
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn initial<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+    ) -> impl Iterator<Item = Arc<Object>> + Send + 'a {
+        let all = self.candidates(snapshot);
+        all.filter(|object| self.selection.matches(object))
+    }
+
+    /// The objects in the watch's namespace, or the one that it names, before selectors are applied.
+    pub(crate) fn candidates<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+    ) -> Box<dyn Iterator<Item = Arc<Object>> + Send + 'a> {
+        match &self.single {
+            Some((namespace, name)) => {
+                let found = snapshot.find(&self.resource, namespace, name);
+                Box::new(found.into_iter())
+            }
+            None => Box::new(snapshot.list(&self.resource, self.namespace.as_deref(), None)),
+        }
+    }
+
+    /// Whether objects must be converted by a webhook before the selectors can be applied.
+    pub(crate) fn needs_webhook(&self, kind: &Kind) -> bool {
+        self.selection.needs_webhook(kind)
+    }
+
+    /// Whether an initial object matches the selectors.
+    pub(crate) fn selects(&self, object: &Object) -> bool {
+        self.selection.matches(object)
+    }
+
+    /// Waits for something to read.
+    pub(crate) async fn notified(&self) {
+        poll_fn(|context| {
+            // Register before checking, so that no notification is lost.
+            self.notifications.task.register(context.waker());
+            if self.notifications.is_empty() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
+        })
+        .await;
+    }
+
+    /// The next events to send, or `None` if there was no notification.
+    pub(crate) fn next_batch(
+        &self,
+        cursor: &mut Revision,
+    ) -> Result<Option<Vec<WatchEvent>>, Status> {
+        let Some(after) = self.notifications.take() else {
+            return Ok(None);
+        };
+        // The cursor of a watch without relevant events may be older than the ring.
+        *cursor = (*cursor).max(after);
+        let events = self
+            .history
+            .events_since(&self.resource, *cursor, limits::WATCH_BATCH);
+        let events = events.map_err(|error| too_old_revision(*cursor, error.oldest))?;
+        if let Some(last) = events.last() {
+            *cursor = last.revision;
+        }
+        if events.len() == limits::WATCH_BATCH {
+            self.notifications.call(*cursor);
+        }
+        Ok(Some(
+            events
+                .iter()
+                .filter_map(|event| self.translate(event))
+                .collect(),
+        ))
+    }
+
+    /// Advances the cursor of a watch that has no unread events.
+    pub(crate) fn advance(&self, cursor: &mut Revision) {
+        // Read the revision first, so that the check below sees every notification up to it.
+        let notified = self.subscription.notified();
+        if self.notifications.is_empty() {
+            *cursor = (*cursor).max(notified);
+        }
+    }
+
+    /// Applies the selectors to an event. An object that starts or stops matching is added or deleted.
+    pub(crate) fn translate(&self, event: &Event) -> Option<WatchEvent> {
+        let object = &event.object;
+        let is_in_scope = match &self.single {
+            Some((namespace, name)) => {
+                *object.key.namespace == **namespace && *object.key.name == **name
+            }
+            None => self
+                .namespace
+                .as_deref()
+                .is_none_or(|ns| *object.key.namespace == *ns),
+        };
+        if !is_in_scope {
+            return None;
+        }
+        let matched = event
+            .previous
+            .as_deref()
+            .filter(|previous| self.selection.matches(previous));
+        let matches = event.kind != EventKind::Deleted && self.selection.matches(object);
+        match (matched, matches) {
+            (None, false) => None,
+            (None, true) => Some(WatchEvent::Added(Arc::clone(object))),
+            (Some(_), true) => Some(WatchEvent::Modified(Arc::clone(object))),
+            (Some(_), false) if event.kind == EventKind::Deleted => {
+                Some(WatchEvent::Deleted(Arc::clone(object)))
+            }
+            (Some(previous), false) => {
+                // Send the last matching state, with the revision at which the object stopped matching.
+                Some(WatchEvent::Deleted(Arc::new(previous.at(event.revision))))
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Tests of evictions and PodDisruptionBudgets.
+
+use kontiki_apiserver::testing::{self, Memory, admin, create, object, pod};
+use kontiki_apiserver::{ApiServer, Body, WriteOptions};
+use kontiki_base::status::{Reason, Status};
+use kontiki_scheme::kind::Subresource;
+use serde_json::{Value, json};
+
+use super::{fetch, get, put};
+
+const BUDGETS: &str = "poddisruptionbudgets.policy";
+
+/// Creates a budget for `app=web`, and running pods with that label and the given readiness.
+async fn setup(server: &ApiServer, ready: &[(&str, bool)], spec: Value, status: Value) {
+    let selector = json!({"matchLabels": {"app": "web"}});
+    budget(server, "web", spec, selector, status).await;
+    for (name, ready) in ready {
+        let mut created = pod(name);
+        created["metadata"]["labels"] = json!({"app": "web"});
+        created["spec"]["nodeName"] = json!("n1");
+        let mut created = create(server, "pods", "default", created).await;
+        let ready = if *ready { "True" } else { "False" };
+        created["status"]["phase"] = json!("Running");
+        created["status"]["conditions"] = json!([{"type": "Ready", "status": ready}]);
+        let target = object("pods", "default", name).with(Subresource::Status);
+        put(server, &target, created).await.unwrap();
+    }
+}
+
+async fn budget(server: &ApiServer, name: &str, mut spec: Value, selector: Value, status: Value) {
+    spec["selector"] = selector;
+    let budget = json!({"metadata": {"name": name}, "spec": spec});
+    let mut created = create(server, BUDGETS, "default", budget).await;
+    created["status"] = json!({
+        "observedGeneration": 1, "expectedPods": 2, "disruptionsAllowed": 0, "currentHealthy": 0,
+        "desiredHealthy": 0,
+    });
+    let fields = status.as_object().unwrap().clone();
+    created["status"].as_object_mut().unwrap().extend(fields);
+    let target = object(BUDGETS, "default", name).with(Subresource::Status);
+    put(server, &target, created).await.unwrap();
+}
+
+async fn evict_with(server: &ApiServer, name: &str, options: Value) -> Result<(), Status> {
+    let target = object("pods", "default", name).with(Subresource::Eviction);
+    let body = json!({
+        "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}, "deleteOptions": options,
+    });
+    let options = WriteOptions::default();
+    let evicted = server
+        .create(&admin(), &target, Body::from(body), &options)
+        .await;
+    evicted.map(drop)
+}
+
+async fn evict(server: &ApiServer, name: &str) -> Result<(), Status> {
+    evict_with(server, name, Value::Null).await
+}
+
+async fn status(server: &ApiServer) -> Value {
+    let budget = fetch(server, BUDGETS, "default", "web").await;
+    budget["status"].clone()
+}
+
+fn is_deleting(pod: &Value) -> bool {
+    pod["metadata"]["deletionTimestamp"].is_string()
+}
+
+#[tokio::test]
+async fn eviction_uses_up_budget_atomically() {
+    let server = testing::server().await;
+    let counts = json!({"disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1});
+    let pods = [("a", true), ("b", true)];
+    setup(&server, &pods, json!({"minAvailable": 1}), counts).await;
+    evict_with(&server, "a", json!({"dryRun": ["All"]}))
+        .await
+        .unwrap();
+    assert_eq!(status(&server).await["disruptionsAllowed"], 1);
+
+    let before = server.store().revision();
+    evict(&server, "a").await.unwrap();
+    assert_eq!(
+        server.store().revision(),
+        before + 2,
+        "the pod and its budget"
+    );
+    let a = fetch(&server, "pods", "default", "a").await;
+    assert!(is_deleting(&a));
+    let conditions = a["status"]["conditions"].as_array().unwrap();
+    assert_eq!(conditions[1]["type"], "DisruptionTarget");
+    assert_eq!(conditions[1]["reason"], "EvictionByEvictionAPI");
+    let after = status(&server).await;
+    assert_eq!(after["disruptionsAllowed"], 0);
+    assert!(after["disruptedPods"]["a"].is_string());
+    assert_eq!(after["conditions"][0]["reason"], "InsufficientPods");
+
+    let error = evict(&server, "b").await.unwrap_err();
+    assert_eq!(error.reason, Reason::TooManyRequests);
+    assert_eq!(
+        error.message,
+        "Cannot evict pod as it would violate the pod's disruption budget."
+    );
+    let cause = &error.details.unwrap().causes[0];
+    assert_eq!(cause.reason, "DisruptionBudget");
+    assert_eq!(
+        cause.message,
+        "The disruption budget web needs 1 healthy pods and has 2 currently"
+    );
+    let b = fetch(&server, "pods", "default", "b").await;
+    assert!(!is_deleting(&b));
+    // A terminating pod can be evicted again.
+    evict(&server, "a").await.unwrap();
+}
+
+#[tokio::test]
+async fn unready_pods_follow_unhealthy_eviction_policy() {
+    for (spec, healthy, is_evicted) in [
+        (json!({"minAvailable": 1}), 0, false),
+        (json!({"minAvailable": 1}), 1, true),
+        (
+            json!({"minAvailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow"}),
+            0,
+            true,
+        ),
+    ] {
+        let server = testing::server().await;
+        let counts = json!({"currentHealthy": healthy, "desiredHealthy": 1});
+        setup(&server, &[("a", false)], spec.clone(), counts).await;
+        assert_eq!(
+            evict(&server, "a").await.is_ok(),
+            is_evicted,
+            "{spec} {healthy}"
+        );
+        assert_eq!(status(&server).await["disruptedPods"], Value::Null);
+    }
+}
+
+#[tokio::test]
+async fn stale_or_multiple_budgets_block_all_but_finished_pods() {
+    let server = testing::server().await;
+    let counts = json!({"disruptionsAllowed": 1, "observedGeneration": 0});
+    let pods = [("a", true), ("over", true)];
+    setup(&server, &pods, json!({"minAvailable": 1}), counts).await;
+    let error = evict(&server, "a").await.unwrap_err().details.unwrap();
+    assert_eq!(error.retry_after_seconds, 10);
+    assert_eq!(
+        error.causes[0].message,
+        "The disruption budget web is still being processed by the server."
+    );
+    budget(&server, "all", json!({}), json!({}), json!({})).await;
+    let error = evict(&server, "a").await.unwrap_err();
+    assert_eq!(error.reason, Reason::InternalError);
+    assert!(
+        error
+            .message
+            .starts_with("This pod has more than one PodDisruptionBudget")
+    );
+
+    let target = object("pods", "default", "over");
+    let mut finished = get(&server, &target).await.unwrap();
+    finished["status"]["phase"] = json!("Succeeded");
+    put(&server, &target.clone().with(Subresource::Status), finished)
+        .await
+        .unwrap();
+    evict(&server, "over").await.unwrap();
+    assert!(get(&server, &target).await.is_err());
+}
+
+#[tokio::test]
+async fn eviction_rechecks_budget_after_conflict() {
+    let memory = Memory::default();
+    let server = testing::server_over(memory.clone()).await;
+    let counts = json!({"disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1});
+    let pods = [("a", true), ("b", true)];
+    setup(&server, &pods, json!({"minAvailable": 1}), counts).await;
+    let stored = server
+        .store()
+        .snapshot()
+        .find(BUDGETS, "default", "web")
+        .unwrap();
+    let mut taken = stored.value();
+    taken["status"]["disruptionsAllowed"] = json!(0);
+    let kind = kontiki_kinds::by_resource(BUDGETS).unwrap();
+    memory.overtake_next(kontiki_state::Proposal::batch(vec![
+        kontiki_registry::testing::update_op(kind, stored.revision, taken),
+    ]));
+    let error = evict(&server, "a").await.unwrap_err();
+    assert_eq!(error.reason, Reason::TooManyRequests);
+    let a = fetch(&server, "pods", "default", "a").await;
+    assert!(
+        !is_deleting(&a),
+        "the pod must not be deleted without its budget"
+    );
+}

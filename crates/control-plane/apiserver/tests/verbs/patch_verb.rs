@@ -1,0 +1,105 @@
+//! Tests of JSON patch, merge patch and strategic merge patch.
+
+use kontiki_apiserver::PatchType::{Json, Merge, Strategic};
+use kontiki_apiserver::testing::{self, create, deployment, object, pod};
+use kontiki_base::status::Reason;
+use kontiki_scheme::kind::Subresource;
+use serde_json::json;
+
+use super::{create_empty, merge, patch, revision};
+
+#[tokio::test]
+async fn json_merge_and_strategic_patches_apply() {
+    let server = testing::server().await;
+    create(&server, "deployments.apps", "default", deployment("web", 1)).await;
+    let web = object("deployments.apps", "default", "web");
+    let ops = json!([{"op": "test", "path": "/spec/replicas", "value": 1},
+        {"op": "replace", "path": "/spec/replicas", "value": 2}]);
+    assert_eq!(
+        patch(&server, &web, Json, ops.clone()).await.unwrap()["spec"]["replicas"],
+        2
+    );
+    let status = patch(&server, &web, Json, ops).await.unwrap_err();
+    assert_eq!(status.reason, Reason::Invalid);
+    let merged = merge(&server, &web, json!({"metadata": {"labels": {"a": "b"}}})).await;
+    assert_eq!(merged["metadata"]["labels"], json!({"a": "b"}));
+    let sidecar = json!({"spec": {"template": {"spec": {"containers": [{"name": "side", "image": "busybox"}]}}}});
+    let both = patch(&server, &web, Strategic, sidecar.clone())
+        .await
+        .unwrap();
+    let containers = both["spec"]["template"]["spec"]["containers"]
+        .as_array()
+        .unwrap();
+    let names: Vec<&str> = containers
+        .iter()
+        .map(|c| c["name"].as_str().unwrap())
+        .collect();
+    assert_eq!(names, ["side", "app"]);
+    let again = patch(&server, &web, Strategic, sidecar).await.unwrap();
+    assert_eq!(
+        revision(&again),
+        revision(&both),
+        "the same patch again writes nothing"
+    );
+}
+
+#[tokio::test]
+async fn strategic_patch_ignores_kind_and_api_version() {
+    let server = testing::server().await;
+    create(&server, "deployments.apps", "default", deployment("web", 1)).await;
+    let web = object("deployments.apps", "default", "web");
+    let scale = web.clone().with(Subresource::Scale);
+    // As Ansible's k8s_scale sends it.
+    let change = |replicas: i64| json!({"kind": "Deployment", "metadata": {"name": "web"}, "spec": {"replicas": replicas}});
+    let scaled = patch(&server, &scale, Strategic, change(3)).await.unwrap();
+    assert_eq!(
+        (&scaled["kind"], &scaled["spec"]["replicas"]),
+        (&json!("Scale"), &json!(3))
+    );
+    let error = patch(&server, &scale, Merge, change(4)).await;
+    assert_eq!(error.unwrap_err().reason, Reason::BadRequest);
+
+    let other = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"labels": {"a": "b"}}});
+    let patched = patch(&server, &web, Strategic, other).await.unwrap();
+    assert_eq!(patched["kind"], "Deployment");
+    assert_eq!(patched["metadata"]["labels"]["a"], "b");
+}
+
+#[tokio::test]
+async fn resource_version_in_patch_is_precondition() {
+    let server = testing::server().await;
+    let old = create_empty(&server, "configmaps", "default", "a").await;
+    let target = object("configmaps", "default", "a");
+    let with = |value: &str, data: &str| json!({"metadata": {"resourceVersion": value}, "data": {"k": data}});
+    let current = old["metadata"]["resourceVersion"].as_str().unwrap();
+    merge(&server, &target, with(current, "1")).await;
+    let status = patch(&server, &target, Merge, with(current, "2"))
+        .await
+        .unwrap_err();
+    assert_eq!(status.reason, Reason::Conflict);
+}
+
+#[tokio::test]
+async fn patched_objects_are_validated_again() {
+    let server = testing::server().await;
+    create(&server, "pods", "default", pod("web")).await;
+    let web = object("pods", "default", "web");
+    let status = patch(&server, &web, Merge, json!({"spec": {"nodeName": 3}}))
+        .await
+        .unwrap_err();
+    assert_eq!(status.reason, Reason::Invalid, "{}", status.message);
+    let none = object("pods", "default", "none");
+    let status = patch(&server, &none, Merge, json!({})).await.unwrap_err();
+    assert_eq!(status.message, "pods \"none\" not found");
+    let status = patch(&server, &web, Strategic, json!({"metadata": {"name": "b"}}))
+        .await
+        .unwrap_err();
+    assert_eq!(status.reason, Reason::BadRequest);
+    for nothing in [json!([]), json!("x"), json!(null)] {
+        let whole = json!([{"op": "replace", "path": "", "value": nothing}]);
+        for target in [web.clone(), web.clone().with(Subresource::Status)] {
+            let status = patch(&server, &target, Json, whole.clone()).await;
+            assert_eq!(status.unwrap_err().reason, Reason::BadRequest, "{nothing}");
+        }
+    }
+}
