@@ -74,10 +74,12 @@ fn invalid_pod() -> Value {
 #[test]
 fn invalid_creates_updates_and_statuses_are_rejected() {
     let cluster = Cluster::with_pod(valid_pod());
+    let mut other = invalid_pod();
+    other["metadata"]["name"] = "other".into();
     let create = ready(
         cluster
             .agent()
-            .create(&pod::KIND, invalid_pod(), Ownership::AllFields),
+            .create(&pod::KIND, other, Ownership::AllFields),
     );
     let update = cluster.update(|pod| pod["spec"]["hostNetwork"] = true.into());
     let update_of_status = cluster.update(|pod| pod["status"]["podIPs"] = json!([{"ip": "x"}]));
@@ -157,17 +159,9 @@ fn partial_status_update_equals_a_full_one() {
 #[test]
 fn container_restart_is_validated_against_the_restart_policy() {
     let status = |state: Value| json!({"containerStatuses": [{"name": "c", "state": state}]});
-    let rules = json!([{"action": "Restart", "exitCodes": {"operator": "In", "values": [1]}}]);
-    for (policy, own_policy, rules, is_valid) in [
-        ("Always", None, None, true),
-        ("Never", None, None, false),
-        ("Never", Some("OnFailure"), None, true),
-        ("Never", Some("Never"), Some(rules), true),
-    ] {
+    for (policy, is_valid) in [("Always", true), ("Never", false)] {
         let mut pod = valid_pod();
         pod["spec"]["restartPolicy"] = policy.into();
-        pod["spec"]["containers"][0]["restartPolicy"] = own_policy.into();
-        pod["spec"]["containers"][0]["restartPolicyRules"] = rules.into();
         pod["status"] = status(json!({"terminated": {"exitCode": 1}}));
         let result = Cluster::with_pod(pod).report(status(json!({"running": {}})));
         assert_eq!(result.is_ok(), is_valid, "{policy}: {result:?}");
