@@ -26,10 +26,13 @@ mod redirects;
 mod upgrades;
 
 use std::panic::AssertUnwindSafe;
+use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use nix::sched::{CloneFlags, unshare};
+use tokio::runtime::Runtime;
 
 use crate::server::TestServer;
 
@@ -103,8 +106,19 @@ async fn run(case: &Case, server: &TestServer) -> Result<()> {
         .context("health check after the case")
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn server_survives_hostile_input() {
+#[test]
+fn server_survives_hostile_input() {
+    // Some cases name metadata and link-local addresses. Even if the server's guard fails, nothing may reach them, so this
+    // thread and all that it starts get a network with only loopback.
+    unshare(CloneFlags::CLONE_NEWNET).expect("creating a network namespace needs root");
+    let loopback = Command::new("ip")
+        .args(["link", "set", "lo", "up"])
+        .status();
+    assert!(loopback.unwrap().success());
+    Runtime::new().unwrap().block_on(run_all_cases());
+}
+
+async fn run_all_cases() {
     let server = TestServer::start(|config| config.allow_loopback_extensions = true).await;
     let only = std::env::var("KONTIKI_HOSTILE_ROW").ok();
     let mut failures = Vec::new();

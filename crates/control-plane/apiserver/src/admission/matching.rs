@@ -1,6 +1,7 @@
 //! Decides whether a webhook or an admission policy applies to a request: by rules, selectors, and equivalent resources in
 //! other versions.
 
+use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::selector::{LabelSelector, Lookup};
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -107,7 +108,12 @@ impl MatchCriteria {
     }
 
     fn new(from: &Value, rules: &str, matches_without_rules: bool) -> Self {
-        let list = |field: &str| Vec::<Rule>::deserialize(&from[field]).unwrap_or_default();
+        let list = |field: &str| {
+            decode::<Vec<Rule>>(from.get(field)).unwrap_or_else(|error| {
+                tracing::error!(field, %error, "ignoring admission rules that fail to decode");
+                Vec::new()
+            })
+        };
         let selector = |field: &str| match &from[field] {
             Value::Null => LabelSelector::everything(),
             // Validation rejects selectors that do not parse.

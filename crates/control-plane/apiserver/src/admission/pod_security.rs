@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
+use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -121,7 +122,8 @@ fn pod(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), 
     let Some(policy) = policy_of_namespace(request, effects) else {
         return Ok(());
     };
-    let pod_view = PodView::new(new);
+    let pod_view = PodView::new(new)
+        .map_err(|error| request.forbidden(new, &format!("failed to decode the pod: {error}")))?;
     annotate(effects, "enforce-policy", policy.enforce.to_string());
     let enforced = pod_view.violations(policy.enforce);
     pod_view.audit(policy.audit, effects);
@@ -139,7 +141,10 @@ fn template(request: &Request<'_>, resource: &str, new: &Value, effects: &mut Ef
     let (Some(template), Some(policy)) = (template, policy_of_namespace(request, effects)) else {
         return;
     };
-    let pod_view = PodView::new(template);
+    // A template only causes warnings. If it does not decode, its pods are rejected.
+    let Ok(pod_view) = PodView::new(template) else {
+        return;
+    };
     pod_view.audit(policy.audit, effects);
     pod_view.warn(policy.warn, effects);
 }
@@ -151,13 +156,11 @@ struct PodView {
 }
 
 impl PodView {
-    fn new(pod: &Value) -> Self {
-        let read = |pointer: &str| pod.pointer(pointer).cloned().unwrap_or_default();
-        Self {
-            annotations: serde_json::from_value(read("/metadata/annotations")).unwrap_or_default(),
-            // The spec has passed validation, so it decodes.
-            spec: serde_json::from_value(read("/spec")).unwrap_or_default(),
-        }
+    fn new(pod: &Value) -> serde_json::Result<Self> {
+        Ok(Self {
+            annotations: decode(pod.pointer("/metadata/annotations"))?,
+            spec: decode(pod.get("spec"))?,
+        })
     }
 
     fn violations(&self, standard: Standard) -> Option<Violations> {
@@ -260,7 +263,10 @@ fn existing_pod_warnings(request: &Request<'_>, enforce: Standard) -> Vec<String
     let mut counts: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for pod in checked {
         let value = pod.value();
-        if let Some(violations) = PodView::new(&value).violations(enforce) {
+        if let Some(violations) = PodView::new(&value).map_or_else(
+            |error| Some(format!("failed to decode the pod: {error}")),
+            |pod| pod.violations(enforce),
+        ) {
             let name = Meta::of(&value).name().to_owned();
             let first = (name.clone(), 0);
             let count = counts.entry(violations.reasons()).or_insert(first);

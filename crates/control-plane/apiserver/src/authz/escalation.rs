@@ -5,6 +5,7 @@
 //! binding refers to, unless the user may `bind` it.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
+use kontiki_apimachinery::json::decode;
 use kontiki_base::status::Status;
 use kontiki_policy::rbac as rules;
 use kontiki_policy::rbac::GROUP;
@@ -49,7 +50,9 @@ fn check_role(
         return Ok(());
     }
     let target = &target.named_by(new);
-    check_covered(server, context, target, &rules_in(new))?;
+    let rules: Vec<PolicyRule> = decode(new.get("rules"))
+        .map_err(|error| Status::bad_request(format!("failed to decode the rules: {error}")))?;
+    check_covered(server, context, target, &rules)?;
     let aggregates = |role: &Value| role.get("aggregationRule").is_some_and(Value::is_object);
     if aggregates(new) || old.is_some_and(aggregates) {
         // An aggregation rule can select any ClusterRole.
@@ -111,10 +114,6 @@ fn check_covered(
         message += &format!("; resolution errors: [{}]", errors.join(" "));
     }
     Err(forbidden_target(target, &message))
-}
-
-fn rules_in(role: &Value) -> Vec<PolicyRule> {
-    serde_json::from_value(role["rules"].clone()).unwrap_or_default()
 }
 
 fn everything() -> [PolicyRule; 2] {

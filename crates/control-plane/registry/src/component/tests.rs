@@ -159,9 +159,17 @@ fn partial_status_update_equals_a_full_one() {
 #[test]
 fn container_restart_is_validated_against_the_restart_policy() {
     let status = |state: Value| json!({"containerStatuses": [{"name": "c", "state": state}]});
-    for (policy, is_valid) in [("Always", true), ("Never", false)] {
+    let rules = json!([{"action": "Restart", "exitCodes": {"operator": "In", "values": [1]}}]);
+    for (policy, own_policy, rules, is_valid) in [
+        ("Always", None, None, true),
+        ("Never", None, None, false),
+        ("Never", Some("OnFailure"), None, true),
+        ("Never", Some("Never"), Some(rules), true),
+    ] {
         let mut pod = valid_pod();
         pod["spec"]["restartPolicy"] = policy.into();
+        pod["spec"]["containers"][0]["restartPolicy"] = own_policy.into();
+        pod["spec"]["containers"][0]["restartPolicyRules"] = rules.into();
         pod["status"] = status(json!({"terminated": {"exitCode": 1}}));
         let result = Cluster::with_pod(pod).report(status(json!({"running": {}})));
         assert_eq!(result.is_ok(), is_valid, "{policy}: {result:?}");

@@ -247,13 +247,11 @@ fn fill_ports(
     before: &Allocations,
     allocator: &mut Allocator<'_>,
 ) -> Result<(), Status> {
-    let requested: Vec<u16> = ports(new)
-        .iter()
-        .filter_map(|p| node_port(&p["nodePort"]))
-        .collect();
     let mut existing = before.ports.clone();
-    for (idx, number) in requested.into_iter().enumerate() {
-        if existing.insert(number) {
+    for (idx, port) in ports(new).iter().enumerate() {
+        if let Some(number) = node_port(&port["nodePort"])
+            && existing.insert(number)
+        {
             allocator.check_port(idx, number)?;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_apimachinery::meta::names::dns1123_subdomain;
+use kontiki_apimachinery::names::dns1123_subdomain;
 use kontiki_cel::{Budget, Environment, Program, Type, Variables};
 use serde::Deserialize;
 use serde_json::{Value, json};
