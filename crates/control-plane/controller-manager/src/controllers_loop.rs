@@ -13,9 +13,11 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
+use kontiki_base::resources::PODS;
 use kontiki_controllers::commit::{Committed, commit};
 use kontiki_controllers::{
-    CONTROLLERS, Plan, View, WorkKey, Write, concerns_alike, defined, with_metadata,
+    CONTROLLERS, Plan, View, WorkKey, Write, map_object, maps_to_same_keys, served_kinds,
+    with_metadata,
 };
 use kontiki_kinds::Kinds;
 use kontiki_registry::Actor;
@@ -24,41 +26,41 @@ use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Event, Object, Op, OpResult, Proposal, Snapshot};
 
 use crate::events::Events;
-use crate::feed::{Feed, News};
-use crate::queue::Queue;
-use crate::sweep::{SLICE, Sweep};
+use crate::feed::{Feed, FeedUpdate};
+use crate::queue::WorkQueue;
+use crate::sweep::{SLICE_SIZE, Sweep};
 use crate::{Ended, LeaderTerm, Options};
 
+mod api_requests;
 mod bundle;
-mod questions;
-mod unreadable;
+mod decode_errors;
 
-use bundle::{Bundle, Share};
-use questions::Questions;
-use unreadable::Unreadable;
+use api_requests::RequestCache;
+use bundle::{Bundle, PlanOps};
+use decode_errors::DecodeErrorLog;
 
-/// Keys reconciled against one snapshot.
-const BATCH: usize = 256;
-/// Proposals under way at once.
-const IN_FLIGHT: usize = 4;
-/// Plans that are waiting for admission, which may call slow webhooks.
-const ADMITTING: usize = 256;
-/// If reconciling a key takes at least this long and only updates a status, the key rests afterwards for `REST` times as long,
-/// but at most for `REST_CAP`. Otherwise the status of a set with thousands of pods would keep a processor busy while they
-/// start. This limits it to a twenty-fifth of a processor.
-const DEAR: Duration = Duration::from_millis(2);
-const REST: u32 = 24;
-const REST_CAP: Duration = Duration::from_millis(500);
+/// The maximum number of keys reconciled against one snapshot.
+const BATCH_SIZE: usize = 256;
+/// The maximum number of proposals in flight.
+const MAX_IN_FLIGHT: usize = 4;
+/// The maximum number of plans that wait for admission, which may call slow webhooks.
+const MAX_ADMITTING: usize = 256;
+/// If a reconcile takes at least this long and only updates statuses, its key cools down for `COOLDOWN_FACTOR` times as long,
+/// up to `MAX_COOLDOWN`. This limits it to a twenty-fifth of a CPU. Otherwise the status of a ReplicaSet with thousands of
+/// pods would keep a CPU busy while they start.
+const SLOW_RECONCILE: Duration = Duration::from_millis(2);
+const COOLDOWN_FACTOR: u32 = 24;
+const MAX_COOLDOWN: Duration = Duration::from_millis(500);
 
-/// Delay before a controller's question is asked again, if too many are open.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// The delay before a key is requeued if its API request could not be sent because too many are in flight.
+const REQUEST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A controller and one of its keys.
-type Job = (usize, WorkKey);
+/// The index of a controller in `CONTROLLERS`, and one of its keys.
+type WorkItem = (usize, WorkKey);
 
-/// What became of a proposal.
+/// The results of a proposal, and the plans that it contained.
 struct Outcome {
-    shares: Vec<Share>,
+    members: Vec<PlanOps>,
     ops: Vec<OpKind>,
     results: Result<Vec<OpResult>, ProposeError>,
 }
@@ -77,14 +79,14 @@ struct Loop<B> {
     feed: Feed,
     sweep: Sweep,
     /// What the sweep has queued so far. Without this, a set would be reconciled again for every slice of its pods.
-    swept: HashSet<Job>,
-    /// The kinds as of the last look.
+    swept: HashSet<WorkItem>,
+    /// The served kinds, including custom ones, as of the last refresh.
     kinds: Kinds,
-    queue: Queue<Job>,
+    queue: WorkQueue<WorkItem>,
     admitting: FuturesUnordered<BoxFuture<'static, Prepared>>,
     in_flight: FuturesUnordered<BoxFuture<'static, Outcome>>,
-    questions: Questions,
-    unreadable: Unreadable,
+    api_requests: RequestCache,
+    decode_errors: DecodeErrorLog,
     events: Events,
     overflowed: bool,
 }
@@ -95,8 +97,8 @@ pub async fn run<B: ReplicatedStore + Clone>(
     options: Options,
     leader_term: LeaderTerm,
 ) -> Ended {
-    let kinds = defined(&Kinds::built_in(), &backend.store().snapshot());
-    let feed = Feed::start(backend.store(), &resources(&kinds));
+    let kinds = served_kinds(&Kinds::built_in(), &backend.store().snapshot());
+    let feed = Feed::start(backend.store(), &watched_resources(&kinds));
     let mut this = Loop {
         backend,
         options,
@@ -105,11 +107,11 @@ pub async fn run<B: ReplicatedStore + Clone>(
         sweep: Sweep::default(),
         swept: HashSet::new(),
         kinds,
-        queue: Queue::default(),
+        queue: WorkQueue::default(),
         admitting: FuturesUnordered::new(),
         in_flight: FuturesUnordered::new(),
-        questions: Questions::default(),
-        unreadable: Unreadable::default(),
+        api_requests: RequestCache::default(),
+        decode_errors: DecodeErrorLog::default(),
         events: Events::new(Actor::Controller {
             name: "kube-controller-manager",
             field_manager: "kube-controller-manager",
@@ -117,13 +119,13 @@ pub async fn run<B: ReplicatedStore + Clone>(
         overflowed: false,
     };
     for (idx, controller) in CONTROLLERS.iter().enumerate() {
-        for key in controller.initial() {
+        for key in controller.initial_keys() {
             this.enqueue((idx, key));
         }
     }
     this.sweep_all();
     loop {
-        this.work();
+        this.run_once();
         if !this.sweep.is_done() {
             tokio::task::yield_now().await;
         }
@@ -134,44 +136,44 @@ pub async fn run<B: ReplicatedStore + Clone>(
 }
 
 /// The resources that controllers watch: those of all kinds, and the cluster's settings.
-fn resources(kinds: &Kinds) -> Vec<Arc<str>> {
+fn watched_resources(kinds: &Kinds) -> Vec<Arc<str>> {
     let stored = kinds.stored().map(|kind| kind.resource().clone());
     stored.chain([CONFIGURATION.into()]).collect()
 }
 
 /// A plan that has passed the write path.
 struct Prepared {
-    job: Job,
+    item: WorkItem,
     committed: Committed,
-    /// Whether it only updates statuses.
+    /// Whether the plan only updates statuses.
     status_only: bool,
     atomic: bool,
 }
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
-    fn enqueue(&mut self, job: Job) {
-        if self.options.runs(CONTROLLERS[job.0].name()) {
-            self.overflowed |= !self.queue.add(job);
+    fn enqueue(&mut self, item: WorkItem) {
+        if self.options.runs(CONTROLLERS[item.0].name()) {
+            self.overflowed |= !self.queue.add(item);
         }
     }
 
-    fn with_view<T>(&self, snapshot: &Snapshot, look: impl FnOnce(&View<'_>) -> T) -> T {
+    fn with_view<T>(&self, snapshot: &Snapshot, read: impl FnOnce(&View<'_>) -> T) -> T {
         let settings = (self.options.settings)();
         let clock = &self.options.clock;
-        let (now_ms, led) = (
+        let (now_ms, leader_for) = (
             clock.unix_ms(),
             clock.monotonic().saturating_sub(self.leader_term.since),
         );
-        look(&View {
+        read(&View {
             snapshot,
             now_ms,
             heartbeats: &*self.options.heartbeats,
-            leader_since_ms: now_ms.saturating_sub(led.as_millis() as u64),
+            leader_since_ms: now_ms.saturating_sub(leader_for.as_millis() as u64),
             settings: &settings,
             kinds: &self.kinds,
-            answers: &self.questions.answers,
-            unreadable: &|error| {
-                if self.unreadable.is_news(error) {
+            responses: &self.api_requests.responses,
+            on_decode_error: &|error| {
+                if self.decode_errors.should_log(error) {
                     tracing::warn!(%error, "an object cannot be decoded; controllers ignore it");
                 }
             },
@@ -179,22 +181,22 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     /// Starts and stops watching custom resources as their definitions come and go.
-    fn take_kinds(&mut self) {
-        let kinds = defined(&self.kinds, &self.backend.store().snapshot());
+    fn refresh_kinds(&mut self) {
+        let kinds = served_kinds(&self.kinds, &self.backend.store().snapshot());
         if kinds.is_same(&self.kinds) {
             return;
         }
-        let added = self.feed.follow(&resources(&kinds));
+        let added = self.feed.follow(&watched_resources(&kinds));
         self.kinds = kinds;
         self.sweep.add(added);
         self.swept.clear();
     }
 
-    /// Begins to look at all objects. Large resources come last, so that the others don't have to wait for a million pods.
+    /// Starts a relist of all objects. Large resources come last, so that the others don't have to wait for a million pods.
     fn sweep_all(&mut self) {
         let snapshot = self.backend.store().snapshot();
         let mut resources: Vec<Arc<str>> = snapshot.resources().cloned().collect();
-        resources.sort_by_key(|resource| snapshot.count(resource) / SLICE);
+        resources.sort_by_key(|resource| snapshot.count(resource) / SLICE_SIZE);
         self.sweep.add(resources);
         self.swept.clear();
     }
@@ -207,13 +209,13 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     fn sweep_slice(&mut self) {
         let snapshot = self.backend.store().snapshot();
         let slice = self.sweep.next_slice(&snapshot);
-        let jobs = self.with_view(&snapshot, |view| {
-            let jobs = slice.iter().flat_map(|object| concerned(view, object));
-            jobs.collect::<Vec<_>>()
+        let items = self.with_view(&snapshot, |view| {
+            let items = slice.iter().flat_map(|object| map_object(view, object));
+            items.collect::<Vec<_>>()
         });
-        for job in jobs {
-            if self.swept.insert(job.clone()) {
-                self.enqueue(job);
+        for item in items {
+            if self.swept.insert(item.clone()) {
+                self.enqueue(item);
             }
         }
         if self.sweep.is_done() || self.swept.len() >= limits::WORK_QUEUE_KEYS {
@@ -221,40 +223,40 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
     }
 
-    fn take_news(&mut self) {
+    fn process_feed(&mut self) {
         // In this order, so that a definition among the new events is known before the events are processed.
-        let news = self.feed.take();
-        self.take_kinds();
-        let events = match news {
-            News::Relist => {
+        let update = self.feed.take();
+        self.refresh_kinds();
+        let events = match update {
+            FeedUpdate::Relist => {
                 self.sweep_all();
                 return;
             }
-            News::Events(events) if events.is_empty() => return,
-            News::Events(events) => events,
+            FeedUpdate::Events(events) if events.is_empty() => return,
+            FeedUpdate::Events(events) => events,
         };
         let snapshot = self.backend.store().snapshot();
-        let jobs = self.with_view(&snapshot, |view| {
-            let jobs = events.iter().flat_map(|event| {
-                let jobs = touched(view, event).into_iter();
-                jobs.map(move |job| (event, job))
+        let items = self.with_view(&snapshot, |view| {
+            let items = events.iter().flat_map(|event| {
+                let items = map_event(view, event).into_iter();
+                items.map(move |item| (event, item))
             });
-            jobs.collect::<Vec<_>>()
+            items.collect::<Vec<_>>()
         });
-        for (event, job) in jobs {
-            // Only status updates can wait. A change of the object's own spec ends the rest. Changes of others do not, or else
-            // each of thousands of new nodes would cause a pass over all of them.
-            let is_own = || job.1 == WorkKey::of(&event.object);
-            if self.queue.is_resting(&job) && is_own() && asks_anew(event) {
-                self.queue.rouse(&job);
+        for (event, item) in items {
+            // Only status updates can wait, so a change of the object's own spec ends the cooldown. Changes of other objects
+            // do not, or each of thousands of new nodes would cause a pass over all of them.
+            let is_own = || item.1 == WorkKey::for_object(&event.object);
+            if self.queue.is_cooling_down(&item) && is_own() && is_spec_change(event) {
+                self.queue.end_cooldown(&item);
             }
-            self.enqueue(job);
+            self.enqueue(item);
         }
     }
 
     /// Processes new events and starts as much work as the limits allow.
-    fn work(&mut self) {
-        self.take_news();
+    fn run_once(&mut self) {
+        self.process_feed();
         self.queue.tick(self.options.clock.monotonic());
         if std::mem::take(&mut self.overflowed) {
             self.sweep_all();
@@ -262,13 +264,13 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if self.can_sweep() {
             self.sweep_slice();
         }
-        self.take_admitted();
-        while self.in_flight.len() < IN_FLIGHT
-            && self.admitting.len() < ADMITTING
+        self.propose_admitted();
+        while self.in_flight.len() < MAX_IN_FLIGHT
+            && self.admitting.len() < MAX_ADMITTING
             && self.queue.has_ready()
         {
             self.reconcile_batch();
-            self.take_admitted();
+            self.propose_admitted();
         }
         self.events
             .flush(&self.backend, &self.options, self.leader_term);
@@ -276,37 +278,38 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
 
     fn reconcile_batch(&mut self) {
         let snapshot = self.backend.store().snapshot();
-        let jobs: Vec<Job> = std::iter::from_fn(|| self.queue.take())
-            .take(BATCH)
+        let items: Vec<WorkItem> = std::iter::from_fn(|| self.queue.take())
+            .take(BATCH_SIZE)
             .collect();
         let plans = self.with_view(&snapshot, |view| {
             let clock = &self.options.clock;
-            let reconcile = |job: Job| {
-                let begun = clock.monotonic();
-                let plan = CONTROLLERS[job.0].reconcile(view, &job.1);
-                (job, plan, clock.monotonic().saturating_sub(begun))
+            let reconcile = |item: WorkItem| {
+                let start = clock.monotonic();
+                let plan = CONTROLLERS[item.0].reconcile(view, &item.1);
+                (item, plan, clock.monotonic().saturating_sub(start))
             };
-            jobs.into_iter().map(reconcile).collect::<Vec<_>>()
+            items.into_iter().map(reconcile).collect::<Vec<_>>()
         });
         let now = self.options.clock.monotonic();
         let mut bundles = [Bundle::new(Lane::System), Bundle::new(Lane::User)];
-        for (job, plan, took) in plans {
+        for (item, plan, elapsed) in plans {
             METRICS.reconciles_total.inc();
             match plan {
                 Ok(plan) => {
-                    if took >= DEAR && counts_only(&plan) {
-                        self.queue.rest(&job, now + (took * REST).min(REST_CAP));
+                    if elapsed >= SLOW_RECONCILE && is_status_only(&plan) {
+                        self.queue
+                            .cool_down(&item, now + (elapsed * COOLDOWN_FACTOR).min(MAX_COOLDOWN));
                     }
-                    self.carry_out(&snapshot, job, plan, &mut bundles, now);
+                    self.prepare(&snapshot, item, plan, &mut bundles, now);
                 }
                 Err(error) => {
                     METRICS.reconcile_errors_total.inc();
-                    if self.unreadable.is_news(&error) {
-                        let controller = CONTROLLERS[job.0].name();
-                        tracing::warn!(controller, key = ?job.1, %error, "reconcile failed");
+                    if self.decode_errors.should_log(&error) {
+                        let controller = CONTROLLERS[item.0].name();
+                        tracing::warn!(controller, key = ?item.1, %error, "reconcile failed");
                     }
-                    self.queue.done(&job);
-                    self.queue.failed(job, now);
+                    self.queue.done(&item);
+                    self.queue.failed(item, now);
                 }
             }
         }
@@ -315,36 +318,36 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             .for_each(|bundle| self.propose(bundle, false));
     }
 
-    fn carry_out(
+    fn prepare(
         &mut self,
         snapshot: &Snapshot,
-        job: Job,
+        item: WorkItem,
         plan: Plan,
         bundles: &mut [Bundle; 2],
         now: Duration,
     ) {
-        let status_only = counts_only(&plan);
+        let status_only = is_status_only(&plan);
         if let Some(after) = plan.requeue_after {
-            self.queue.add_at(job.clone(), now + after);
+            self.queue.add_at(item.clone(), now + after);
         }
-        for question in plan.asks {
-            if !self.questions.ask(&self.options.ask, question, &job) {
-                self.queue.add_at(job.clone(), now + ASK_AGAIN);
+        for request in plan.requests {
+            if !self.api_requests.send(&self.options.ask, request, &item) {
+                self.queue.add_at(item.clone(), now + REQUEST_RETRY_DELAY);
             }
         }
-        let component = CONTROLLERS[job.0].name();
+        let component = CONTROLLERS[item.0].name();
         plan.events
             .into_iter()
-            .for_each(|note| self.events.record(component, note));
+            .for_each(|event| self.events.record(component, event));
         let actor = Actor::Controller {
             name: component,
-            field_manager: CONTROLLERS[job.0].field_manager(),
+            field_manager: CONTROLLERS[item.0].field_manager(),
         };
         let (kinds, writer) = (self.kinds.clone(), self.options.component(snapshot, actor));
         let mut preparing = Box::pin(async move {
             let committed = commit(&kinds, writer, plan.writes, plan.atomic).await;
             Prepared {
-                job,
+                item,
                 committed,
                 status_only,
                 atomic: plan.atomic,
@@ -352,60 +355,60 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         });
         // Only plans that wait for a webhook are set aside.
         match preparing.as_mut().now_or_never() {
-            Some(prepared) => self.carry_on(prepared, bundles, now),
+            Some(prepared) => self.add_to_bundle(prepared, bundles, now),
             None => self.admitting.push(preparing),
         }
     }
 
     /// Proposes the plans that have been admitted.
-    fn take_admitted(&mut self) {
+    fn propose_admitted(&mut self) {
         let mut bundles = [Bundle::new(Lane::System), Bundle::new(Lane::User)];
         let now = self.options.clock.monotonic();
-        while self.in_flight.len() < IN_FLIGHT
+        while self.in_flight.len() < MAX_IN_FLIGHT
             && let Some(Some(prepared)) = self.admitting.next().now_or_never()
         {
-            self.carry_on(prepared, &mut bundles, now);
+            self.add_to_bundle(prepared, &mut bundles, now);
         }
         bundles
             .into_iter()
             .for_each(|bundle| self.propose(bundle, false));
     }
 
-    fn carry_on(&mut self, prepared: Prepared, bundles: &mut [Bundle; 2], now: Duration) {
-        let (job, mut committed) = (prepared.job, prepared.committed);
-        let component = CONTROLLERS[job.0].name();
+    fn add_to_bundle(&mut self, prepared: Prepared, bundles: &mut [Bundle; 2], now: Duration) {
+        let (item, mut committed) = (prepared.item, prepared.committed);
+        let component = CONTROLLERS[item.0].name();
         // Rejected creates are reported by events. Other rejections would go unnoticed.
         if let Some(status) = committed.rejections.first()
             && committed.failure_events.is_empty()
         {
-            tracing::warn!(controller = component, key = ?job.1, error = status.message, "write rejected; it will be retried");
+            tracing::warn!(controller = component, key = ?item.1, error = status.message, "write rejected; it will be retried");
         }
         std::mem::take(&mut committed.failure_events)
             .into_iter()
-            .for_each(|note| self.events.record(component, note));
+            .for_each(|event| self.events.record(component, event));
         if committed.ops.is_empty() {
-            self.queue.done(&job);
+            self.queue.done(&item);
             if committed.rejections.is_empty() {
-                self.queue.succeeded(&job);
+                self.queue.succeeded(&item);
             } else {
                 METRICS.reconcile_errors_total.inc();
-                self.queue.failed(job, now);
+                self.queue.failed(item, now);
             }
             return;
         }
         let atomic = prepared.atomic || committed.charges_quotas;
         let bundle = &mut bundles[usize::from(!prepared.status_only)];
         if atomic {
-            let mut alone = Bundle::new(bundle.lane);
-            alone.push(job, committed);
-            self.propose(alone, true);
+            let mut own_bundle = Bundle::new(bundle.lane);
+            own_bundle.push(item, committed);
+            self.propose(own_bundle, true);
             return;
         }
         if !bundle.has_room(&committed) {
             let full = std::mem::replace(bundle, Bundle::new(bundle.lane));
             self.propose(full, false);
         }
-        bundles[usize::from(!prepared.status_only)].push(job, committed);
+        bundles[usize::from(!prepared.status_only)].push(item, committed);
     }
 
     fn propose(&mut self, bundle: Bundle, atomic: bool) {
@@ -424,10 +427,10 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         };
         let proposal = proposal.fenced(self.leader_term.term);
         let (backend, lane) = (self.backend.clone(), bundle.lane);
-        let shares = bundle.shares;
+        let members = bundle.members;
         self.in_flight.push(Box::pin(async move {
             Outcome {
-                shares,
+                members,
                 ops,
                 results: backend.propose(proposal, lane).await,
             }
@@ -443,16 +446,16 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         tokio::select! {
             biased;
             Some(outcome) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                return self.settle(outcome);
+                return self.handle_results(outcome);
             }
-            Some(prepared) = self.admitting.next(), if self.in_flight.len() < IN_FLIGHT => {
+            Some(prepared) = self.admitting.next(), if self.in_flight.len() < MAX_IN_FLIGHT => {
                 // Put it back, so that it shares a proposal with others that are ready.
                 self.admitting.push(Box::pin(std::future::ready(prepared)));
             }
-            Some((question, body)) = self.questions.next() => {
+            Some((request, body)) = self.api_requests.next() => {
                 let now_ms = self.options.clock.unix_ms();
-                let jobs = self.questions.take(question, body, now_ms);
-                jobs.into_iter().for_each(|job| self.enqueue(job));
+                let items = self.api_requests.take(request, body, now_ms);
+                items.into_iter().for_each(|item| self.enqueue(item));
             }
             () = self.events.settled() => {}
             () = self.feed.changed() => {}
@@ -462,15 +465,15 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         None
     }
 
-    fn settle(&mut self, outcome: Outcome) -> Option<Ended> {
+    fn handle_results(&mut self, outcome: Outcome) -> Option<Ended> {
         let now = self.options.clock.monotonic();
         let results = match outcome.results {
             Ok(results) => results,
             Err(error) => {
-                tracing::debug!(%error, "proposal of controllers without result");
-                for share in outcome.shares {
-                    self.queue.done(&share.job);
-                    self.queue.failed(share.job, now);
+                tracing::debug!(%error, "failed to commit the writes of controllers; they will be retried");
+                for plan_ops in outcome.members {
+                    self.queue.done(&plan_ops.item);
+                    self.queue.failed(plan_ops.item, now);
                 }
                 return None;
             }
@@ -482,36 +485,35 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             METRICS.fenced_total.inc();
             return Some(Ended::Fenced);
         }
-        for share in outcome.shares {
-            let good = |idx: usize| match results.get(idx) {
+        for plan_ops in outcome.members {
+            let succeeded = |idx: usize| match results.get(idx) {
                 Some(OpResult::Done { .. }) => true,
                 Some(OpResult::NotFound) => outcome.ops[idx] == OpKind::Delete,
                 _ => false,
             };
-            let component = CONTROLLERS[share.job.0].name();
-            let all_good = !share.refused && share.ops.clone().all(good);
-            for (idx, note) in share.announced {
-                if good(share.ops.start + idx) {
-                    self.events.record(component, note);
+            let component = CONTROLLERS[plan_ops.item.0].name();
+            let all_succeeded = !plan_ops.has_rejections && plan_ops.ops.clone().all(succeeded);
+            for (idx, event) in plan_ops.success_events {
+                if succeeded(plan_ops.ops.start + idx) {
+                    self.events.record(component, event);
                 }
             }
-            self.queue.done(&share.job);
-            if all_good {
-                self.queue.succeeded(&share.job);
-                if share.is_cut {
-                    self.enqueue(share.job);
+            self.queue.done(&plan_ops.item);
+            if all_succeeded {
+                self.queue.succeeded(&plan_ops.item);
+                if plan_ops.is_truncated {
+                    self.enqueue(plan_ops.item);
                 }
             } else {
                 METRICS.reconcile_errors_total.inc();
-                self.queue.failed(share.job, now);
+                self.queue.failed(plan_ops.item, now);
             }
         }
         None
     }
 }
 
-/// Whether a plan only updates statuses.
-fn counts_only(plan: &Plan) -> bool {
+fn is_status_only(plan: &Plan) -> bool {
     let is_status = |write: &Write| {
         matches!(
             write,
@@ -524,38 +526,25 @@ fn counts_only(plan: &Plan) -> bool {
     plan.writes.iter().all(is_status)
 }
 
-/// The keys to reconcile because of an object.
-fn concerned(view: &View<'_>, object: &Object) -> Vec<Job> {
-    let mut jobs = Vec::new();
-    for (idx, controller) in CONTROLLERS.iter().enumerate() {
-        for watch in controller.watches() {
-            if watch.resource.is_empty() || watch.resource == &*object.key.resource {
-                jobs.extend((watch.map)(view, object).into_iter().map(|key| (idx, key)));
-            }
-        }
-    }
-    jobs
-}
-
-/// Whether this is a change of a spec, and not just of a status or a pod.
-fn asks_anew(event: &Event) -> bool {
+/// Whether an event creates an object or changes its spec. Events of pods never count.
+fn is_spec_change(event: &Event) -> bool {
     let generation = |object: &Object| with_metadata(object, |it| it.generation).ok().flatten();
     let is_new = |previous: &Arc<Object>| generation(previous) != generation(&event.object);
-    &*event.object.key.resource != "pods" && event.previous.as_ref().is_none_or(is_new)
+    &*event.object.key.resource != PODS && event.previous.as_ref().is_none_or(is_new)
 }
 
 /// The keys to reconcile because of a change. If necessary, this includes those that only the previous state of the object
 /// affects.
-fn touched(view: &View<'_>, event: &Event) -> Vec<Job> {
-    let mut jobs = concerned(view, &event.object);
+fn map_event(view: &View<'_>, event: &Event) -> Vec<WorkItem> {
+    let mut items = map_object(view, &event.object);
     if let Some(previous) = event
         .previous
         .as_ref()
-        .filter(|it| !concerns_alike(it, &event.object))
+        .filter(|it| !maps_to_same_keys(it, &event.object))
     {
-        jobs.extend(concerned(view, previous));
+        items.extend(map_object(view, previous));
     }
-    jobs
+    items
 }
 
 #[cfg(test)]

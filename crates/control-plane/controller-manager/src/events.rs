@@ -1,7 +1,7 @@
 //! Writes Events to the store in the background: one proposal at a time. Events are lost if a proposal is refused.
 
 use futures::future::BoxFuture;
-use kontiki_controllers::EventNote;
+use kontiki_controllers::EventRecord;
 use kontiki_registry::Actor;
 use kontiki_replication::{Lane, ReplicatedStore};
 use kontiki_state::Proposal;
@@ -9,14 +9,14 @@ use kontiki_state::Proposal;
 use crate::recorder::Recorder;
 use crate::{LeaderTerm, Options};
 
-/// Events in one proposal.
-const BATCH: usize = 256;
+/// The maximum number of events in one proposal.
+const BATCH_SIZE: usize = 256;
 
-/// What a loop has to tell.
+/// Records the events of one loop and writes them to the store.
 pub struct Events {
     actor: Actor,
     recorder: Recorder,
-    under_way: Option<BoxFuture<'static, ()>>,
+    in_flight: Option<BoxFuture<'static, ()>>,
 }
 
 impl Events {
@@ -24,33 +24,32 @@ impl Events {
         Self {
             actor,
             recorder: Recorder::default(),
-            under_way: None,
+            in_flight: None,
         }
     }
 
-    /// Takes in one.
-    pub fn record(&mut self, component: &'static str, note: EventNote) {
-        self.recorder.record(component, note);
+    pub fn record(&mut self, component: &'static str, event: EventRecord) {
+        self.recorder.record(component, event);
     }
 
-    /// Proposes what was recorded, unless a proposal is still under way.
+    /// Proposes the recorded events, unless a proposal is still in flight.
     pub fn flush<B: ReplicatedStore + Clone>(
         &mut self,
         backend: &B,
         options: &Options,
         leader_term: LeaderTerm,
     ) {
-        if self.under_way.is_some() || self.recorder.is_empty() {
+        if self.in_flight.is_some() || self.recorder.is_empty() {
             return;
         }
         let mut writer = options.component(&backend.store().snapshot(), self.actor.clone());
-        let events = self.recorder.take(writer.registry.now_ms, BATCH);
+        let events = self.recorder.take(writer.registry.now_ms, BATCH_SIZE);
         let backend = backend.clone();
-        self.under_way = Some(Box::pin(async move {
+        self.in_flight = Some(Box::pin(async move {
             let mut ops = Vec::new();
             for event in events {
                 match event.write(&mut writer).await {
-                    Ok(more) => ops.extend(more),
+                    Ok(event_ops) => ops.extend(event_ops),
                     Err(status) => tracing::debug!(error = status.message, "event rejected"),
                 }
             }
@@ -59,17 +58,17 @@ impl Events {
             }
             let proposal = Proposal::batch(ops).fenced(leader_term.term);
             if let Err(error) = backend.propose(proposal, Lane::Events).await {
-                tracing::debug!(%error, "events lost");
+                tracing::debug!(%error, "failed to write events; they are dropped");
             }
         }));
     }
 
-    /// Is over once the proposal under way is through; never without one.
+    /// Completes when the proposal in flight does. Never completes if there is none.
     pub async fn settled(&mut self) {
-        match &mut self.under_way {
+        match &mut self.in_flight {
             Some(proposal) => proposal.await,
             None => std::future::pending().await,
         }
-        self.under_way = None;
+        self.in_flight = None;
     }
 }

@@ -1,4 +1,4 @@
-//! Follows resources of the store: every event from now on. What is already there is read by a `Sweep`.
+//! Watches resources of the store for changes. Objects that already exist are read by a `Sweep`.
 //!
 //! Events move into the feed's own backlog as soon as they are applied. The store's rings cover less than a second of a busy
 //! cluster, and a single step of a controller may take longer. Only a reader that is behind by the whole backlog has to
@@ -11,12 +11,12 @@ use kontiki_state::{Event, Interest, Revision, Store, Subscription};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Events that may wait for the reader.
+/// The maximum number of events in the backlog.
 const BACKLOG_EVENTS: usize = 1 << 18;
-/// Size of their objects. They take much less memory, because most of them are stored as well, or similar to others.
+/// The maximum total size of their objects. They take much less memory, because most are also stored, or similar to others.
 const BACKLOG_BYTES: usize = 1 << 30;
 
-/// A cursor over some resources.
+/// A watch on a set of resources.
 pub struct Feed {
     shared: Arc<Shared>,
     subscriptions: BTreeMap<Arc<str>, Subscription>,
@@ -31,24 +31,23 @@ struct Shared {
 
 #[derive(Default)]
 struct Backlog {
-    /// Up to which revision the events of each resource have been collected.
+    /// The revision up to which the events of each resource have been collected.
     cursors: BTreeMap<Arc<str>, Revision>,
     events: Vec<Arc<Event>>,
     size_bytes: usize,
-    /// Events were missed.
+    /// Whether events were missed.
     has_gap: bool,
 }
 
-/// What is new.
-pub enum News {
+pub enum FeedUpdate {
     /// Events were missed: all objects have to be read again.
     Relist,
-    /// These happened, in order for each resource.
+    /// New events, in order within each resource.
     Events(Vec<Arc<Event>>),
 }
 
 impl Feed {
-    /// Follows `resources` from now.
+    /// Watches `resources` from the current revision.
     pub fn start(store: &Store, resources: &[Arc<str>]) -> Self {
         let shared = Shared {
             store: store.clone(),
@@ -63,12 +62,12 @@ impl Feed {
         feed
     }
 
-    /// Changes the followed resources to `resources`. Returns the new ones.
+    /// Changes the watched resources to `resources`. Returns those that were added.
     pub fn follow(&mut self, resources: &[Arc<str>]) -> Vec<Arc<str>> {
         self.subscriptions.retain(|it, _| resources.contains(it));
         let is_new = |resource: &&Arc<str>| !self.subscriptions.contains_key(*resource);
         let added: Vec<Arc<str>> = resources.iter().filter(is_new).cloned().collect();
-        // Subscribed first: nothing between this revision and the first wait is missed.
+        // Subscribe before reading the revision, so that no event in between is missed.
         for resource in &added {
             let (shared, followed) = (self.shared.clone(), resource.clone());
             let waker = Arc::new(move || shared.collect(&followed));
@@ -84,18 +83,18 @@ impl Feed {
         added
     }
 
-    /// Returns when there may be something new.
+    /// Waits until there may be new events.
     pub async fn changed(&self) {
         self.shared.notify.notified().await;
     }
 
-    /// Takes what is new.
-    pub fn take(&mut self) -> News {
+    /// Takes the events that arrived since the last call.
+    pub fn take(&mut self) -> FeedUpdate {
         let mut backlog = self.shared.backlog.lock();
         backlog.size_bytes = 0;
         let events = std::mem::take(&mut backlog.events);
         if !std::mem::take(&mut backlog.has_gap) {
-            return News::Events(events);
+            return FeedUpdate::Events(events);
         }
         let snapshot = self.shared.store.snapshot();
         for cursor in backlog.cursors.values_mut() {
@@ -104,9 +103,9 @@ impl Feed {
         drop(backlog);
         tracing::warn!(
             n_objects = snapshot.len(),
-            "controllers or scheduler have missed changes, and read all objects again"
+            "the controllers or the scheduler fell behind the store; relisting all objects"
         );
-        News::Relist
+        FeedUpdate::Relist
     }
 }
 
@@ -163,15 +162,15 @@ mod tests {
     }
 
     fn taken(feed: &mut Feed) -> Vec<String> {
-        let News::Events(events) = feed.take() else {
-            panic!("nothing was missed");
+        let FeedUpdate::Events(events) = feed.take() else {
+            panic!("unexpected relist");
         };
         let names = events.iter().map(|it| it.object.key.name.to_string());
         names.collect()
     }
 
     #[test]
-    fn each_event_is_taken_once_also_of_what_is_followed_later() {
+    fn events_of_watched_resources_are_delivered_once() {
         let store = Store::default();
         create(&store, "pods", "old");
         let mut feed = Feed::start(&store, &["nodes".into(), "pods".into()]);
@@ -189,8 +188,8 @@ mod tests {
         assert_eq!(taken(&mut feed), ["e", "f"]);
     }
 
-    /// Creates and deletes an object with these bytes, so many times.
-    fn churn(store: &Store, bytes: &Bytes, n_times: usize) {
+    /// Repeatedly creates and deletes an object with the given content.
+    fn churn(store: &Store, bytes: &Bytes, num_times: usize) {
         let key = Key::new("pods", "", "churn");
         let create = Op::Create {
             key: key.clone(),
@@ -200,29 +199,29 @@ mod tests {
         let pre = Precondition::NONE;
         let proposals = vec![Proposal::batch(vec![create, Op::Delete { key, pre }])];
         let command = Command::Batch { proposals };
-        for _ in 0..n_times {
+        for _ in 0..num_times {
             store.apply(store.snapshot().index() + 1, 1, &command);
         }
     }
 
     #[test]
-    fn a_reader_may_lag_by_more_than_a_ring_but_not_by_more_than_the_backlog() {
+    fn reader_relists_only_when_the_backlog_overflows() {
         let large = Bytes::from(vec![b' '; 1 << 20]);
-        let n_events = BACKLOG_BYTES / large.len();
+        let num_events = BACKLOG_BYTES / large.len();
         let store = Store::default();
         let mut feed = Feed::start(&store, &["pods".into()]);
-        churn(&store, &large, n_events / 2);
+        churn(&store, &large, num_events / 2);
         assert!(store.events_since("pods", 0, 1).is_err());
-        assert_eq!(taken(&mut feed).len(), n_events);
+        assert_eq!(taken(&mut feed).len(), num_events);
 
-        churn(&store, &large, n_events / 2 + 1);
-        assert!(matches!(feed.take(), News::Relist));
+        churn(&store, &large, num_events / 2 + 1);
+        assert!(matches!(feed.take(), FeedUpdate::Relist));
         create(&store, "pods", "next");
         assert_eq!(taken(&mut feed), ["next"]);
     }
 
     #[test]
-    fn small_events_are_limited_by_their_number() {
+    fn backlog_is_limited_by_event_count() {
         let store = Store::default();
         create(&store, "pods", "small");
         let event = store.events_since("pods", 0, 1).unwrap().remove(0);

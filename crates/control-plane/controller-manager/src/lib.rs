@@ -14,6 +14,8 @@ mod queue;
 mod recorder;
 mod scheduler_loop;
 mod sweep;
+#[cfg(test)]
+mod testing;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,31 +34,31 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// When each node was last heard of, in Unix milliseconds.
+/// Returns the time of a node's last heartbeat, in Unix milliseconds.
 pub type Heartbeats = Arc<dyn Fn(&str) -> Option<u64> + Send + Sync>;
 
-/// Queries the cluster's own API for a controller.
+/// Sends a controller's request to the cluster's own API.
+#[deprecated = "Ask=>ApiClient later 7101"]
 pub type Ask =
     Arc<dyn Fn(Question) -> BoxFuture<'static, Result<Arc<Value>, String>> + Send + Sync>;
 
 /// What the loops need besides consensus.
 #[derive(Clone)]
 pub struct Options {
-    /// Time.
     pub clock: SharedClock,
     /// Randomness, for uids and generated names.
     pub random: Arc<dyn Random>,
     /// Settings of the cluster, read before each step because they can change.
     pub settings: Arc<dyn Fn() -> Settings + Send + Sync>,
-    /// Heartbeats, from the dispatcher.
+    /// Provided by the dispatcher.
     pub heartbeats: Heartbeats,
     pub service_ranges: ServiceRanges,
     pub admission: Arc<dyn Admission>,
-    /// Profiles of the scheduler besides the default.
+    /// Scheduler profiles in addition to the default one.
     pub profiles: Vec<Profile>,
-    /// Where questions of controllers go.
+    #[deprecated = "ask=>api_client later 7102"]
     pub ask: Ask,
-    /// The controllers that run, by name; if none are named, all.
+    /// The names of the controllers to run. `None` runs all.
     pub only: Option<&'static [&'static str]>,
 }
 
@@ -81,7 +83,7 @@ impl Options {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaderTerm {
     pub(crate) term: Term,
-    /// When it began, on the monotonic clock: somebody who sets the wall clock neither ends nor extends the nodes' grace period.
+    /// When the term began, on the monotonic clock, so that setting the wall clock does not affect the nodes' grace period.
     pub(crate) since: Duration,
 }
 
@@ -92,7 +94,7 @@ pub(crate) enum Ended {
     Fenced,
 }
 
-/// Starts the manager; it ends when consensus does.
+/// Spawns the manager. It stops when consensus shuts down.
 pub fn start(consensus: impl ReplicatedStore + Peers + Clone, options: Options) -> JoinHandle<()> {
     let leadership = consensus.leadership();
     spawn(TaskKind::Controller, run(consensus, leadership, options))
@@ -105,22 +107,22 @@ pub async fn run<B: ReplicatedStore + Clone>(
     options: Options,
 ) {
     loop {
-        let now = *leadership.borrow_and_update();
-        if now.is_leader {
+        let current = *leadership.borrow_and_update();
+        if current.is_leader {
             let leader_term = LeaderTerm {
-                term: now.term,
+                term: current.term,
                 since: options.clock.monotonic(),
             };
             tracing::info!(
-                term = now.term,
+                term = current.term,
                 "this replica is the leader; starting controllers and scheduler"
             );
             tokio::select! {
                 biased;
-                () = deposed(&mut leadership, now.term) => {}
+                () = deposed(&mut leadership, current.term) => {}
                 () = lead(&backend, &options, leader_term) => {}
             }
-            tracing::info!(term = now.term, "controllers and scheduler stopped");
+            tracing::info!(term = current.term, "controllers and scheduler stopped");
         }
         if leadership.changed().await.is_err() {
             return;
@@ -155,9 +157,9 @@ async fn deposed(leadership: &mut watch::Receiver<Leadership>, term: Term) {
         if leadership.changed().await.is_err() {
             return;
         }
-        let now = *leadership.borrow();
-        if !now.is_leader || now.term != term {
-            leadership.mark_changed(); // the caller looks at it again
+        let current = *leadership.borrow();
+        if !current.is_leader || current.term != term {
+            leadership.mark_changed(); // so that the caller sees this change too
             return;
         }
     }

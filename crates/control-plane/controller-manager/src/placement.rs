@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_base::resources;
 use kontiki_base::status::{Reason, Status};
-use kontiki_controllers::EventNote;
+use kontiki_controllers::EventRecord;
 use kontiki_kinds::core::pod;
 use kontiki_registry::{Component, set_pod_condition};
 use kontiki_scheduler::{Decision, PodRef};
@@ -21,7 +21,7 @@ mod volumes;
 pub struct Placement {
     pub ops: Vec<Op>,
     /// Events to record once the operations have succeeded, or at once if there are none.
-    pub notes: Vec<EventNote>,
+    pub events: Vec<EventRecord>,
     /// The pod is not bound yet, because its claims first have to be bound on the selected node.
     pub waits: bool,
     /// Admission or validation has rejected one of the writes.
@@ -54,7 +54,7 @@ pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement 
         // Someone else has bound or deleted the pod.
         Reason::Conflict => Placement::default(),
         _ => Placement {
-            notes: vec![event(&stored, true, "FailedScheduling", status.message)],
+            events: vec![event(&stored, true, "FailedScheduling", status.message)],
             is_rejected: true,
             ..Placement::default()
         },
@@ -68,9 +68,9 @@ fn find(scheduler: &Component, pod: &PodRef) -> Option<Arc<Object>> {
         .filter(|stored| stored.header.uid == pod.uid)
 }
 
-fn event(pod: &Object, warning: bool, reason: &str, message: String) -> EventNote {
-    EventNote {
-        about: pod.key.clone(),
+fn event(pod: &Object, warning: bool, reason: &str, message: String) -> EventRecord {
+    EventRecord {
+        involved: pod.key.clone(),
         uid: pod.header.uid.clone(),
         warning,
         reason: reason.into(),
@@ -100,7 +100,7 @@ async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<
     );
     Ok(Placement {
         ops: scheduler.bind(stored, node).await?,
-        notes: vec![event(stored, false, "Scheduled", message)],
+        events: vec![event(stored, false, "Scheduled", message)],
         ..Placement::default()
     })
 }
@@ -124,7 +124,7 @@ async fn unschedulable(
         let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
         set_pod_condition(&mut new, condition, &scheduler.registry.timestamp());
         placement
-            .notes
+            .events
             .push(event(stored, true, "FailedScheduling", message.to_owned()));
     }
     if let Some(node) = nominated {
@@ -144,7 +144,7 @@ async fn unschedulable(
                 nominated.unwrap_or_default()
             );
             placement
-                .notes
+                .events
                 .push(event(&victim, false, "Preempted", message));
         }
     }

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use kontiki_base::limits;
 
-/// First and longest pause after failures.
-const RETRY_FIRST: Duration = Duration::from_millis(5);
-const RETRY_CAP: Duration = Duration::from_secs(60);
+/// The initial and the maximum backoff after failures.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// The queue. Times are the caller's monotonic clock.
+/// All times are readings of the caller's monotonic clock.
 #[derive(Debug)]
-pub struct Queue<K> {
+pub struct WorkQueue<K> {
     ready: VecDeque<K>,
     queued: HashSet<K>,
     processing: HashSet<K>,
     delayed: BTreeSet<(Duration, K)>,
     due: HashMap<K, Duration>,
     failures: HashMap<K, u32>,
-    /// Keys that are not worked on before a time.
-    resting: HashMap<K, Duration>,
+    /// Keys that must not be processed before the given time.
+    cooldowns: HashMap<K, Duration>,
 }
 
-impl<K> Default for Queue<K> {
+impl<K> Default for WorkQueue<K> {
     fn default() -> Self {
         Self {
             ready: VecDeque::new(),
@@ -33,19 +33,19 @@ impl<K> Default for Queue<K> {
             delayed: BTreeSet::new(),
             due: HashMap::new(),
             failures: HashMap::new(),
-            resting: HashMap::new(),
+            cooldowns: HashMap::new(),
         }
     }
 }
 
-impl<K: Clone + Eq + Hash + Ord> Queue<K> {
-    /// Adds a key. False when the queue is full: the caller must look at everything again later.
+impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
+    /// Adds a key. Returns false if the queue is full, in which case the caller must relist later.
     #[must_use]
     pub fn add(&mut self, key: K) -> bool {
         if self.queued.contains(&key) {
             return true;
         }
-        if let Some(until) = self.resting.get(&key).copied() {
+        if let Some(until) = self.cooldowns.get(&key).copied() {
             self.add_at(key, until);
             return true;
         }
@@ -59,12 +59,12 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         true
     }
 
-    /// Number of keys that wait to be worked on, without the delayed ones.
+    /// The number of queued keys, not counting delayed ones.
     pub fn len(&self) -> usize {
         self.queued.len()
     }
 
-    /// Adds a key at a time, or earlier if it is due earlier already.
+    /// Schedules a key to be added at `at`, unless it is already scheduled for an earlier time.
     pub fn add_at(&mut self, key: K, at: Duration) {
         match self.due.get(&key) {
             Some(due) if *due <= at => return,
@@ -75,9 +75,9 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         self.delayed.insert((at, key));
     }
 
-    /// Moves what is due into the queue.
+    /// Queues the delayed keys that are due.
     pub fn tick(&mut self, now: Duration) {
-        self.resting.retain(|_, until| *until > now);
+        self.cooldowns.retain(|_, until| *until > now);
         while let Some((at, key)) = self.delayed.first().cloned()
             && at <= now
         {
@@ -91,26 +91,24 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     }
 
     /// Delays the next processing of a key, which then covers all changes until that time.
-    pub fn rest(&mut self, key: &K, until: Duration) {
-        self.resting.insert(key.clone(), until);
+    pub fn cool_down(&mut self, key: &K, until: Duration) {
+        self.cooldowns.insert(key.clone(), until);
     }
 
-    /// Whether a key is left alone for now.
-    pub fn is_resting(&self, key: &K) -> bool {
-        self.resting.contains_key(key)
+    pub fn is_cooling_down(&self, key: &K) -> bool {
+        self.cooldowns.contains_key(key)
     }
 
-    /// Ends the delay of a key.
-    pub fn rouse(&mut self, key: &K) {
-        self.resting.remove(key);
+    pub fn end_cooldown(&mut self, key: &K) {
+        self.cooldowns.remove(key);
     }
 
-    /// When `tick` next has something to do.
+    /// The time at which the next delayed key is due.
     pub fn next_due(&self) -> Option<Duration> {
         self.delayed.first().map(|(at, _)| *at)
     }
 
-    /// Takes the next key to work on; `done` must follow.
+    /// Takes the next key. The caller must call `done` after processing it.
     pub fn take(&mut self) -> Option<K> {
         let key = self.ready.pop_front()?;
         self.queued.remove(&key);
@@ -118,11 +116,11 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         Some(key)
     }
 
-    /// The work on a key is over. If it was added meanwhile it is ready again.
+    /// Marks a key as processed. If it was added in the meantime, it becomes ready again.
     pub fn done(&mut self, key: &K) {
         self.processing.remove(key);
         if self.queued.contains(key) {
-            match self.resting.get(key).copied() {
+            match self.cooldowns.get(key).copied() {
                 Some(until) => {
                     self.queued.remove(key);
                     self.add_at(key.clone(), until);
@@ -132,20 +130,19 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         }
     }
 
-    /// Forgets past failures.
+    /// Resets the backoff of a key.
     pub fn succeeded(&mut self, key: &K) {
         self.failures.remove(key);
     }
 
-    /// Adds a key again after a pause that doubles with each failure.
+    /// Requeues a key after a backoff that doubles with each failure.
     pub fn failed(&mut self, key: K, now: Duration) {
         let failures = self.failures.entry(key.clone()).or_default();
-        let pause = RETRY_FIRST * 2u32.saturating_pow((*failures).min(16));
+        let backoff = INITIAL_BACKOFF * 2u32.saturating_pow((*failures).min(16));
         *failures += 1;
-        self.add_at(key, now + pause.min(RETRY_CAP));
+        self.add_at(key, now + backoff.min(MAX_BACKOFF));
     }
 
-    /// Whether there is something to take.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -158,8 +155,8 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_key_is_queued_once_and_never_worked_on_twice_at_a_time() {
-        let mut queue = Queue::default();
+    fn keys_are_deduplicated_and_never_processed_concurrently() {
+        let mut queue = WorkQueue::default();
         assert!(queue.add("a") && queue.add("a"));
         assert_eq!(queue.take(), Some("a"));
         assert_eq!(queue.take(), None);
@@ -172,8 +169,8 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_of_several_delays_counts() {
-        let mut queue = Queue::default();
+    fn earliest_delay_wins() {
+        let mut queue = WorkQueue::default();
         queue.add_at("a", 50 * MS);
         queue.add_at("a", 10 * MS);
         queue.add_at("a", 90 * MS);
@@ -186,9 +183,9 @@ mod tests {
     }
 
     #[test]
-    fn failures_pause_longer_until_a_success() {
-        let mut queue = Queue::default();
-        let pause = |queue: &mut Queue<&'static str>| {
+    fn backoff_grows_until_a_success() {
+        let mut queue = WorkQueue::default();
+        let backoff = |queue: &mut WorkQueue<&'static str>| {
             queue.failed("a", Duration::ZERO);
             let due = queue.next_due().unwrap();
             queue.tick(due);
@@ -196,23 +193,23 @@ mod tests {
             queue.done(&"a");
             due
         };
-        assert_eq!(pause(&mut queue), 5 * MS);
-        assert_eq!(pause(&mut queue), 10 * MS);
+        assert_eq!(backoff(&mut queue), 5 * MS);
+        assert_eq!(backoff(&mut queue), 10 * MS);
         for _ in 0..20 {
-            pause(&mut queue);
+            backoff(&mut queue);
         }
-        assert_eq!(pause(&mut queue), RETRY_CAP);
+        assert_eq!(backoff(&mut queue), MAX_BACKOFF);
         queue.succeeded(&"a");
-        assert_eq!(pause(&mut queue), 5 * MS);
+        assert_eq!(backoff(&mut queue), 5 * MS);
     }
 
     #[test]
-    fn a_key_rests_and_nothing_about_it_is_lost() {
-        let mut queue = Queue::default();
+    fn cooldown_delays_a_key_without_losing_it() {
+        let mut queue = WorkQueue::default();
         queue.tick(10 * MS);
         assert!(queue.add("a"));
         assert_eq!(queue.take(), Some("a"));
-        queue.rest(&"a", 30 * MS);
+        queue.cool_down(&"a", 30 * MS);
         assert!(queue.add("a"), "before it is done");
         queue.done(&"a");
         assert!(queue.add("a"), "and after");
@@ -225,30 +222,30 @@ mod tests {
         assert_eq!((queue.take(), queue.take()), (Some("a"), None));
         queue.done(&"a");
         assert!(queue.add("a"));
-        assert_eq!(queue.take(), Some("a"), "it is rested");
+        assert_eq!(queue.take(), Some("a"), "the cooldown is over");
     }
 
     #[test]
-    fn a_key_may_be_roused() {
-        let mut queue = Queue::default();
+    fn cooldown_can_be_ended_early() {
+        let mut queue = WorkQueue::default();
         assert!(queue.add("a"));
         assert_eq!(queue.take(), Some("a"));
-        queue.rest(&"a", 30 * MS);
+        queue.cool_down(&"a", 30 * MS);
         queue.done(&"a");
-        assert!(queue.add("a") && queue.is_resting(&"a"));
+        assert!(queue.add("a") && queue.is_cooling_down(&"a"));
         assert_eq!(queue.take(), None);
-        queue.rouse(&"a");
-        assert!(queue.add("a") && !queue.is_resting(&"a"));
+        queue.end_cooldown(&"a");
+        assert!(queue.add("a") && !queue.is_cooling_down(&"a"));
         assert_eq!(queue.take(), Some("a"));
     }
 
     #[test]
-    fn a_full_queue_says_so() {
-        let mut queue = Queue::default();
+    fn full_queue_rejects_new_keys() {
+        let mut queue = WorkQueue::default();
         for key in 0..limits::WORK_QUEUE_KEYS {
             assert!(queue.add(key));
         }
         assert!(!queue.add(usize::MAX));
-        assert!(queue.add(0), "what is in it already is fine");
+        assert!(queue.add(0), "a queued key can be added again");
     }
 }

@@ -7,28 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;
-use kontiki_controllers::EventNote;
+use kontiki_controllers::EventRecord;
 use kontiki_kinds::by_resource;
 use kontiki_kinds::core::event;
 use kontiki_registry::{Component, Ownership};
 use kontiki_state::Op;
 use serde_json::json;
 
-/// Distinct events that wait; more are dropped, as events may be.
-const PENDING: usize = 4096;
-/// Longest message kept, in bytes (upstream's limit).
-const MESSAGE_BYTES: usize = 1024;
+/// The maximum number of distinct pending events. Further ones are dropped.
+const MAX_PENDING: usize = 4096;
+/// The maximum length of a message (upstream's limit).
+const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// Events about one object for one reason that keep their messages; upstream's `defaultAggregateMaxEvents`.
-const SIMILAR: usize = 10;
-/// How long they are remembered; upstream's `defaultAggregateIntervalInSeconds`.
+/// How many events with the same object and reason keep their own messages (upstream's `defaultAggregateMaxEvents`).
+const MAX_SIMILAR: usize = 10;
+/// How long similar events are remembered (upstream's `defaultAggregateIntervalInSeconds`).
 const SIMILAR_MS: u64 = 600_000;
 
-/// Events that wait for their proposal.
+/// Buffers and aggregates events until they are proposed.
 #[derive(Debug, Default)]
 pub struct Recorder {
     pending: BTreeMap<(String, String), Pending>,
-    /// By what makes events similar.
+    /// Keyed by the fingerprint without the message.
     similar: BTreeMap<u64, Similar>,
     /// When events were last taken.
     now_ms: u64,
@@ -43,58 +43,55 @@ struct Similar {
 #[derive(Debug)]
 struct Pending {
     component: &'static str,
-    note: EventNote,
+    record: EventRecord,
     count: i32,
 }
 
 impl Recorder {
-    /// Records.
-    pub fn record(&mut self, component: &'static str, mut note: EventNote) {
-        let mut end = note.message.len().min(MESSAGE_BYTES);
-        while !note.message.is_char_boundary(end) {
+    pub fn record(&mut self, component: &'static str, mut record: EventRecord) {
+        let mut end = record.message.len().min(MAX_MESSAGE_BYTES);
+        while !record.message.is_char_boundary(end) {
             end -= 1;
         }
-        note.message.truncate(end);
-        let fingerprint = self.told_as(component, &mut note);
-        let name = format!("{}.{fingerprint:016x}", note.about.name);
-        let namespace = match &*note.about.namespace {
+        record.message.truncate(end);
+        let fingerprint = self.aggregate(component, &mut record);
+        let name = format!("{}.{fingerprint:016x}", record.involved.name);
+        let namespace = match &*record.involved.namespace {
             "" => "default".to_owned(),
             namespace => namespace.to_owned(),
         };
         let key = (namespace, name);
-        if self.pending.len() < PENDING || self.pending.contains_key(&key) {
+        if self.pending.len() < MAX_PENDING || self.pending.contains_key(&key) {
+            let count = self.pending.get(&key).map_or(0, |existing| existing.count);
             let pending = Pending {
                 component,
-                note,
-                count: 0,
+                record,
+                count: count.saturating_add(1),
             };
-            let count = self.pending.get(&key).map_or(0, |known| known.count);
-            let count = count.saturating_add(1);
-            self.pending.insert(key, Pending { count, ..pending });
+            self.pending.insert(key, pending);
         }
     }
 
     /// The fingerprint of an event: its own, or the common one if there are many similar events.
-    fn told_as(&mut self, component: &str, note: &mut EventNote) -> u64 {
-        let own = fingerprint(component, note, &note.message);
-        let all = fingerprint(component, note, "");
-        if self.similar.len() >= PENDING && !self.similar.contains_key(&all) {
+    fn aggregate(&mut self, component: &str, record: &mut EventRecord) -> u64 {
+        let own = fingerprint(component, record, &record.message);
+        let common = fingerprint(component, record, "");
+        if self.similar.len() >= MAX_PENDING && !self.similar.contains_key(&common) {
             return own;
         }
-        let similar = self.similar.entry(all).or_default();
+        let similar = self.similar.entry(common).or_default();
         similar.last_ms = self.now_ms;
         if similar.messages.contains(&own) {
             return own;
         }
-        if similar.messages.len() < SIMILAR {
+        if similar.messages.len() < MAX_SIMILAR {
             similar.messages.insert(own);
             return own;
         }
-        note.message = format!("(combined from similar events): {}", note.message);
-        all
+        record.message = format!("(combined from similar events): {}", record.message);
+        common
     }
 
-    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
@@ -127,7 +124,7 @@ impl NamedEvent {
     pub async fn write(self, writer: &mut Component) -> Result<Vec<Op>, Status> {
         let Pending {
             component,
-            note,
+            record,
             count,
         } = self.pending;
         let now = writer.registry.timestamp();
@@ -141,22 +138,22 @@ impl NamedEvent {
                 .and_then(|count| i32::try_from(count).ok());
             new["count"] = before.unwrap_or(1).saturating_add(count).into();
             new["lastTimestamp"] = now.into();
-            new["message"] = note.message.into();
+            new["message"] = record.message.into();
             return writer.update(&event::KIND, &stored, new, None).await;
         }
-        let Some(kind) = by_resource(&note.about.resource) else {
+        let Some(kind) = by_resource(&record.involved.resource) else {
             return Ok(Vec::new());
         };
-        let mut involved = json!({"apiVersion": kind.api_version(), "kind": kind.kind(), "name": &*note.about.name, "uid": &*note.uid});
-        if !note.about.namespace.is_empty() {
-            involved["namespace"] = json!(&*note.about.namespace);
+        let mut involved = json!({"apiVersion": kind.api_version(), "kind": kind.kind(), "name": &*record.involved.name, "uid": &*record.uid});
+        if !record.involved.namespace.is_empty() {
+            involved["namespace"] = json!(&*record.involved.namespace);
         }
         let new = json!({
             "metadata": {"name": self.name, "namespace": self.namespace},
             "involvedObject": involved,
-            "type": if note.warning { "Warning" } else { "Normal" },
-            "reason": note.reason,
-            "message": note.message,
+            "type": if record.warning { "Warning" } else { "Normal" },
+            "reason": record.reason,
+            "message": record.message,
             "count": count,
             "firstTimestamp": now,
             "lastTimestamp": now,
@@ -169,13 +166,13 @@ impl NamedEvent {
     }
 }
 
-/// FNV-1a (64 bits) of all that makes two events the same.
-fn fingerprint(component: &str, note: &EventNote, message: &str) -> u64 {
+/// FNV-1a (64 bits) of the fields that identify an event.
+fn fingerprint(component: &str, record: &EventRecord, message: &str) -> u64 {
     let parts = [
         component,
-        &note.about.resource,
-        &note.uid,
-        &note.reason,
+        &record.involved.resource,
+        &record.uid,
+        &record.reason,
         message,
     ];
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
@@ -192,30 +189,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn much_that_differs_in_its_message_alone_is_one_event() {
+    fn similar_events_are_aggregated() {
         let mut recorder = Recorder::default();
-        let note = |message: String| EventNote {
-            about: Key::new("replicasets.apps", "default", "web"),
+        let record = |message: String| EventRecord {
+            involved: Key::new("replicasets.apps", "default", "web"),
             uid: "u".into(),
             warning: true,
             reason: "FailedCreate".into(),
             message,
         };
         for n in 0..25 {
-            recorder.record("test", note(format!("pods \"web-{n}\" is forbidden")));
+            recorder.record("test", record(format!("pods \"web-{n}\" is forbidden")));
         }
-        assert_eq!(recorder.pending.len(), SIMILAR + 1);
+        assert_eq!(recorder.pending.len(), MAX_SIMILAR + 1);
         let combined = recorder.pending.values().find(|it| it.count > 1).unwrap();
         assert_eq!(combined.count, 15);
         assert_eq!(
-            combined.note.message,
+            combined.record.message,
             "(combined from similar events): pods \"web-24\" is forbidden"
         );
         let mut take = |now_ms| recorder.take(now_ms, 100);
         take(1);
         take(1 + SIMILAR_MS);
-        recorder.record("test", note("again".into()));
-        let told = recorder.pending.values().next().unwrap();
-        assert_eq!(told.note.message, "again", "the others are forgotten");
+        recorder.record("test", record("again".into()));
+        let pending = recorder.pending.values().next().unwrap();
+        assert_eq!(
+            pending.record.message, "again",
+            "the aggregation should expire"
+        );
     }
 }

@@ -15,7 +15,7 @@ use kontiki_base::backoff::Backoff;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::Random;
-use kontiki_controllers::{EventNote, PartialPod};
+use kontiki_controllers::{EventRecord, PartialPod};
 use kontiki_registry::{Actor, Component};
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
 use kontiki_scheduler::{Decision, Object, PodRef, RESOURCES, Scheduler};
@@ -23,25 +23,25 @@ use kontiki_state::{EventKind, OpResult, Proposal};
 use serde::de::DeserializeOwned;
 
 use crate::events::Events;
-use crate::feed::{Feed, News};
+use crate::feed::{Feed, FeedUpdate};
 use crate::placement::devices::{self, Binding, Group};
 use crate::placement::place;
 use crate::sweep::Sweep;
 use crate::{Ended, LeaderTerm, Options};
 
-/// Component of the scheduler's events.
+/// The source component of the scheduler's events.
 const COMPONENT: &str = "default-scheduler";
-/// Proposals under way at once.
-const IN_FLIGHT: usize = 3;
+/// The maximum number of proposals in flight.
+const MAX_IN_FLIGHT: usize = 3;
 /// Largest total size of bindings in one proposal. This leaves room for the last decision, which may delete many pods.
-const BINDINGS_BYTES: usize = limits::PROPOSAL_BYTES / 2;
+const MAX_BINDINGS_BYTES: usize = limits::PROPOSAL_BYTES / 2;
 /// Delays between attempts to find out the outcome of bindings.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
-/// An object of the store, for the scheduler.
-struct Seen<'a>(&'a kontiki_state::Object);
+/// Adapts a stored object to the scheduler's `Object` trait.
+struct StoredObject<'a>(&'a kontiki_state::Object);
 
-impl Object for Seen<'_> {
+impl Object for StoredObject<'_> {
     fn resource(&self) -> &str {
         &self.0.key.resource
     }
@@ -74,24 +74,24 @@ impl Object for Seen<'_> {
 
 /// The purpose of a proposal. The scheduler is informed of the outcome by the pod's uid.
 enum Purpose {
-    /// A pod is bound.
+    /// Binds a pod to a node.
     Binding(Arc<str>),
-    /// The claims of a pod know its node.
+    /// Writes the selected node to a pod's claims.
     Volumes(Arc<str>),
-    /// Others make room for a pod.
+    /// Deletes victims to make room for a pod.
     Preemption,
     /// A condition and an event tell users why a pod is waiting.
     Report,
 }
 
-/// One decision on its way.
-struct Sent {
+/// A decision whose proposal is in flight.
+struct PendingDecision {
     purpose: Purpose,
     ops: std::ops::Range<usize>,
-    notes: Vec<EventNote>,
+    events: Vec<EventRecord>,
 }
 
-type Outcome = (Vec<Sent>, Result<Vec<OpResult>, ProposeError>);
+type Outcome = (Vec<PendingDecision>, Result<Vec<OpResult>, ProposeError>);
 
 struct Loop<B> {
     backend: B,
@@ -101,8 +101,8 @@ struct Loop<B> {
     /// The objects that the scheduler has not seen yet. It makes no decisions before it knows all.
     sweep: Sweep,
     scheduler: Scheduler,
-    /// The scheduler had to start over while bindings were being committed, so it does not know the resources that they use.
-    blind: bool,
+    /// Set if the scheduler was reset while bindings were in flight, so that it does not know the resources that they use.
+    has_unknown_bindings: bool,
     in_flight: FuturesUnordered<BoxFuture<'static, Outcome>>,
     events: Events,
 }
@@ -114,14 +114,14 @@ async fn propose_until_known<B: ReplicatedStore + Clone>(
     proposal: Proposal,
     random: &dyn Random,
 ) -> Result<Vec<OpResult>, ProposeError> {
-    let (mut pause, mut in_doubt) = (RETRY, false);
+    let (mut backoff, mut in_doubt) = (RETRY, false);
     loop {
         let result = backend.propose(proposal.clone(), Lane::System).await;
         in_doubt |= matches!(result, Err(ProposeError::Unknown));
         if result.is_ok() || !in_doubt {
             return result;
         }
-        tokio::time::sleep(pause.next_delay(random)).await;
+        tokio::time::sleep(backoff.next_delay(random)).await;
     }
 }
 
@@ -141,7 +141,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
         feed,
         sweep: Sweep::default(),
         scheduler,
-        blind: false,
+        has_unknown_bindings: false,
         in_flight: FuturesUnordered::new(),
         events: Events::new(Actor::Scheduler),
     };
@@ -159,57 +159,57 @@ pub async fn run<B: ReplicatedStore + Clone>(
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
     /// The time for back-offs. This is monotonic, so that a correction of the wall clock does not delay pods.
-    fn counted_ms(&self) -> u64 {
+    fn monotonic_ms(&self) -> u64 {
         self.options.clock.monotonic().as_millis() as u64
     }
 
     /// Returns when the scheduler knows all objects and all events so far.
     async fn catch_up(&mut self) {
-        self.take_news();
+        self.process_feed();
         while !self.sweep.is_done() {
-            let now_ms = self.counted_ms();
+            let now_ms = self.monotonic_ms();
             for object in self.sweep.next_slice(&self.backend.store().snapshot()) {
-                self.scheduler.observe(&Seen(&object), true, now_ms);
+                self.scheduler.observe(&StoredObject(&object), true, now_ms);
             }
             if !self.sweep.is_done() {
                 tokio::task::yield_now().await;
             }
-            self.take_news();
+            self.process_feed();
         }
     }
 
-    fn take_news(&mut self) {
+    fn process_feed(&mut self) {
         let events = match self.feed.take() {
-            News::Events(events) => events,
-            News::Relist => {
+            FeedUpdate::Events(events) => events,
+            FeedUpdate::Relist => {
                 self.scheduler = Scheduler::new(self.options.profiles.clone());
                 self.sweep = Sweep::default();
                 self.sweep.add(RESOURCES.map(Arc::from));
-                self.blind = true;
+                self.has_unknown_bindings = true;
                 return;
             }
         };
-        let now_ms = self.counted_ms();
+        let now_ms = self.monotonic_ms();
         for event in events {
-            let is_there = event.kind != EventKind::Deleted;
+            let exists = event.kind != EventKind::Deleted;
             self.scheduler
-                .observe(&Seen(&event.object), is_there, now_ms);
+                .observe(&StoredObject(&event.object), exists, now_ms);
         }
     }
 
     /// Makes one batch of decisions. New events are processed before the next batch, because decisions that evict pods can take
     /// long.
     async fn decide(&mut self) {
-        self.blind &= !self.in_flight.is_empty();
-        if self.blind {
+        self.has_unknown_bindings &= !self.in_flight.is_empty();
+        if self.has_unknown_bindings {
             return;
         }
-        let ready = self.scheduler.with_volumes(self.counted_ms());
+        let ready = self.scheduler.with_volumes(self.monotonic_ms());
         for ready in ready.chunks(limits::BINDINGS_PER_PROPOSAL) {
             self.send(ready).await;
         }
         if self.can_decide() {
-            let now_ms = self.counted_ms();
+            let now_ms = self.monotonic_ms();
             let decisions = self
                 .scheduler
                 .schedule(now_ms, limits::BINDINGS_PER_PROPOSAL);
@@ -223,7 +223,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     fn can_decide(&self) -> bool {
-        !self.blind && self.in_flight.len() < IN_FLIGHT
+        !self.has_unknown_bindings && self.in_flight.len() < MAX_IN_FLIGHT
     }
 
     async fn send(&mut self, decisions: &[Decision]) {
@@ -231,18 +231,18 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             .options
             .component(&self.backend.store().snapshot(), Actor::Scheduler);
         let (mut ops, mut size_bytes) = (Vec::new(), 0);
-        let mut sent = Vec::new();
+        let mut pending = Vec::new();
         let mut with_devices = Vec::new();
         for decision in decisions {
             let mut placement = place(&mut writer, decision).await;
             if placement.ops.is_empty() {
-                for note in placement.notes.drain(..) {
-                    self.events.record(COMPONENT, note);
+                for event in placement.events.drain(..) {
+                    self.events.record(COMPONENT, event);
                 }
             }
             let purpose = match decision {
                 Decision::Bind { pod, .. } if placement.ops.is_empty() => {
-                    self.leave(pod, placement.waits);
+                    self.finish_without_write(pod, placement.waits);
                     continue;
                 }
                 Decision::Bind { pod, .. } if placement.waits => Purpose::Volumes(pod.uid.clone()),
@@ -260,29 +260,29 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                 }
                 Decision::Unschedulable { victims, .. } if placement.ops.is_empty() => {
                     if !victims.is_empty() && placement.is_rejected {
-                        self.scheduler.preemption_failed(self.counted_ms());
+                        self.scheduler.preemption_failed(self.monotonic_ms());
                     }
                     continue;
                 }
                 Decision::Unschedulable { victims, .. } if victims.is_empty() => Purpose::Report,
                 Decision::Unschedulable { .. } => Purpose::Preemption,
             };
-            if size_bytes > BINDINGS_BYTES {
+            if size_bytes > MAX_BINDINGS_BYTES {
                 let full = Proposal::batch(std::mem::take(&mut ops));
-                self.propose(std::mem::take(&mut sent), full);
+                self.propose(std::mem::take(&mut pending), full);
                 size_bytes = 0;
             }
             let start = ops.len();
             size_bytes += placement.size_bytes();
             ops.extend(placement.ops);
-            sent.push(Sent {
+            pending.push(PendingDecision {
                 purpose,
                 ops: start..ops.len(),
-                notes: placement.notes,
+                events: placement.events,
             });
         }
         if !ops.is_empty() {
-            self.propose(sent, Proposal::batch(ops));
+            self.propose(pending, Proposal::batch(ops));
         }
         for group in devices::group(with_devices) {
             self.send_with_devices(&mut writer, group).await;
@@ -290,24 +290,24 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     /// Handles a decision that requires no write.
-    fn leave(&mut self, pod: &PodRef, waits: bool) {
+    fn finish_without_write(&mut self, pod: &PodRef, waits: bool) {
         if waits {
             self.scheduler.wait_for_volumes(&pod.uid)
         } else {
-            self.scheduler.bind_failed(&pod.uid, self.counted_ms())
+            self.scheduler.bind_failed(&pod.uid, self.monotonic_ms())
         }
     }
 
     /// Binds pods together with their devices in one transaction, so that no pod runs without them.
     async fn send_with_devices(&mut self, writer: &mut Component, mut group: Group) {
-        let counted_ms = self.counted_ms();
-        for binding in group.split_off(BINDINGS_BYTES) {
+        let monotonic_ms = self.monotonic_ms();
+        for binding in group.split_off(MAX_BINDINGS_BYTES) {
             // Retried with the next batch, because this proposal is going to change its claims.
-            self.scheduler.bind_failed(&binding.pod.uid, counted_ms);
+            self.scheduler.bind_failed(&binding.pod.uid, monotonic_ms);
         }
-        let (mut ops, refused) = devices::give(writer, &mut group).await;
+        let (mut ops, refused) = devices::allocate(writer, &mut group).await;
         for binding in refused {
-            self.scheduler.bind_failed(&binding.pod.uid, counted_ms);
+            self.scheduler.bind_failed(&binding.pod.uid, monotonic_ms);
         }
         for binding in &mut group.bindings {
             ops.append(&mut binding.placement.ops);
@@ -315,56 +315,56 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if ops.is_empty() {
             return;
         }
-        let sent = group.bindings.into_iter().map(|binding| Sent {
+        let pending = group.bindings.into_iter().map(|binding| PendingDecision {
             purpose: Purpose::Binding(binding.pod.uid),
             ops: 0..ops.len(),
-            notes: binding.placement.notes,
+            events: binding.placement.events,
         });
-        let sent: Vec<Sent> = sent.collect();
-        self.propose(sent, Proposal::transaction(ops));
+        let pending: Vec<PendingDecision> = pending.collect();
+        self.propose(pending, Proposal::transaction(ops));
     }
 
-    fn propose(&mut self, sent: Vec<Sent>, proposal: Proposal) {
+    fn propose(&mut self, pending: Vec<PendingDecision>, proposal: Proposal) {
         let proposal = proposal.fenced(self.leader_term.term);
         let (backend, random) = (self.backend.clone(), self.options.random.clone());
         self.in_flight.push(Box::pin(async move {
             (
-                sent,
+                pending,
                 propose_until_known(&backend, proposal, &*random).await,
             )
         }));
     }
 
     async fn wait(&mut self) -> Option<Ended> {
-        let now_ms = self.counted_ms();
+        let now_ms = self.monotonic_ms();
         let due = self
             .scheduler
             .next_deadline_ms()
             .map(|due| due.saturating_sub(now_ms));
         let sleep = tokio::time::sleep(Duration::from_millis(due.unwrap_or(3_600_000)));
-        let goes_on = self.scheduler.has_work() && self.can_decide();
+        let can_continue = self.scheduler.has_work() && self.can_decide();
         tokio::select! {
             biased;
-            Some((sent, results)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                return self.settle(sent, results);
+            Some((pending, results)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                return self.handle_results(pending, results);
             }
             () = self.events.settled() => {}
             () = self.feed.changed() => {}
-            () = tokio::task::yield_now(), if goes_on => {}
+            () = tokio::task::yield_now(), if can_continue => {}
             () = sleep, if !self.scheduler.has_work() => {}
         }
         None
     }
 
-    fn settle(
+    fn handle_results(
         &mut self,
-        sent: Vec<Sent>,
+        pending: Vec<PendingDecision>,
         results: Result<Vec<OpResult>, ProposeError>,
     ) -> Option<Ended> {
-        self.take_news(); // what was applied is known before what failed is tried again
-        let now_ms = self.counted_ms();
+        self.process_feed(); // observe what was applied before retrying what failed
+        let now_ms = self.monotonic_ms();
         let results = results.unwrap_or_else(|error| {
-            tracing::debug!(%error, "bindings without result");
+            tracing::debug!(%error, "failed to commit bindings; they will be retried");
             Vec::new()
         });
         if results
@@ -374,17 +374,18 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             METRICS.fenced_total.inc();
             return Some(Ended::Fenced);
         }
-        for one in sent {
-            let done = one
+        for decision in pending {
+            let done = decision
                 .ops
                 .clone()
                 .all(|idx| results.get(idx).is_some_and(OpResult::is_done));
             if done {
-                one.notes
+                decision
+                    .events
                     .into_iter()
-                    .for_each(|note| self.events.record(COMPONENT, note));
+                    .for_each(|event| self.events.record(COMPONENT, event));
             }
-            match (one.purpose, done) {
+            match (decision.purpose, done) {
                 (Purpose::Binding(_), true) => METRICS.bindings_total.inc(),
                 (Purpose::Volumes(uid), true) => self.scheduler.wait_for_volumes(&uid),
                 (Purpose::Binding(uid) | Purpose::Volumes(uid), false) => {

@@ -1,4 +1,4 @@
-//! Goes through all objects of some resources, a slice at a time.
+//! Lists all objects of a set of resources, one slice at a time.
 //!
 //! A new leader has to look at every object, which takes many seconds in a large cluster. Between two slices, a loop can process
 //! new events, do its work, or be stopped. Each slice is read from the newest snapshot; what changes behind the sweep arrives as an
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use kontiki_state::{Object, Snapshot};
 
-/// Objects in one slice. Decoding them takes a few milliseconds.
-pub const SLICE: usize = 256;
+/// The number of objects in one slice. Decoding them takes a few milliseconds.
+pub const SLICE_SIZE: usize = 256;
 
-/// What remains to be looked at.
+/// The position of a listing that is in progress.
 #[derive(Default)]
 pub struct Sweep {
     /// The resource that is being read, and the last object that was returned of it.
@@ -31,19 +31,18 @@ impl Sweep {
         }
     }
 
-    /// Whether nothing remains.
     pub fn is_done(&self) -> bool {
         self.current.is_none() && self.waiting.is_empty()
     }
 
-    /// The next objects, at most `SLICE`.
+    /// The next objects, at most `SLICE_SIZE`.
     pub fn next_slice(&mut self, snapshot: &Snapshot) -> Vec<Arc<Object>> {
         let mut slice = Vec::new();
-        while let Some((resource, last)) = self.next_place() {
+        while let Some((resource, last)) = self.next_position() {
             let after = last.as_ref().map(|it| (&*it.key.namespace, &*it.key.name));
             let objects = snapshot.list(&resource, None, after);
-            slice.extend(objects.take(SLICE - slice.len()));
-            if slice.len() == SLICE {
+            slice.extend(objects.take(SLICE_SIZE - slice.len()));
+            if slice.len() == SLICE_SIZE {
                 self.current = Some((resource, slice.last().cloned()));
                 break;
             }
@@ -51,7 +50,7 @@ impl Sweep {
         slice
     }
 
-    fn next_place(&mut self) -> Option<(Arc<str>, Option<Arc<Object>>)> {
+    fn next_position(&mut self) -> Option<(Arc<str>, Option<Arc<Object>>)> {
         let current = self.current.take();
         current.or_else(|| Some((self.waiting.pop_front()?, None)))
     }
@@ -80,33 +79,40 @@ mod tests {
         store
     }
 
-    fn rest(sweep: &mut Sweep, snapshot: &Snapshot) -> Vec<Key> {
+    fn drain(sweep: &mut Sweep, snapshot: &Snapshot) -> Vec<Key> {
         let mut keys = Vec::new();
         while !sweep.is_done() {
             let slice = sweep.next_slice(snapshot);
-            assert!(slice.len() <= SLICE);
+            assert!(slice.len() <= SLICE_SIZE);
             keys.extend(slice.iter().map(|object| object.key.clone()));
         }
         keys
     }
 
     #[test]
-    fn every_object_comes_once() {
-        let store = store_with(&[("nodes", SLICE), ("pods", 2 * SLICE + 1), ("secrets", 1)]);
+    fn each_object_is_listed_once() {
+        let store = store_with(&[
+            ("nodes", SLICE_SIZE),
+            ("pods", 2 * SLICE_SIZE + 1),
+            ("secrets", 1),
+        ]);
         let (snapshot, mut sweep) = (store.snapshot(), Sweep::default());
         sweep.add(["leases", "nodes", "pods", "pods", "secrets"].map(Arc::from));
         let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
-        assert_eq!(rest(&mut sweep, &snapshot), all);
+        assert_eq!(drain(&mut sweep, &snapshot), all);
     }
 
     #[test]
-    fn a_resource_that_is_added_again_is_finished_and_then_repeated() {
-        let snapshot = store_with(&[("pods", SLICE + 1)]).snapshot();
+    fn readded_resource_is_finished_and_then_listed_again() {
+        let snapshot = store_with(&[("pods", SLICE_SIZE + 1)]).snapshot();
         let mut sweep = Sweep::default();
         sweep.add(["pods".into()]);
-        assert_eq!(sweep.next_slice(&snapshot).len(), SLICE);
+        assert_eq!(sweep.next_slice(&snapshot).len(), SLICE_SIZE);
         sweep.add(["pods".into()]);
         let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
-        assert_eq!(rest(&mut sweep, &snapshot), [&all[SLICE..], &all].concat());
+        assert_eq!(
+            drain(&mut sweep, &snapshot),
+            [&all[SLICE_SIZE..], &all].concat()
+        );
     }
 }

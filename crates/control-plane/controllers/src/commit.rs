@@ -12,7 +12,7 @@ use kontiki_kinds::Kinds;
 use kontiki_registry::Component;
 use kontiki_state::{Key, Op};
 
-use crate::plan::{CreateReport, EventNote, Propagation, Write};
+use crate::framework::plan::{CreateReport, EventRecord, Propagation, Write};
 
 /// Limits of one plan's operations. The rest of a proposal is reserved for the updates of quotas.
 const MAX_PLAN_BYTES: usize = limits::PROPOSAL_BYTES / 8 * 7;
@@ -27,11 +27,11 @@ pub struct Committed {
     /// Whether `ops` ends with updates of quotas, and so must be proposed as one transaction.
     pub charges_quotas: bool,
     /// Events to record if the operation at the index succeeds.
-    pub success_events: Vec<(usize, EventNote)>,
+    pub success_events: Vec<(usize, EventRecord)>,
     /// Why admission or validation rejected writes.
     pub rejections: Vec<Status>,
     /// `FailedCreate` events for rejected creates.
-    pub failure_events: Vec<EventNote>,
+    pub failure_events: Vec<EventRecord>,
     /// Whether writes were left to the next reconcile because they did not fit into one proposal.
     pub is_truncated: bool,
 }
@@ -51,7 +51,7 @@ pub async fn commit(
         .iter()
         .filter_map(Write::report)
         .filter(|report| report.sets_condition || report.cancels_owner_update)
-        .map(|report| report.event.about.clone())
+        .map(|report| report.event.involved.clone())
         .collect();
     let (mut owner_updates, others): (Vec<_>, Vec<_>) = writes
         .into_iter()
@@ -67,14 +67,14 @@ pub async fn commit(
     };
     commit.add_all(others).await;
     if let Some((report, reason)) = commit.first_failure.take() {
-        let owner = &report.event.about;
+        let owner = &report.event.involved;
         if report.cancels_owner_update {
             owner_updates
                 .retain(|write| !matches!(write, Write::Update { key, .. } if key == owner));
         }
         if report.sets_condition {
             let registry = &commit.component.registry;
-            failure::note(
+            failure::set_condition(
                 &registry.snapshot,
                 &mut owner_updates,
                 owner,
@@ -217,7 +217,7 @@ impl Commit<'_> {
 
     fn reject(&mut self, status: Status, report: Option<CreateReport>) {
         if let Some(report) = report {
-            self.result.failure_events.push(EventNote {
+            self.result.failure_events.push(EventRecord {
                 warning: true,
                 reason: "FailedCreate".to_owned(),
                 message: format!("{}{}", report.failure_prefix, status.message),

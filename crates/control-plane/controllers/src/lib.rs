@@ -3,92 +3,44 @@
 //! A controller remembers nothing: it compares the actual with the desired state and returns what is missing. It must be
 //! idempotent, because it runs again after every change and every failure.
 //!
-//! Not here: tokio, a clock, randomness (the manager generates names and uids), and references from one controller to another:
-//! they only interact through objects.
+//! Not here: tokio, a clock, or randomness (the write path generates names and UIDs). Controllers never call each other's
+//! `reconcile` and only interact through objects, although related ones share helper functions.
 
-mod admission_policy_status;
-mod api_services;
-mod authorities;
-mod built_in_classes;
-mod certificates;
-mod cluster_dns;
-mod cluster_role_aggregation;
+pub(crate) mod auth;
+pub(crate) mod bootstrap;
 pub mod commit;
 mod controllers;
-mod cron_job;
-mod csi;
-mod custom_resource_definitions;
-mod daemon_set;
-mod deployment;
-mod disruption;
-mod endpoint_slice;
-mod endpoint_slice_mirroring;
-mod endpoints;
-mod ephemeral_volumes;
-mod event_ttl;
-mod flow_control;
-mod garbage_collector;
-mod gateway_api;
-mod hash;
-mod history;
-mod horizontal_pod_autoscaler;
-mod ingress;
-mod job;
-mod job_ttl;
-mod kubernetes_service;
-mod load_balancer;
-mod namespace;
-mod node_ipam;
-mod node_lifecycle;
-mod owned;
-mod partial_pod;
-mod persistent_volumes;
-mod plan;
-mod pod_gc;
-mod pods;
-mod protection;
-mod question;
-mod rbac_defaults;
-mod replica_set;
-mod replicas;
-mod replication_controller;
-mod resource_claims;
-mod resource_quota;
-mod scaled;
-mod selector;
-mod service_account;
-mod service_account_tokens;
-mod service_cidrs;
-mod service_endpoints;
-mod stateful_set;
-mod taint_eviction;
-mod token_cleaner;
-mod view;
+pub(crate) mod framework;
+pub(crate) mod gc;
+pub(crate) mod network;
+pub(crate) mod node;
+pub(crate) mod storage;
+pub(crate) mod workloads;
 
 use std::sync::Arc;
 
-pub use authorities::FRONT_PROXY_NAME;
-pub use certificates::{Certificate, CertificateSigner};
-pub use controllers::CONTROLLERS;
-pub use daemon_set::tolerate;
-pub use gateway_api::Around;
+pub use auth::ca_publisher::FRONT_PROXY_NAME;
+pub use auth::certificates::{Certificate, CertificateSigner};
+pub use controllers::{CONTROLLERS, map_object};
+pub use framework::api_request::{ApiResponse, ApiResponses, Question};
+pub use framework::partial_pod::PartialPod;
+pub use framework::plan::{CreateReport, EventRecord, Plan, Propagation, Write};
+pub use framework::view::{Settings, Stored, View, served_kinds, typed, with_metadata};
+use kontiki_base::resources::{NAMESPACES, PODS};
 use kontiki_state::Object;
-pub use partial_pod::PartialPod;
-pub use plan::{CreateReport, EventNote, Plan, Propagation, Write};
-pub use question::{Answer, Answers, Question};
-pub use view::{Found, Settings, View, defined, typed, with_metadata};
+pub use network::gateway_api::Around;
+pub use workloads::daemon_set::tolerate;
 
 /// The key that a controller reconciles. Controllers that always consider the whole cluster have a single key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WorkKey {
-    /// Namespace, empty for cluster-scoped objects.
+    /// Empty for cluster-scoped objects.
     pub namespace: Arc<str>,
-    /// Name, or whatever the controller puts there.
+    /// Usually an object's name, but a controller may encode anything here.
     pub name: Arc<str>,
 }
 
 impl WorkKey {
-    /// A key.
     pub fn new(namespace: impl Into<Arc<str>>, name: impl Into<Arc<str>>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -96,38 +48,42 @@ impl WorkKey {
         }
     }
 
-    /// The key of an object itself.
-    pub fn of(object: &Object) -> Self {
+    pub fn for_object(object: &Object) -> Self {
         Self {
             namespace: object.key.namespace.clone(),
             name: object.key.name.clone(),
         }
     }
 
-    /// The only key of a controller that always looks at everything.
-    pub fn all() -> Self {
+    /// The only key of a controller that always reconciles the whole cluster.
+    pub fn singleton() -> Self {
         Self::new("", "")
     }
 }
 
 /// Which keys a controller has to reconcile when an object changes. `map` is called with the object after the change, and with
-/// its previous state unless `concerns_alike` says that this is unnecessary.
+/// its previous state unless `maps_to_same_keys` says that this is unnecessary.
 pub struct Watch {
-    /// Resource id; empty for all resources.
+    /// The watched resource, or empty for all resources.
     pub resource: &'static str,
-    /// Keys to reconcile.
     pub map: fn(&View<'_>, &Object) -> Vec<WorkKey>,
+}
+
+impl Watch {
+    pub const fn new(resource: &'static str, map: fn(&View<'_>, &Object) -> Vec<WorkKey>) -> Self {
+        Self { resource, map }
+    }
 }
 
 /// Whether the previous state of an object cannot affect any further keys. Most changes of a pod concern its node, phase and
 /// address, and a pod never leaves its node or runs again after it has ended.
-pub fn concerns_alike(previous: &Object, object: &Object) -> bool {
-    let (was, is) = (&previous.header, &object.header);
-    let is_pod = &*object.key.resource == "pods";
-    was == is
+pub fn maps_to_same_keys(previous: &Object, object: &Object) -> bool {
+    let (old, new) = (&previous.header, &object.header);
+    let is_pod = &*object.key.resource == PODS;
+    old == new
         || is_pod
-            && (&was.uid, &was.labels, &was.owners, was.deleting)
-                == (&is.uid, &is.labels, &is.owners, is.deleting)
+            && (&old.uid, &old.labels, &old.owners, old.deleting)
+                == (&new.uid, &new.labels, &new.owners, new.deleting)
 }
 
 /// A control loop.
@@ -143,36 +99,39 @@ pub trait Controller: Send + Sync {
     /// Returns what has to be done for a key.
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error>;
     /// Keys to reconcile once when the manager starts, beyond those of existing objects.
-    fn initial(&self) -> Vec<WorkKey> {
+    fn initial_keys(&self) -> Vec<WorkKey> {
         Vec::new()
     }
 }
 
-/// A reconcile that could not be finished; the manager tries again with back-off.
+/// A failed reconcile. The manager retries the key with backoff.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A stored object is not what its kind says.
-    #[error("stored object cannot be read: {0}")]
+    /// A stored object does not match the type of its kind.
+    #[error("failed to decode a stored object: {0}")]
     Undecodable(String),
-    /// An object asks for something that cannot be done.
+    /// An object asks for something impossible.
     #[error("{0}")]
     Invalid(String),
 }
 
 /// Maps an object to itself.
-pub(crate) fn itself(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    vec![WorkKey::of(object)]
+pub(crate) fn own_key(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    vec![WorkKey::for_object(object)]
 }
 
-/// Maps anything to all namespaces.
-pub(crate) fn every_namespace(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
-    let namespaces = view.snapshot.list("namespaces", None, None);
-    namespaces
-        .map(|namespace| WorkKey::of(&namespace))
-        .collect()
+/// Maps an object to its namespace.
+pub(crate) fn namespace_key(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    vec![WorkKey::new("", object.key.namespace.clone())]
 }
 
-/// Maps anything to the one key.
-pub(crate) fn everything(_: &View<'_>, _: &Object) -> Vec<WorkKey> {
-    vec![WorkKey::all()]
+/// Whether a namespace exists and is not being deleted.
+pub(crate) fn namespace_is_active(view: &View<'_>, namespace: &str) -> bool {
+    let found = view.snapshot.find(NAMESPACES, "", namespace);
+    found.is_some_and(|found| !found.header.deleting)
+}
+
+/// Maps any object to the singleton key.
+pub(crate) fn singleton_key(_: &View<'_>, _: &Object) -> Vec<WorkKey> {
+    vec![WorkKey::singleton()]
 }

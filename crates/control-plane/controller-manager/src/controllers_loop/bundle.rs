@@ -1,22 +1,22 @@
 //! Combines the writes of several plans into one proposal, and remembers which operations belong to which plan.
 
 use kontiki_base::limits;
-use kontiki_controllers::EventNote;
+use kontiki_controllers::EventRecord;
 use kontiki_controllers::commit::Committed;
 use kontiki_replication::Lane;
 use kontiki_state::Op;
 
-use super::Job;
+use super::WorkItem;
 
-/// The part of one plan in a proposal.
-pub(super) struct Share {
-    pub(super) job: Job,
+/// The operations of one plan within a proposal.
+pub(super) struct PlanOps {
+    pub(super) item: WorkItem,
     pub(super) ops: std::ops::Range<usize>,
-    pub(super) announced: Vec<(usize, EventNote)>,
-    /// Admission refused a part of it: to be tried again.
-    pub(super) refused: bool,
-    /// There is more to do than one proposal takes.
-    pub(super) is_cut: bool,
+    pub(super) success_events: Vec<(usize, EventRecord)>,
+    /// Whether a write of the plan was rejected, so that the key must be retried.
+    pub(super) has_rejections: bool,
+    /// Whether the plan did not fit into one proposal, so that the key must be requeued.
+    pub(super) is_truncated: bool,
 }
 
 /// Writes of several plans for one lane.
@@ -24,7 +24,7 @@ pub(super) struct Bundle {
     pub(super) lane: Lane,
     pub(super) ops: Vec<Op>,
     size_bytes: usize,
-    pub(super) shares: Vec<Share>,
+    pub(super) members: Vec<PlanOps>,
 }
 
 impl Bundle {
@@ -33,28 +33,28 @@ impl Bundle {
             lane,
             ops: Vec::new(),
             size_bytes: 0,
-            shares: Vec::new(),
+            members: Vec::new(),
         }
     }
 
-    pub(super) fn has_room(&self, more: &Committed) -> bool {
-        let more_bytes: usize = more.ops.iter().map(Op::size_bytes).sum();
+    pub(super) fn has_room(&self, committed: &Committed) -> bool {
+        let added_bytes: usize = committed.ops.iter().map(Op::size_bytes).sum();
         self.ops.is_empty()
-            || (self.ops.len() + more.ops.len() <= limits::PROPOSAL_OPS
-                && self.size_bytes + more_bytes <= limits::ENTRY_SOFT_BYTES)
+            || (self.ops.len() + committed.ops.len() <= limits::PROPOSAL_OPS
+                && self.size_bytes + added_bytes <= limits::ENTRY_SOFT_BYTES)
     }
 
-    pub(super) fn push(&mut self, job: Job, committed: Committed) {
+    pub(super) fn push(&mut self, item: WorkItem, committed: Committed) {
         let start = self.ops.len();
         self.size_bytes += committed.ops.iter().map(Op::size_bytes).sum::<usize>();
         self.ops.extend(committed.ops);
         let ops = start..self.ops.len();
-        self.shares.push(Share {
-            job,
+        self.members.push(PlanOps {
+            item,
             ops,
-            announced: committed.success_events,
-            refused: !committed.rejections.is_empty(),
-            is_cut: committed.is_truncated,
+            success_events: committed.success_events,
+            has_rejections: !committed.rejections.is_empty(),
+            is_truncated: committed.is_truncated,
         });
     }
 }

@@ -1,10 +1,8 @@
-//! Both loops over a bare store: from a Deployment to bound pods, and silence afterwards.
+//! Runs the controllers and the scheduler on a store without consensus.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use kontiki_apimachinery::meta::AUTHORITIES;
-use kontiki_base::clock::SystemClock;
-use kontiki_base::random::SeededRandom;
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{Question, Settings, Write};
 use kontiki_registry::testing::{fixture_writer, ready};
@@ -14,17 +12,16 @@ use kontiki_state::{Command, Header, Key, Revision, Store};
 use serde_json::{Value, json};
 
 use super::*;
-
-const TERM: u64 = 3;
+use crate::testing::{LEADER_TERM, TERM, options};
 
 #[derive(Clone, Default)]
-struct Bare {
+struct LocalStore {
     store: Store,
     index: Arc<AtomicU64>,
-    n_proposals: Arc<AtomicUsize>,
+    num_proposals: Arc<AtomicUsize>,
 }
 
-impl ReplicatedStore for Bare {
+impl ReplicatedStore for LocalStore {
     fn store(&self) -> &Store {
         &self.store
     }
@@ -49,7 +46,7 @@ impl ReplicatedStore for Bare {
                 return Err(ProposeError::TooLarge);
             }
             let index = this.index.fetch_add(1, Ordering::SeqCst) + 1;
-            this.n_proposals.fetch_add(1, Ordering::SeqCst);
+            this.num_proposals.fetch_add(1, Ordering::SeqCst);
             let command = Command::Batch {
                 proposals: vec![proposal],
             };
@@ -58,7 +55,14 @@ impl ReplicatedStore for Bare {
     }
 }
 
-impl Bare {
+impl LocalStore {
+    /// The operations of a write, after it has passed the write path.
+    fn operations(&self, write: Write) -> Vec<Op> {
+        let snapshot = self.store.snapshot();
+        let writer = fixture_writer(&snapshot, 0, snapshot.revision());
+        ready(commit(&Kinds::built_in(), writer, vec![write], false)).ops
+    }
+
     async fn create(&self, resource: &str, object: Value) {
         let write = Write::Create {
             resource: resource.into(),
@@ -66,19 +70,13 @@ impl Bare {
             report: None,
             ownership: kontiki_registry::Ownership::AllFields,
         };
-        let ops = ready(commit(
-            &Kinds::built_in(),
-            fixture_writer(&self.store.snapshot(), 0, self.store.snapshot().revision()),
-            vec![write],
-            false,
-        ))
-        .ops;
+        let ops = self.operations(write);
         assert!(!ops.is_empty(), "{resource}");
         let results = self.propose(Proposal::batch(ops), Lane::User).await;
         assert!(results.unwrap().iter().all(OpResult::is_done), "{resource}");
     }
 
-    /// Reports a node's status as an agent does: again if the node's controller wrote in between.
+    /// Reports a node as ready, and retries on a conflict with the node controller, as an agent does.
     async fn make_ready(&self, name: &str) {
         loop {
             let snapshot = self.store.snapshot();
@@ -94,13 +92,7 @@ impl Bare {
                 object: value,
                 subresource: Some(kontiki_scheme::kind::Subresource::Status),
             };
-            let ops = ready(commit(
-                &Kinds::built_in(),
-                fixture_writer(&snapshot, 0, snapshot.revision()),
-                vec![write],
-                false,
-            ))
-            .ops;
+            let ops = self.operations(write);
             let results = self.propose(Proposal::batch(ops), Lane::System).await;
             match results.unwrap()[0] {
                 OpResult::Done { .. } => return,
@@ -110,7 +102,7 @@ impl Bare {
         }
     }
 
-    /// Says that a defined kind is served, as its controller would; answers whether that was written.
+    /// Marks a CRD as established, as its controller would. Returns whether the write succeeded.
     fn establish(&self, definition: &str) -> bool {
         let snapshot = self.store.snapshot();
         let found = snapshot.find(DEFINITIONS, "", definition).unwrap();
@@ -125,28 +117,21 @@ impl Bare {
             object,
             subresource: Some(kontiki_scheme::kind::Subresource::Status),
         };
-        let writes = vec![write];
-        let ops = ready(commit(
-            &Kinds::built_in(),
-            fixture_writer(&snapshot, 0, snapshot.revision()),
-            writes,
-            false,
-        ))
-        .ops;
+        let ops = self.operations(write);
         let index = self.index.fetch_add(1, Ordering::SeqCst) + 1;
         let proposals = vec![Proposal::batch(ops)];
         let applied = self.store.apply(index, TERM, &Command::Batch { proposals });
         applied.results[0].iter().all(OpResult::is_done)
     }
 
-    /// Lets the loops run until they have been silent for many turns.
+    /// Yields until the loops have proposed nothing for many turns.
     async fn settle(&self) {
         let mut last = usize::MAX;
         loop {
             for _ in 0..2_000 {
                 tokio::task::yield_now().await;
             }
-            let now = self.n_proposals.load(Ordering::SeqCst);
+            let now = self.num_proposals.load(Ordering::SeqCst);
             if now == last {
                 return;
             }
@@ -155,53 +140,33 @@ impl Bare {
     }
 }
 
-fn options() -> Options {
-    Options {
-        clock: SystemClock::shared(),
-        random: Arc::new(SeededRandom::new(5)),
-        settings: Arc::new(Settings::default),
-        heartbeats: Arc::new(|_| None),
-        admission: Arc::new(kontiki_registry::AdmitAll),
-        service_ranges: Default::default(),
-        profiles: Vec::new(),
-        ask: Arc::new(|_| Box::pin(std::future::ready(Err("nobody answers".to_owned())))),
-        only: None,
-    }
-}
-
 #[tokio::test(flavor = "current_thread")]
-async fn a_deployment_becomes_bound_pods_and_then_all_is_quiet() {
-    let bare = Bare::default();
-    let leader_term = LeaderTerm {
-        term: TERM,
-        since: Duration::ZERO,
-    };
-    let controllers = Box::pin(run(bare.clone(), options(), leader_term));
-    let scheduler = Box::pin(crate::scheduler_loop::run(
-        bare.clone(),
-        options(),
-        leader_term,
-    ));
-    let story = async {
-        bare.settle().await;
-        bare.create("nodes", json!({"metadata": {"name": "n1"}}))
+async fn deployment_results_in_bound_pods_with_few_proposals() {
+    let backend = LocalStore::default();
+    let controllers = Box::pin(run(backend.clone(), options(), LEADER_TERM));
+    let scheduler = crate::scheduler_loop::run(backend.clone(), options(), LEADER_TERM);
+    let scheduler = Box::pin(scheduler);
+    let scenario = async {
+        backend.settle().await;
+        backend
+            .create("nodes", json!({"metadata": {"name": "n1"}}))
             .await;
-        bare.make_ready("n1").await;
-        // Neither what makes the pods nor what binds them goes into one proposal.
-        let note = "x".repeat(50_000);
-        bare.create(
+        backend.make_ready("n1").await;
+        // The pods are so large that neither their creates nor their bindings fit into one proposal.
+        let padding = "x".repeat(50_000);
+        backend.create(
             "deployments.apps",
             json!({
                 "metadata": {"name": "web", "namespace": "default"},
                 "spec": {"replicas": 100, "selector": {"matchLabels": {"app": "web"}},
                     "template": {
-                        "metadata": {"labels": {"app": "web"}, "annotations": {"note": note}},
+                        "metadata": {"labels": {"app": "web"}, "annotations": {"note": padding}},
                         "spec": {"containers": [{"name": "c", "image": "i"}]}}},
             }),
         )
         .await;
-        bare.settle().await;
-        let snapshot = bare.store.snapshot();
+        backend.settle().await;
+        let snapshot = backend.store.snapshot();
         assert_eq!(snapshot.by_field("pods", "spec.nodeName", "n1").len(), 100);
         let reasons: Vec<String> = snapshot
             .list("events", Some("default"), None)
@@ -209,7 +174,7 @@ async fn a_deployment_becomes_bound_pods_and_then_all_is_quiet() {
             .collect();
         for (reason, count) in [
             ("ScalingReplicaSet", 1),
-            // Ten, and one for all that differ from them in their message alone.
+            // Ten individual events, and one that aggregates the rest.
             ("SuccessfulCreate", 11),
             ("Scheduled", 100),
         ] {
@@ -219,32 +184,33 @@ async fn a_deployment_becomes_bound_pods_and_then_all_is_quiet() {
                 "{reason}"
             );
         }
-        let proposals = bare.n_proposals.load(Ordering::SeqCst);
+        let proposals = backend.num_proposals.load(Ordering::SeqCst);
         assert!(
             proposals < 60,
-            "hundreds of writes in few proposals, not {proposals}"
+            "expected hundreds of writes to share few proposals, got {proposals}"
         );
     };
     tokio::select! {
         ended = controllers => panic!("controllers ended: {ended:?}"),
         ended = scheduler => panic!("scheduler ended: {ended:?}"),
-        () = story => {}
+        () = scenario => {}
     }
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_new_leader_works_while_it_looks_at_many_objects_and_misses_none() {
-    let bare = Bare::default();
-    bare.create("namespaces", json!({"metadata": {"name": "default"}}))
+async fn new_leader_reconciles_during_its_relist() {
+    let backend = LocalStore::default();
+    backend
+        .create("namespaces", json!({"metadata": {"name": "default"}}))
         .await;
     let map = |name: String| json!({"metadata": {"name": name, "namespace": "default"}});
-    for n in 0..8 * SLICE {
-        bare.create("configmaps", map(format!("many-{n}"))).await;
+    for n in 0..8 * SLICE_SIZE {
+        backend.create("configmaps", map(format!("many-{n}"))).await;
     }
     let mut orphan = map("orphan".into());
     orphan["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "v1", "kind": "Secret", "name": "gone", "uid": "gone"}]);
-    bare.create("configmaps", orphan).await;
+    backend.create("configmaps", orphan).await;
     let deployment = json!({
         "metadata": {"name": "web", "namespace": "default"},
         "spec": {"selector": {"matchLabels": {"app": "web"}},
@@ -252,40 +218,36 @@ async fn a_new_leader_works_while_it_looks_at_many_objects_and_misses_none() {
                 "metadata": {"labels": {"app": "web"}},
                 "spec": {"containers": [{"name": "c", "image": "i"}]}}},
     });
-    bare.create("deployments.apps", deployment).await;
-    let leader_term = LeaderTerm {
-        term: TERM,
-        since: Duration::ZERO,
-    };
+    backend.create("deployments.apps", deployment).await;
     let options = Options {
         only: Some(&["deployment-controller", "garbage-collector-controller"]),
         ..options()
     };
     let has_orphan = || {
-        let snapshot = bare.store.snapshot();
+        let snapshot = backend.store.snapshot();
         snapshot.find("configmaps", "default", "orphan").is_some()
     };
-    let story = async {
-        while bare.store.snapshot().count("replicasets.apps") == 0 {
+    let scenario = async {
+        while backend.store.snapshot().count("replicasets.apps") == 0 {
             tokio::task::yield_now().await;
         }
-        assert!(has_orphan(), "the last of the many has not been looked at");
-        bare.settle().await;
+        assert!(has_orphan(), "the relist should still be in progress");
+        backend.settle().await;
         assert!(!has_orphan());
     };
     tokio::select! {
-        ended = run(bare.clone(), options, leader_term) => panic!("controllers ended: {ended:?}"),
-        () = story => {}
+        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        () = scenario => {}
     }
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_step_of_a_rotation_is_published_without_waiting_for_a_period() {
-    let bare = Bare::default();
-    let known = bare.clone();
+async fn ca_rotation_is_published_without_a_resync() {
+    let backend = LocalStore::default();
+    let shared = backend.clone();
     let settings = move || Settings {
         api_endpoints: vec![("192.0.2.1".into(), 6443)],
-        rotated_ca_digest: match known.store.snapshot().count(CONFIGURATION) {
+        rotated_ca_digest: match shared.store.snapshot().count(CONFIGURATION) {
             0 => String::new(),
             _ => "digest".into(),
         },
@@ -295,47 +257,43 @@ async fn a_step_of_a_rotation_is_published_without_waiting_for_a_period() {
         settings: Arc::new(settings),
         ..options()
     };
-    let leader_term = LeaderTerm {
-        term: TERM,
-        since: Duration::ZERO,
-    };
     let published = || {
-        let service = bare
+        let service = backend
             .store
             .snapshot()
             .find("services", "default", "kubernetes");
         service.unwrap().value()["metadata"]["annotations"][AUTHORITIES].clone()
     };
-    let story = async {
-        bare.settle().await;
+    let scenario = async {
+        backend.settle().await;
         assert_eq!(published(), Value::Null);
         let step = Op::Create {
             key: Key::new(CONFIGURATION, "", "authorities"),
             header: Header::default(),
             bytes: "{}".into(),
         };
-        let proposed = bare.propose(Proposal::batch(vec![step]), Lane::System);
+        let proposed = backend.propose(Proposal::batch(vec![step]), Lane::System);
         assert!(proposed.await.unwrap()[0].is_done());
-        bare.settle().await;
+        backend.settle().await;
         assert_eq!(published(), "digest");
     };
     tokio::select! {
-        ended = run(bare.clone(), options, leader_term) => panic!("controllers ended: {ended:?}"),
-        () = story => {}
+        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        () = scenario => {}
     }
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_kind_that_is_established_while_another_is_taken_up_is_not_missed() {
+async fn crd_established_during_a_refresh_is_not_missed() {
     const CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
     const ROUTES: &str = "httproutes.gateway.networking.k8s.io";
-    let bare = Bare::default();
-    let (known, is_due) = (bare.clone(), Arc::new(AtomicUsize::new(0)));
+    let backend = LocalStore::default();
+    let (shared, is_due) = (backend.clone(), Arc::new(AtomicUsize::new(0)));
     let due = is_due.clone();
-    // The loop asks for the settings in the midst of its work.
+    // The loop reads the settings in the middle of its work, so this establishes the CRD at that point.
     let settings = move || {
         if due.swap(0, Ordering::SeqCst) == 1 {
-            assert!(known.establish(CLASSES));
+            assert!(shared.establish(CLASSES));
         }
         Settings::default()
     };
@@ -344,28 +302,24 @@ async fn a_kind_that_is_established_while_another_is_taken_up_is_not_missed() {
         only: Some(&["gateway-api-controller"]),
         ..options()
     };
-    let leader_term = LeaderTerm {
-        term: TERM,
-        since: Duration::ZERO,
-    };
-    let story = async {
-        bare.settle().await;
+    let scenario = async {
+        backend.settle().await;
         is_due.store(1, Ordering::SeqCst);
-        assert!(bare.establish(ROUTES));
-        bare.settle().await;
-        let class = bare.store.snapshot().find(CLASSES, "", "kontiki");
-        assert!(class.is_some(), "it is made once its kind is served");
+        assert!(backend.establish(ROUTES));
+        backend.settle().await;
+        let class = backend.store.snapshot().find(CLASSES, "", "kontiki");
+        assert!(class.is_some(), "the GatewayClass should be created");
     };
     tokio::select! {
-        ended = run(bare.clone(), options, leader_term) => panic!("controllers ended: {ended:?}"),
-        () = story => {}
+        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        () = scenario => {}
     }
 }
 
 #[test]
-fn calls_for_one_object_follow_one_another() {
-    let n_asked = Arc::new(AtomicUsize::new(0));
-    let counted = n_asked.clone();
+fn csi_calls_for_one_object_are_serialized() {
+    let num_sent = Arc::new(AtomicUsize::new(0));
+    let counted = num_sent.clone();
     let ask: crate::Ask = Arc::new(move |_| {
         counted.fetch_add(1, Ordering::SeqCst);
         Box::pin(std::future::pending())
@@ -375,39 +329,36 @@ fn calls_for_one_object_follow_one_another() {
         query: vec![("for", uid.to_owned())],
         body: Some("{}".to_owned()),
     };
-    let mut questions = Questions::default();
+    let mut api_requests = RequestCache::default();
     let (attach, detach) = (call("attach", "one"), call("detach", "one"));
     let [first, second] = ["first", "second"].map(|name| (0, WorkKey::new("", name)));
-    assert!(questions.ask(&ask, attach.clone(), &first));
-    assert!(questions.ask(&ask, detach.clone(), &second));
-    assert_eq!(n_asked.load(Ordering::SeqCst), 1, "it waits");
-    assert!(questions.ask(&ask, call("attach", "other"), &first));
-    assert_eq!(n_asked.load(Ordering::SeqCst), 2);
-    let told = questions.take(attach, Err("no answer in time".to_owned()), 0);
-    assert_eq!(told, [first, second.clone()]);
-    assert!(questions.ask(&ask, detach, &second));
-    assert_eq!(n_asked.load(Ordering::SeqCst), 3);
+    assert!(api_requests.send(&ask, attach.clone(), &first));
+    assert!(api_requests.send(&ask, detach.clone(), &second));
+    assert_eq!(num_sent.load(Ordering::SeqCst), 1, "detach should wait");
+    assert!(api_requests.send(&ask, call("attach", "other"), &first));
+    assert_eq!(num_sent.load(Ordering::SeqCst), 2);
+    let waiting = api_requests.take(attach, Err("timed out".to_owned()), 0);
+    assert_eq!(waiting, [first, second.clone()]);
+    assert!(api_requests.send(&ask, detach, &second));
+    assert_eq!(num_sent.load(Ordering::SeqCst), 3);
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_deposed_leader_stops_at_the_fence() {
-    let bare = Bare::default();
+async fn deposed_leader_is_fenced() {
+    let backend = LocalStore::default();
     let leader_term = LeaderTerm {
         term: TERM - 1,
-        since: Duration::ZERO,
+        ..LEADER_TERM
     };
     assert_eq!(
-        run(bare.clone(), options(), leader_term).await,
+        run(backend.clone(), options(), leader_term).await,
         Ended::Fenced
     );
-    assert!(
-        bare.store.snapshot().is_empty(),
-        "nothing of the old term is written"
-    );
+    assert!(backend.store.snapshot().is_empty(), "a fenced write landed");
 }
 
 #[test]
-fn what_a_pod_was_is_looked_at_when_others_may_have_owned_or_selected_it() {
+fn previous_pod_state_is_mapped_after_label_changes_and_deletion() {
     let pod = |phase: &str, label: &str, deleting: bool| {
         let header = Header {
             labels: vec![("app".into(), label.into())],
@@ -419,7 +370,7 @@ fn what_a_pod_was_is_looked_at_when_others_may_have_owned_or_selected_it() {
         Object::new(Key::new("pods", "default", "web"), 1, 1, header, bytes)
     };
     let pending = pod("Pending", "web", false);
-    assert!(concerns_alike(&pending, &pod("Running", "web", false)));
-    assert!(!concerns_alike(&pending, &pod("Pending", "db", false)));
-    assert!(!concerns_alike(&pending, &pod("Pending", "web", true)));
+    assert!(maps_to_same_keys(&pending, &pod("Running", "web", false)));
+    assert!(!maps_to_same_keys(&pending, &pod("Pending", "db", false)));
+    assert!(!maps_to_same_keys(&pending, &pod("Pending", "web", true)));
 }

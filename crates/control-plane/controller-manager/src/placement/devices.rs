@@ -1,6 +1,6 @@
 //! Allocates devices to ResourceClaims, and reserves the claims for their pods, in the same transaction as the pods' bindings.
 //!
-//! Pods that share a claim are bound in one transaction: apart, each but the first would find the claim changed.
+//! Pods that share a claim are bound in one transaction. Otherwise all but the first would conflict on the claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +17,10 @@ use super::Placement;
 
 /// The binding of a pod that has claims.
 pub struct Binding {
-    /// The pod.
     pub pod: PodRef,
-    /// What is to be written of its claims.
+    /// The allocations and reservations to write to the pod's claims.
     pub grants: Vec<Grant>,
-    /// What is to be written of itself.
+    /// The writes to the pod itself.
     pub placement: Placement,
 }
 
@@ -29,7 +28,6 @@ pub struct Binding {
 #[derive(Default)]
 pub struct Group {
     claims: BTreeSet<Key>,
-    /// Those bindings.
     pub bindings: Vec<Binding>,
 }
 
@@ -37,16 +35,16 @@ pub struct Group {
 type Claims = BTreeMap<Key, (Arc<Object>, Value)>;
 
 impl Group {
-    /// Takes those bindings out before which there are more bytes than this.
-    pub fn split_off(&mut self, most_bytes: usize) -> Vec<Binding> {
+    /// Removes and returns the bindings that start beyond the first `max_bytes` of the proposal.
+    pub fn split_off(&mut self, max_bytes: usize) -> Vec<Binding> {
         let mut before_bytes = 0;
         let stays = |binding: &&Binding| {
-            let stays = before_bytes <= most_bytes;
+            let stays = before_bytes <= max_bytes;
             before_bytes += binding.placement.size_bytes();
             stays
         };
-        let n_first = self.bindings.iter().take_while(stays).count();
-        self.bindings.split_off(n_first)
+        let num_first = self.bindings.iter().take_while(stays).count();
+        self.bindings.split_off(num_first)
     }
 }
 
@@ -56,16 +54,17 @@ pub fn group(bindings: Vec<Binding>) -> Vec<Group> {
     for binding in bindings {
         let key = |grant: &Grant| Key::new(CLAIMS, &*binding.pod.namespace, &*grant.claim);
         let claims: BTreeSet<Key> = binding.grants.iter().map(key).collect();
-        let is_near = |group: &Group| !group.claims.is_disjoint(&claims);
-        let (near, mut others): (Vec<Group>, Vec<Group>) = groups.into_iter().partition(is_near);
-        let mut whole = Group::default();
-        for group in near {
-            whole.claims.extend(group.claims);
-            whole.bindings.extend(group.bindings);
+        let shares_claim = |group: &Group| !group.claims.is_disjoint(&claims);
+        let (connected, mut others): (Vec<Group>, Vec<Group>) =
+            groups.into_iter().partition(shares_claim);
+        let mut merged = Group::default();
+        for group in connected {
+            merged.claims.extend(group.claims);
+            merged.bindings.extend(group.bindings);
         }
-        whole.claims.extend(claims);
-        whole.bindings.push(binding);
-        others.push(whole);
+        merged.claims.extend(claims);
+        merged.bindings.push(binding);
+        others.push(merged);
         groups = others;
     }
     groups
@@ -73,14 +72,14 @@ pub fn group(bindings: Vec<Binding>) -> Vec<Group> {
 
 /// The updates of a group's claims. Pods whose claims have changed are removed from the group and returned, so that they are
 /// scheduled again.
-pub async fn give(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>, Vec<Binding>) {
+pub async fn allocate(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>, Vec<Binding>) {
     let mut claims = Claims::new();
     let all = std::mem::take(&mut group.bindings).into_iter();
     let (bound, mut refused): (_, Vec<_>) = all.partition(|binding| {
         let changed = reserve(scheduler.snapshot(), &claims, binding);
-        let is_given = changed.is_some();
+        let is_reserved = changed.is_some();
         claims.extend(changed.into_iter().flatten());
-        is_given
+        is_reserved
     });
     group.bindings = bound;
     let mut ops = Vec::new();
@@ -100,16 +99,16 @@ pub async fn give(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>, Vec
     (ops, refused)
 }
 
-/// A pod's claims once it has them; none when one is gone, full, or not as the scheduler saw it.
+/// A pod's claims with its reservations added. `None` if a claim is gone, full, or changed since the scheduler saw it.
 fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Claims> {
     let pod = &binding.pod;
     let consumer = json!({"resource": "pods", "name": pod.name, "uid": *pod.uid});
     let mut changed = Claims::new();
     for grant in &binding.grants {
         let claim = snapshot.find(CLAIMS, &pod.namespace, &grant.claim)?;
-        let known = claims.get(&claim.key).map(|(_, object)| object.clone());
-        let mut object = known.unwrap_or_else(|| claim.value());
-        // Its last consumer may have ended since, and its devices may be others' by now.
+        let updated = claims.get(&claim.key).map(|(_, object)| object.clone());
+        let mut object = updated.unwrap_or_else(|| claim.value());
+        // The claim's last consumer may have finished since, and its devices may now be allocated to other claims.
         let has_devices = !object["status"]["allocation"].is_null();
         if has_devices == grant.allocation.is_some() {
             return None;

@@ -1,4 +1,4 @@
-//! The managers of the fields that decisions change.
+//! The writes of scheduling decisions, and their field managers.
 
 use kontiki_kinds::by_resource;
 use kontiki_registry::testing::{component, create_op, ready};
@@ -6,10 +6,10 @@ use kontiki_registry::{Actor, header_of, render};
 use kontiki_scheduler::Grant;
 use kontiki_state::{Command, Proposal, State};
 
-use super::devices::{Binding, give, group};
+use super::devices::{Binding, allocate, group};
 use super::*;
 
-/// A state with one pod that a controller made.
+/// A state with one pod that was created by a controller.
 fn with_pod() -> (State, PodRef) {
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "web", "namespace": "default", "uid": "u1", "generation": 1},
@@ -37,19 +37,19 @@ fn apply(state: &mut State, index: u64, ops: Vec<Op>) {
     assert!(applied.results[0].iter().all(|result| result.is_done()));
 }
 
-/// (manager, subresource) of each entry.
+/// The manager and subresource of each `managedFields` entry of the pod.
 fn managers(state: &State) -> Vec<(String, String)> {
     let pod = state.snapshot().find("pods", "default", "web").unwrap();
     let pod = pod.value();
     let entries = pod["metadata"]["managedFields"].as_array().unwrap();
     let text = |entry: &Value, field: &str| entry[field].as_str().unwrap_or_default().to_owned();
-    let told = entries
+    entries
         .iter()
-        .map(|entry| (text(entry, "manager"), text(entry, "subresource")));
-    told.collect()
+        .map(|entry| (text(entry, "manager"), text(entry, "subresource")))
+        .collect()
 }
 
-/// What was written without decoding all of it is what writing all of it gives.
+/// Asserts that a pod written by the fast path equals the result of encoding it in full.
 fn assert_canonical(pod: &Object) {
     let kind = by_resource("pods").unwrap();
     let whole = render(
@@ -63,7 +63,7 @@ fn assert_canonical(pod: &Object) {
 }
 
 #[test]
-fn a_condition_is_the_schedulers_and_a_binding_is_nobodys() {
+fn scheduler_manages_its_condition_but_not_the_binding() {
     let (mut state, pod) = with_pod();
     let creator = ("kube-controller-manager".to_owned(), String::new());
     let waits = Decision::Unschedulable {
@@ -89,13 +89,13 @@ fn a_condition_is_the_schedulers_and_a_binding_is_nobodys() {
     let before = managers(&state);
     apply(&mut state, 3, ops);
     assert_eq!(managers(&state), before);
-    assert_eq!(generation(&state), Value::Null, "its node says that");
+    assert_eq!(generation(&state), Value::Null, "left to the node");
     let pod = state.snapshot().find("pods", "default", "web").unwrap();
     assert_eq!(pod.header.field("spec.nodeName"), Some("n1"));
 }
 
 #[test]
-fn a_nomination_ends_with_the_binding() {
+fn binding_clears_the_nominated_node() {
     let (mut state, pod) = with_pod();
     let preempts = Decision::Unschedulable {
         pod: pod.clone(),
@@ -121,7 +121,7 @@ fn a_nomination_ends_with_the_binding() {
 }
 
 #[test]
-fn pods_that_share_a_claim_get_it_together_and_none_gets_what_was_freed() {
+fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     const CLAIMS: &str = "resourceclaims.resource.k8s.io";
     let kind = by_resource(CLAIMS).unwrap();
     let allocation = json!({"devices": {"results": []}});
@@ -160,9 +160,9 @@ fn pods_that_share_a_claim_get_it_together_and_none_gets_what_was_freed() {
     ];
     let mut groups = group(bindings);
     assert_eq!(groups.len(), 2);
-    let (ops, refused) = ready(give(&mut scheduler(&state, 0), &mut groups[0]));
+    let (ops, refused) = ready(allocate(&mut scheduler(&state, 0), &mut groups[0]));
     assert_eq!((ops.len(), refused.len()), (0, 1));
-    let (ops, refused) = ready(give(&mut scheduler(&state, 0), &mut groups[1]));
+    let (ops, refused) = ready(allocate(&mut scheduler(&state, 0), &mut groups[1]));
     assert_eq!((ops.len(), refused.len()), (2, 0));
     apply(&mut state, 2, ops);
     let shared = state.snapshot().find(CLAIMS, "default", "shared").unwrap();
@@ -173,7 +173,7 @@ fn pods_that_share_a_claim_get_it_together_and_none_gets_what_was_freed() {
 }
 
 #[test]
-fn a_bound_pod_shows_the_zone_of_its_node() {
+fn binding_copies_the_zone_label_of_the_node() {
     let (mut state, pod) = with_pod();
     let zone = "topology.kubernetes.io/zone";
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": {zone: "z1"}}});

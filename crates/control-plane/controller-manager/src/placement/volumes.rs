@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kontiki_apimachinery::volumes::{SELECTED_NODE, claims_of};
+use kontiki_base::resources::PERSISTENT_VOLUME_CLAIMS;
 use kontiki_base::status::Status;
 use kontiki_controllers::PartialPod;
 use kontiki_kinds::core::persistent_volume_claim;
@@ -9,7 +10,7 @@ use kontiki_registry::Component;
 use kontiki_state::{Object, Op};
 use serde_json::json;
 
-/// Annotation of a claim that is bound for good.
+/// Annotation of a claim whose binding is complete.
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 /// The updates of a pod's claims that still lack the selected node; `None` if all are bound.
@@ -25,21 +26,21 @@ pub(super) async fn select_node(
     for name in claims_of(&typed) {
         let claim = scheduler
             .snapshot()
-            .find("persistentvolumeclaims", &pod.key.namespace, &name);
+            .find(PERSISTENT_VOLUME_CLAIMS, &pod.key.namespace, &name);
         // The scheduler's data may be outdated. If a claim has been deleted since, the pod waits for it.
         let Some(claim) = claim else {
             waits = true;
             continue;
         };
-        let Ok(known) = claim.typed::<PersistentVolumeClaim>() else {
+        let Ok(decoded) = claim.typed::<PersistentVolumeClaim>() else {
             continue;
         };
-        let annotation = |name: &str| known.metadata.annotations.as_ref()?.get(name);
+        let annotation = |name: &str| decoded.metadata.annotations.as_ref()?.get(name);
         if annotation(COMPLETED).is_some() {
             continue;
         }
         waits = true;
-        if annotation(SELECTED_NODE).is_some_and(|told| told == node) {
+        if annotation(SELECTED_NODE).is_some_and(|selected| selected == node) {
             continue;
         }
         let mut object = claim.value();

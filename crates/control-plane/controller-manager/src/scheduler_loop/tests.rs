@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use kontiki_base::clock::Clock;
-use kontiki_base::random::SeededRandom;
-use kontiki_controllers::Settings;
 use kontiki_kinds::by_resource;
 use kontiki_registry::testing::create_op;
 use kontiki_replication::ReadError;
@@ -15,33 +13,32 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::*;
-use crate::sweep::SLICE;
+use crate::sweep::SLICE_SIZE;
+use crate::testing::{LEADER_TERM, TERM, options};
 
-const TERM: u64 = 3;
-
-/// What becomes of the first binding. Another pod comes while it is on its way.
+/// The fate of the first binding. A second pod is created while it is in flight.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum First {
-    /// Nobody hears of it until after the next one; then it takes effect.
-    Unheard,
-    /// It takes effect after a while, and meanwhile a snapshot takes the place of the state.
-    Overtaken,
+enum FirstBinding {
+    /// Its outcome is reported as unknown, and it takes effect after the next proposal.
+    OutcomeUnknown,
+    /// It takes effect after a delay, during which a Raft snapshot replaces the state.
+    DelayedBySnapshot,
 }
 
 #[derive(Clone)]
-struct Slow {
+struct DelayingStore {
     store: Store,
     index: Arc<AtomicU64>,
-    first: First,
+    first: FirstBinding,
     held: Arc<Mutex<Option<Proposal>>>,
 }
 
-/// Takes what consensus would take, and at once; then others do something about it.
+/// Applies each admissible proposal at once, followed by the writes that `reaction` returns for it.
 #[derive(Clone)]
-struct Quick {
+struct ReactingStore {
     store: Store,
     index: Arc<AtomicU64>,
-    others: fn(&Key) -> Vec<Op>,
+    reaction: fn(&Key) -> Vec<Op>,
 }
 
 fn apply(store: &Store, index: &AtomicU64, proposal: Proposal) -> Vec<OpResult> {
@@ -51,7 +48,7 @@ fn apply(store: &Store, index: &AtomicU64, proposal: Proposal) -> Vec<OpResult> 
     applied.results.into_iter().next().unwrap()
 }
 
-fn creation(resource: &str, object: Value) -> Op {
+fn create(resource: &str, object: Value) -> Op {
     let kind = by_resource(resource).unwrap();
     create_op(kind, object)
 }
@@ -62,12 +59,12 @@ fn pod(name: &str, node: Option<&str>) -> Op {
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {"nodeName": node, "containers": [container]},
     });
-    creation("pods", object)
+    create("pods", object)
 }
 
-impl Slow {
-    /// One node with room for one pod, which is there; another one waits.
-    fn new(first: First) -> Self {
+impl DelayingStore {
+    /// One node with room for one pod. That pod is running, and a second one is pending.
+    fn new(first: FirstBinding) -> Self {
         let this = Self {
             store: Store::default(),
             index: Arc::default(),
@@ -80,7 +77,7 @@ impl Slow {
         this
     }
 
-    fn n_bound(&self) -> usize {
+    fn num_bound(&self) -> usize {
         bound(&self.store).len()
     }
 
@@ -88,7 +85,7 @@ impl Slow {
         apply(&self.store, &self.index, proposal)
     }
 
-    /// What a follower does that fell behind.
+    /// Replaces the state, as a follower does after falling behind.
     fn install_a_snapshot(&self) {
         let snapshot = self.store.snapshot();
         let origin = Origin {
@@ -103,7 +100,7 @@ impl Slow {
     }
 }
 
-impl ReplicatedStore for Slow {
+impl ReplicatedStore for DelayingStore {
     fn store(&self) -> &Store {
         &self.store
     }
@@ -136,13 +133,13 @@ impl ReplicatedStore for Slow {
                 return Ok(results);
             }
             let late = held().take();
-            if late.is_some() || this.n_bound() > 0 {
+            if late.is_some() || this.num_bound() > 0 {
                 let results = this.apply(proposal);
                 late.map(|late| this.apply(late));
                 return Ok(results);
             }
             this.apply(Proposal::batch(vec![pod("another", None)]));
-            if this.first == First::Unheard {
+            if this.first == FirstBinding::OutcomeUnknown {
                 *held() = Some(proposal);
                 return Err(ProposeError::Unknown);
             }
@@ -153,19 +150,19 @@ impl ReplicatedStore for Slow {
     }
 }
 
-impl Quick {
-    fn new(objects: Vec<Op>, others: fn(&Key) -> Vec<Op>) -> Self {
+impl ReactingStore {
+    fn new(objects: Vec<Op>, reaction: fn(&Key) -> Vec<Op>) -> Self {
         let this = Self {
             store: Store::default(),
             index: Arc::default(),
-            others,
+            reaction,
         };
         apply(&this.store, &this.index, Proposal::batch(objects));
         this
     }
 }
 
-impl ReplicatedStore for Quick {
+impl ReplicatedStore for ReactingStore {
     fn store(&self) -> &Store {
         &self.store
     }
@@ -188,7 +185,7 @@ impl ReplicatedStore for Quick {
             if proposal.admissible().is_err() {
                 return Err(ProposeError::TooLarge);
             }
-            let more = (this.others)(proposal.ops[0].key());
+            let more = (this.reaction)(proposal.ops[0].key());
             let results = apply(&this.store, &this.index, proposal);
             apply(&this.store, &this.index, Proposal::batch(more));
             Ok(results)
@@ -196,17 +193,17 @@ impl ReplicatedStore for Quick {
     }
 }
 
-/// Names of the pods that have a node.
+/// The names of the pods that are bound to `n1`.
 fn bound(store: &Store) -> Vec<String> {
     let snapshot = store.snapshot();
     let pods = snapshot.by_field("pods", "spec.nodeName", "n1");
     pods.iter().map(|pod| pod.key.name.to_string()).collect()
 }
 
-/// tokio's time, which stands still while there is something to do.
-struct Paused(Instant);
+/// Reads tokio's paused clock, which only advances when all tasks are idle.
+struct PausedClock(Instant);
 
-impl Clock for Paused {
+impl Clock for PausedClock {
     fn unix_ms(&self) -> u64 {
         self.monotonic().as_millis() as u64
     }
@@ -216,41 +213,30 @@ impl Clock for Paused {
     }
 }
 
-async fn schedule_for_long<B: ReplicatedStore + Clone>(backend: B) {
+async fn run_scheduler<B: ReplicatedStore + Clone>(backend: B) {
     let options = Options {
-        clock: Arc::new(Paused(Instant::now())),
-        random: Arc::new(SeededRandom::new(5)),
-        settings: Arc::new(Settings::default),
-        heartbeats: Arc::new(|_| None),
-        admission: Arc::new(kontiki_registry::AdmitAll),
-        service_ranges: Default::default(),
-        profiles: Vec::new(),
-        ask: Arc::new(|_| Box::pin(std::future::ready(Err("nobody answers".to_owned())))),
-        only: None,
+        clock: Arc::new(PausedClock(Instant::now())),
+        ..options()
     };
-    let leader_term = LeaderTerm {
-        term: TERM,
-        since: Duration::ZERO,
-    };
-    let scheduling = run(backend, options, leader_term);
+    let scheduling = run(backend, options, LEADER_TERM);
     let ended = tokio::time::timeout(Duration::from_secs(120), scheduling).await;
     assert!(ended.is_err(), "{ended:?}");
 }
 
-async fn bound_in_the_end(first: First) -> usize {
-    let slow = Slow::new(first);
-    schedule_for_long(slow.clone()).await;
-    slow.n_bound()
+async fn count_bound_pods(first: FirstBinding) -> usize {
+    let backend = DelayingStore::new(first);
+    run_scheduler(backend.clone()).await;
+    backend.num_bound()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_binding_without_answer_keeps_its_room() {
-    assert_eq!(bound_in_the_end(First::Unheard).await, 1);
+async fn binding_with_unknown_outcome_keeps_its_reservation() {
+    assert_eq!(count_bound_pods(FirstBinding::OutcomeUnknown).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_binding_keeps_its_room_when_the_scheduler_starts_over() {
-    assert_eq!(bound_in_the_end(First::Overtaken).await, 1);
+async fn binding_keeps_its_reservation_across_a_relist() {
+    assert_eq!(count_bound_pods(FirstBinding::DelayedBySnapshot).await, 1);
 }
 
 fn node(cpu: &str) -> Op {
@@ -258,11 +244,11 @@ fn node(cpu: &str) -> Op {
         "metadata": {"name": "n1", "uid": "n1"},
         "status": {"allocatable": {"cpu": cpu, "memory": "1Gi", "pods": "1000"}},
     });
-    creation("nodes", node)
+    create("nodes", node)
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_that_are_too_large_for_one_proposal_are_bound_all_the_same() {
+async fn large_bindings_are_split_across_proposals() {
     let large = |idx: usize| {
         let name = format!("large-{idx}");
         let object = json!({
@@ -270,13 +256,13 @@ async fn pods_that_are_too_large_for_one_proposal_are_bound_all_the_same() {
                 "annotations": {"note": "x".repeat(10_000)}},
             "spec": {"containers": [{"name": "c"}]},
         });
-        creation("pods", object)
+        create("pods", object)
     };
     let pods = (0..500).map(large);
     let objects = [node("1")].into_iter().chain(pods).collect();
-    let quick = Quick::new(objects, |_| Vec::new());
-    schedule_for_long(quick.clone()).await;
-    assert_eq!(bound(&quick.store).len(), 500);
+    let backend = ReactingStore::new(objects, |_| Vec::new());
+    run_scheduler(backend.clone()).await;
+    assert_eq!(bound(&backend.store).len(), 500);
 }
 
 const CLAIMS: &str = "persistentvolumeclaims";
@@ -287,7 +273,7 @@ fn claim(phase: &str, annotations: Value, volume: Option<&str>) -> Op {
         "metadata": {"name": "data", "namespace": "default", "uid": "data", "annotations": annotations},
         "spec": {"storageClassName": "later", "volumeName": volume}, "status": {"phase": phase},
     });
-    creation(CLAIMS, claim)
+    create(CLAIMS, claim)
 }
 
 /// Another pod is created when the claim gets its node. Its volume only appears after that pod was found unschedulable.
@@ -307,14 +293,14 @@ fn late_volume(written: &Key) -> Vec<Op> {
                 header,
                 bytes,
             };
-            vec![creation("persistentvolumes", volume), claim]
+            vec![create("persistentvolumes", volume), claim]
         }
         _ => Vec::new(),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_keeps_its_room_until_its_volume_is_there() {
+async fn pod_keeps_its_reservation_while_waiting_for_volumes() {
     let class = json!({"metadata": {"name": "later", "uid": "later"},
         "provisioner": "disks", "volumeBindingMode": "WaitForFirstConsumer"});
     let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
@@ -326,23 +312,26 @@ async fn a_pod_keeps_its_room_until_its_volume_is_there() {
     });
     let objects = vec![
         node("1"),
-        creation("storageclasses.storage.k8s.io", class),
+        create("storageclasses.storage.k8s.io", class),
         claim("Pending", json!({}), None),
-        creation("pods", first),
+        create("pods", first),
     ];
-    let quick = Quick::new(objects, late_volume);
-    schedule_for_long(quick.clone()).await;
-    assert_eq!(bound(&quick.store), ["first"]);
+    let backend = ReactingStore::new(objects, late_volume);
+    run_scheduler(backend.clone()).await;
+    assert_eq!(bound(&backend.store), ["first"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_bound_before_the_last_pod_is_known() {
-    let elsewhere = (0..2 * SLICE).map(|n| pod(&format!("b-{n}"), Some("n2")));
+async fn nothing_is_bound_before_the_initial_list_completes() {
+    let elsewhere = (0..2 * SLICE_SIZE).map(|n| pod(&format!("b-{n}"), Some("n2")));
     let rivals = [node("1"), pod("a-waiting", None), pod("z-old", Some("n1"))];
-    let quick = Quick::new(elsewhere.chain(rivals).collect(), |_| Vec::new());
-    schedule_for_long(quick.clone()).await;
-    assert_eq!(bound(&quick.store), ["z-old"]);
-    let waiting = quick.store.snapshot().find("pods", "default", "a-waiting");
+    let backend = ReactingStore::new(elsewhere.chain(rivals).collect(), |_| Vec::new());
+    run_scheduler(backend.clone()).await;
+    assert_eq!(bound(&backend.store), ["z-old"]);
+    let waiting = backend
+        .store
+        .snapshot()
+        .find("pods", "default", "a-waiting");
     let condition = &waiting.unwrap().value()["status"]["conditions"][0];
     assert_eq!(condition["reason"], "Unschedulable");
 }

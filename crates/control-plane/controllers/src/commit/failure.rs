@@ -4,31 +4,38 @@
 //! A reconcile does not know yet whether admission accepts its pods, so it plans their creation and removes the condition. If
 //! they are refused, this module adds the condition again in the same write, so the status does not flap.
 
+use kontiki_base::resources::DEPLOYMENTS;
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Snapshot};
 use serde_json::{Value, json};
 
-use crate::plan::Write;
+use crate::framework::plan::Write;
 
 /// Type of the condition.
 pub const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// Type, status and reason of the condition that reports the refusal, by the kind of the owner.
-fn told_as(resource: &str) -> [&'static str; 3] {
+fn failure_condition(resource: &str) -> [&'static str; 3] {
     match resource {
-        "deployments.apps" => ["Progressing", "False", "ReplicaSetCreateError"],
+        DEPLOYMENTS => ["Progressing", "False", "ReplicaSetCreateError"],
         _ => [REPLICA_FAILURE, "True", "FailedCreate"],
     }
 }
 
-/// Notes the refusal among the writes.
-pub fn note(snapshot: &Snapshot, writes: &mut Vec<Write>, about: &Key, why: &str, now: &str) {
-    let Some(stored) = snapshot.get(about) else {
+/// Adds the failure condition to the owner's planned status update, or plans such an update.
+pub fn set_condition(
+    snapshot: &Snapshot,
+    writes: &mut Vec<Write>,
+    owner: &Key,
+    message: &str,
+    now: &str,
+) {
+    let Some(stored) = snapshot.get(owner) else {
         return;
     };
     let old = stored.value();
     let planned = writes.iter().position(
-        |write| matches!(write, Write::Update { key, subresource: Some(Subresource::Status), .. } if key == about),
+        |write| matches!(write, Write::Update { key, subresource: Some(Subresource::Status), .. } if key == owner),
     );
     let (revision, mut new) = match planned.map(|idx| writes.remove(idx)) {
         Some(Write::Update {
@@ -36,19 +43,19 @@ pub fn note(snapshot: &Snapshot, writes: &mut Vec<Write>, about: &Key, why: &str
         }) => (revision, object),
         _ => (stored.revision, old.clone()),
     };
-    let [type_, status, reason] = told_as(&about.resource);
+    let [type_, status, reason] = failure_condition(&owner.resource);
     let is_ours = |it: &Value| it["type"] == type_;
     let list = |object: &Value| object["status"]["conditions"].as_array().cloned();
-    let told = list(&old).unwrap_or_default().into_iter();
-    let told = told
+    let previous = list(&old).unwrap_or_default().into_iter();
+    let previous = previous
         .rev()
         .find(|it| is_ours(it) && it["status"] == status && it["reason"] == reason);
-    // Like in upstream, the message of the first refusal remains until creations succeed.
-    let condition = told.unwrap_or_else(|| {
+    // As upstream, the message of the first rejection is kept until a create succeeds.
+    let condition = previous.unwrap_or_else(|| {
         let mut condition = json!({"type": type_, "status": status, "reason": reason,
-            "message": why, "lastTransitionTime": now});
+            "message": message, "lastTransitionTime": now});
         if type_ == "Progressing" {
-            // The deadline for progress counts from here.
+            // The progress deadline counts from this time.
             condition["lastUpdateTime"] = json!(now);
         }
         condition
@@ -59,7 +66,7 @@ pub fn note(snapshot: &Snapshot, writes: &mut Vec<Write>, about: &Key, why: &str
     new["status"]["conditions"] = json!(conditions);
     if new != old {
         writes.push(Write::Update {
-            key: about.clone(),
+            key: owner.clone(),
             revision,
             object: new,
             subresource: Some(Subresource::Status),

@@ -1,4 +1,4 @@
-//! Autoscalers over rounds of metrics.
+//! HorizontalPodAutoscalers over several sync periods.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,22 +11,22 @@ use crate::world::{World, deployment};
 const HPAS: &str = "horizontalpodautoscalers.autoscaling";
 const PERIOD_MS: u64 = 15_000;
 
-fn autoscaler(metrics: Value, more: Value) -> Value {
+fn autoscaler(metrics: Value, extra: Value) -> Value {
     let mut spec = json!({
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
         "minReplicas": 1, "maxReplicas": 10, "metrics": metrics,
     });
-    let more = more.as_object().unwrap().clone();
-    spec.as_object_mut().unwrap().extend(more);
+    let extra = extra.as_object().unwrap().clone();
+    spec.as_object_mut().unwrap().extend(extra);
     json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec})
 }
 
-/// What the metrics API tells.
+/// The data of the fake metrics API.
 #[derive(Default)]
 struct Load {
-    /// Of each pod, in millicores.
+    /// The CPU usage of each pod, in millicores.
     used: Cell<u64>,
-    /// The pods that it knows.
+    /// The names of the pods that have metrics.
     pods: RefCell<Vec<Value>>,
 }
 
@@ -39,35 +39,33 @@ impl Load {
     }
 }
 
-/// Two replicas that request half a core each and use half of that.
+/// Two replicas that each request 500m CPU and use half of that.
 fn loaded(hpa: Value) -> (World, Rc<Load>) {
     let mut world = with_node();
     let mut web = deployment("web", 2, "v1");
     web["spec"]["template"]["spec"]["containers"][0]["resources"] =
         json!({"requests": {"cpu": "500m"}});
-    world.create("deployments.apps", web);
-    world.settle();
+    world.create_and_settle("deployments.apps", web);
     let load = Rc::new(Load::default());
     load.set(250, &world);
-    let (told, now_ms) = (load.clone(), world.now_ms);
-    world.api = Some(Box::new(move |question| {
-        let value = format!("{}m", told.used.get());
+    let (shared, now_ms) = (load.clone(), world.now_ms);
+    world.api = Some(Box::new(move |api_request| {
+        let value = format!("{}m", shared.used.get());
         let at = kontiki_apimachinery::time::rfc3339(now_ms + 3_600_000);
         let item = |name: &Value| {
             json!({"metadata": {"name": name}, "timestamp": at, "window": "10s",
                 "containers": [{"name": "c", "usage": {"cpu": value}}]})
         };
-        match question.path.split('/').nth(2) {
+        match api_request.path.split('/').nth(2) {
             Some("metrics.k8s.io") => {
-                assert_eq!(question.query, [("labelSelector", "app=web".to_owned())]);
-                Ok(json!({"items": told.pods.borrow().iter().map(item).collect::<Vec<_>>()}))
+                assert_eq!(api_request.query, [("labelSelector", "app=web".to_owned())]);
+                Ok(json!({"items": shared.pods.borrow().iter().map(item).collect::<Vec<_>>()}))
             }
             Some("external.metrics.k8s.io") => Ok(json!({"items": [{"value": value}]})),
             _ => Err("the server could not find the requested resource".to_owned()),
         }
     }));
-    world.create(HPAS, hpa);
-    world.settle();
+    world.create_and_settle(HPAS, hpa);
     (world, load)
 }
 
@@ -90,7 +88,7 @@ fn cpu(percent: i32) -> Value {
 }
 
 #[test]
-fn replicas_follow_the_load_up_at_once_and_down_after_the_window() {
+fn hpa_scales_up_at_once_and_down_after_the_window() {
     let (mut world, load) = loaded(autoscaler(cpu(50), json!({})));
     assert_eq!(replicas(&world), 2);
     let status = world.get(HPAS, "default", "web").unwrap()["status"].clone();
@@ -99,23 +97,20 @@ fn replicas_follow_the_load_up_at_once_and_down_after_the_window() {
     assert_eq!(condition(&world, "ScalingActive").1, "ValidMetricFound");
 
     load.set(500, &world);
-    world.now_ms += PERIOD_MS;
-    world.settle();
+    world.advance(PERIOD_MS);
     assert_eq!(replicas(&world), 4);
     assert_eq!(condition(&world, "AbleToScale").1, "SucceededRescale");
 
     load.set(50, &world);
-    world.now_ms += PERIOD_MS;
-    world.settle();
+    world.advance(PERIOD_MS);
     assert_eq!(replicas(&world), 4);
     assert_eq!(condition(&world, "AbleToScale").1, "ScaleDownStabilized");
-    world.now_ms += 301_000;
-    world.settle();
+    world.advance(301_000);
     assert!(replicas(&world) < 4);
 }
 
 #[test]
-fn a_metric_that_fails_stops_shrinking_but_not_growth() {
+fn failed_metric_blocks_scale_down_but_not_scale_up() {
     let metrics = json!([
         cpu(50)[0],
         {"type": "Pods", "pods": {"metric": {"name": "rps"},
@@ -124,45 +119,38 @@ fn a_metric_that_fails_stops_shrinking_but_not_growth() {
     let rules = json!({"behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}});
     let (mut world, load) = loaded(autoscaler(metrics, rules));
     load.set(50, &world);
-    world.now_ms += PERIOD_MS;
-    world.settle();
+    world.advance(PERIOD_MS);
     assert_eq!(replicas(&world), 2);
     let failed = ("False".to_owned(), "FailedGetPodsMetric".to_owned());
     assert_eq!(condition(&world, "ScalingActive"), failed);
     load.set(500, &world);
-    world.now_ms += PERIOD_MS;
-    world.settle();
+    world.advance(PERIOD_MS);
     assert_eq!(replicas(&world), 4);
 }
 
 #[test]
-fn external_metrics_are_shared_by_the_replicas_and_bounds_need_none() {
+fn hpa_uses_external_metrics_and_enforces_bounds() {
     let queue = json!([{"type": "External", "external": {"metric": {"name": "queue"},
         "target": {"type": "AverageValue", "averageValue": "100m"}}}]);
     let (mut world, _) = loaded(autoscaler(queue, json!({})));
-    assert_eq!(replicas(&world), 3, "250 by 100 each");
+    assert_eq!(replicas(&world), 3, "250m at 100m per replica");
     world.edit(HPAS, "default", "web", |hpa| {
         hpa["spec"]["minReplicas"] = json!(6);
     });
-    world.now_ms += PERIOD_MS;
-    world.settle();
+    world.advance(PERIOD_MS);
     assert_eq!(replicas(&world), 6);
-    world.edit("deployments.apps", "default", "web", |web| {
-        web["spec"]["replicas"] = json!(0);
-    });
-    world.now_ms += PERIOD_MS;
-    world.settle();
+    world.scale("deployments.apps", "web", 0);
+    world.advance(PERIOD_MS);
     assert_eq!(replicas(&world), 0);
     assert_eq!(condition(&world, "ScalingActive").1, "ScalingDisabled");
 }
 
 #[test]
-fn a_target_that_is_not_there_is_told() {
+fn hpa_reports_a_missing_target() {
     let (mut world, _) = loaded(autoscaler(cpu(50), json!({})));
-    world.edit(HPAS, "default", "web", |hpa| {
+    world.edit_and_settle(HPAS, "default", "web", |hpa| {
         hpa["spec"]["scaleTargetRef"]["name"] = json!("nobody");
     });
-    world.settle();
     let failed = ("False".to_owned(), "FailedGetScale".to_owned());
     assert_eq!(condition(&world, "AbleToScale"), failed);
 }

@@ -1,4 +1,4 @@
-//! Requests for certificates: who is approved without a word, what is signed, when a request goes.
+//! The approval, signing and cleanup of CertificateSigningRequests.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::world::World;
 const REQUESTS: &str = "certificatesigningrequests.certificates.k8s.io";
 const BINDINGS: &str = "clusterrolebindings.rbac.authorization.k8s.io";
 const HOUR_MS: u64 = 3_600_000;
-/// Asks for a certificate of `system:node:n1` in `system:nodes`.
+/// A request for `system:node:n1` in the group `system:nodes`.
 const NODE_REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIcU1JR1NBZ0VBTURBeEZUQVRCZ05WQkFvTURITjVjM1JsYlRwdWIyUmxjekVYTUJVR0ExVUVBd3dPYzNsegpkR1Z0T201dlpHVTZiakV3V1RBVEJnY3Foa2pPUFFJQkJnZ3Foa2pPUFFNQkJ3TkNBQVI1enJ3eGh0RytZdkowCmNDd2EwTXhmRCtjbFB1NmphMndwWmErN0FNNHV0UG1HbGUyUzdzYXJ3WlJwdDVOWEFxNTRZdUNBN0kvOTVONHYKVWtjQS80d01vQUF3Q2dZSUtvWkl6ajBFQXdJRFJ3QXdSQUlnT2xBUXduNVk5dEtuV3hYMjRFZ2R2RkxPTkNRKwp5TkxQNWFKVE9XSGNmOThDSUhNM2V1V3NwT0VXMTlVN3JrVUE2WGVqY3I2TTljU3gzbUd2dDZTRGljRU0KLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==";
 
 const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
@@ -26,9 +26,9 @@ EjAFBgMrZXADQQD+2TSZGp5BrlTdB4/xJWFeV/MhV0ungkPwUKGBS60RbQrX4+vU
 
 /// Returns a fixed certificate, preceded by a line that describes what it was asked to sign.
 #[derive(Debug)]
-pub struct Says;
+pub struct FakeSigner;
 
-impl CertificateSigner for Says {
+impl CertificateSigner for FakeSigner {
     fn sign(&self, certificate: &Certificate<'_>) -> Result<String, String> {
         let life_s = (certificate.not_after_ms - certificate.not_before_ms) / 1000;
         Ok(format!(
@@ -40,11 +40,11 @@ impl CertificateSigner for Says {
 
 fn world() -> World {
     let mut world = World::new();
-    world.settings.signer = Some(Arc::new(Says));
+    world.settings.signer = Some(Arc::new(FakeSigner));
     world
 }
 
-pub fn ask(world: &mut World, name: &str, signer: &str, usage: &str) {
+pub fn create_request(world: &mut World, name: &str, signer: &str, usage: &str) {
     let spec = json!({
         "request": NODE_REQUEST,
         "signerName": signer,
@@ -52,20 +52,18 @@ pub fn ask(world: &mut World, name: &str, signer: &str, usage: &str) {
         "expirationSeconds": 3600,
     });
     world.create(REQUESTS, json!({"metadata": {"name": name}, "spec": spec}));
-    world.edit(REQUESTS, "", name, |request| {
+    world.edit_and_settle(REQUESTS, "", name, |request| {
         request["spec"]["username"] = json!("system:node:n1");
         request["spec"]["groups"] = json!(["system:nodes"]);
     });
-    world.settle();
 }
 
-pub fn decide(world: &mut World, name: &str, word: &str) {
+pub fn decide(world: &mut World, name: &str, decision: &str) {
     let now = kontiki_apimachinery::time::rfc3339(world.now_ms);
-    world.edit(REQUESTS, "", name, |request| {
-        let condition = json!({"type": word, "status": "True", "lastUpdateTime": now, "lastTransitionTime": now});
+    world.edit_and_settle(REQUESTS, "", name, |request| {
+        let condition = json!({"type": decision, "status": "True", "lastUpdateTime": now, "lastTransitionTime": now});
         request["status"] = json!({"conditions": [condition]});
     });
-    world.settle();
 }
 
 fn status(world: &World, name: &str) -> Value {
@@ -73,10 +71,10 @@ fn status(world: &World, name: &str) -> Value {
 }
 
 #[test]
-fn a_nodes_own_request_is_approved_and_signed_once_it_may_be() {
+fn node_csr_is_approved_and_signed_once_rbac_allows_it() {
     let mut world = world();
     let signer = "kubernetes.io/kube-apiserver-client-kubelet";
-    ask(&mut world, "n1", signer, "client auth");
+    create_request(&mut world, "n1", signer, "client auth");
     assert_eq!(status(&world, "n1")["conditions"], Value::Null);
     let role = "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient";
     world.create(
@@ -91,21 +89,21 @@ fn a_nodes_own_request_is_approved_and_signed_once_it_may_be() {
     let status = status(&world, "n1");
     assert_eq!(status["conditions"][0]["type"], "Approved");
     assert_eq!(status["conditions"][0]["reason"], "AutoApproved");
-    // An hour, and five minutes before it.
+    // The requested hour, plus five minutes of backdating.
     let expected = format!("digital signature+client auth for 3900\n{CERTIFICATE}");
     assert_eq!(status["certificate"], STANDARD.encode(expected));
 }
 
 #[test]
-fn what_a_signer_does_not_permit_fails_and_foreign_signers_are_left_alone() {
+fn invalid_csr_fails_and_unknown_signers_are_ignored() {
     let mut world = world();
-    ask(
+    create_request(
         &mut world,
         "a",
         "kubernetes.io/kubelet-serving",
         "server auth",
     );
-    ask(&mut world, "b", "example.com/x", "server auth");
+    create_request(&mut world, "b", "example.com/x", "server auth");
     for name in ["a", "b"] {
         assert_eq!(status(&world, name)["conditions"], Value::Null);
         decide(&mut world, name, "Approved");
@@ -122,16 +120,15 @@ fn what_a_signer_does_not_permit_fails_and_foreign_signers_are_left_alone() {
 }
 
 #[test]
-fn requests_go_a_while_after_the_last_word() {
+fn old_csrs_are_deleted() {
     let mut world = world();
     for name in ["pending", "denied", "approved"] {
-        ask(&mut world, name, "example.com/x", "client auth");
+        create_request(&mut world, name, "example.com/x", "client auth");
     }
     decide(&mut world, "denied", "Denied");
     decide(&mut world, "approved", "Approved");
     for (hours, left) in [(0, 3), (1, 1), (23, 0)] {
-        world.now_ms += hours * HOUR_MS;
-        world.settle();
+        world.advance(hours * HOUR_MS);
         assert_eq!(world.list(REQUESTS, "").len(), left, "{hours}");
     }
 }

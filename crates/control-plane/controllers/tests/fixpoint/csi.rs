@@ -1,9 +1,9 @@
-//! Volumes of drivers: which are attached to which nodes, and the calls of a driver that has no sidecars.
+//! The attachment of CSI volumes, and the calls to a driver that has no sidecars.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use kontiki_controllers::{Propagation, Question};
+use kontiki_controllers::Question;
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -14,23 +14,23 @@ const VOLUMES: &str = "persistentvolumes";
 const DRIVERS: &str = "csidrivers.storage.k8s.io";
 const DRIVER: &str = "disks.example.com";
 
-/// What a driver was asked: methods and requests.
+/// The method and the request of each call to the driver.
 type Calls = Rc<RefCell<Vec<(String, Value)>>>;
 
-/// Notes a driver's calls, and answers them.
-fn listen(
+/// Installs a fake driver that records its calls.
+fn fake_driver(
     world: &mut World,
-    answer: impl Fn(&str, &Value) -> Result<Value, String> + 'static,
+    respond: impl Fn(&str, &Value) -> Result<Value, String> + 'static,
 ) -> Calls {
     let calls = Calls::default();
-    let heard = Rc::clone(&calls);
-    world.api = Some(Box::new(move |question: &Question| {
-        let request: Value = serde_json::from_str(question.body.as_ref().unwrap()).unwrap();
-        let method = question.path.rsplit('/').next().unwrap();
-        heard
+    let recorded = Rc::clone(&calls);
+    world.api = Some(Box::new(move |api_request: &Question| {
+        let request: Value = serde_json::from_str(api_request.body.as_ref().unwrap()).unwrap();
+        let method = api_request.path.rsplit('/').next().unwrap();
+        recorded
             .borrow_mut()
             .push((method.to_owned(), request.clone()));
-        answer(method, &request)
+        respond(method, &request)
     }));
     calls
 }
@@ -66,7 +66,7 @@ fn claim() -> Value {
     })
 }
 
-/// A pod that uses the claim, on a node that it names itself.
+/// A pod that uses the claim and is pinned to a node.
 fn pod(name: &str, node: &str) -> Value {
     let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
     let terms = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
@@ -87,7 +87,7 @@ fn attached_to(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn a_volume_for_one_node_is_attached_to_the_next_when_it_is_off_the_last() {
+fn single_node_volume_is_detached_before_it_moves() {
     let mut world = World::new();
     with_driver(&mut world, json!({}));
     let volume = json!({
@@ -97,50 +97,44 @@ fn a_volume_for_one_node_is_attached_to_the_next_when_it_is_off_the_last() {
     });
     world.create(VOLUMES, volume);
     world.create(CLAIMS, claim());
-    world.create("pods", pod("first", "n1"));
-    world.settle();
+    world.create_and_settle("pods", pod("first", "n1"));
     assert_eq!(attached_to(&world), ["n1"]);
-    world.create("pods", pod("second", "n2"));
-    world.settle();
+    world.create_and_settle("pods", pod("second", "n2"));
     assert_eq!(attached_to(&world), ["n1"], "one at a time");
 
     let in_use = json!([format!("kubernetes.io/csi/{DRIVER}^h")]);
     world.edit("nodes", "", "n1", |node| {
         node["status"]["volumesInUse"] = in_use
     });
-    world.delete("pods", "default", "first", Propagation::Background);
-    world.settle();
+    world.delete_and_settle("pods", "default", "first");
     assert_eq!(attached_to(&world), ["n1"], "its node still uses it");
-    world.edit("nodes", "", "n1", |node| {
+    world.edit_and_settle("nodes", "", "n1", |node| {
         node["status"]["volumesInUse"] = json!([])
     });
-    world.settle();
     assert_eq!(attached_to(&world), ["n2"]);
 
-    world.edit(DRIVERS, "", DRIVER, |driver| {
+    world.edit_and_settle(DRIVERS, "", DRIVER, |driver| {
         driver["spec"]["attachRequired"] = json!(false)
     });
-    world.settle();
     assert!(attached_to(&world).is_empty(), "there is nothing to attach");
 }
 
 #[test]
-fn an_attachment_that_somebody_else_made_stays() {
+fn foreign_attachment_is_kept() {
     let mut world = World::new();
     with_driver(&mut world, json!({}));
     let spec = json!({"attacher": "theirs.example.com", "nodeName": "n1",
         "source": {"persistentVolumeName": "unknown"}});
     let attachment = json!({"metadata": {"name": "theirs"}, "spec": spec});
-    world.create(ATTACHMENTS, attachment);
-    world.settle();
+    world.create_and_settle(ATTACHMENTS, attachment);
     assert_eq!(attached_to(&world), ["n1"]);
 }
 
 #[test]
-fn a_driver_without_sidecars_is_asked_for_all_that_they_would_do() {
+fn driver_without_sidecars_gets_all_lifecycle_calls() {
     let mut world = World::new();
     with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
-    let calls = listen(&mut world, |method, request| {
+    let calls = fake_driver(&mut world, |method, request| {
         Ok(match method {
             "CreateVolume" => json!({"volume": {
                 "volume_id": "disk-1", "capacity_bytes": 1_i64 << 30, "volume_context": {"k": "v"},
@@ -151,8 +145,7 @@ fn a_driver_without_sidecars_is_asked_for_all_that_they_would_do() {
         })
     });
     world.create(CLAIMS, claim());
-    world.create("pods", pod("user", "n1"));
-    world.settle();
+    world.create_and_settle("pods", pod("user", "n1"));
     let bound = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(bound["status"]["phase"], "Bound", "{bound}");
     let name = bound["spec"]["volumeName"].as_str().unwrap().to_owned();
@@ -168,20 +161,17 @@ fn a_driver_without_sidecars_is_asked_for_all_that_they_would_do() {
         .value();
     assert_eq!(attachment["status"]["attachmentMetadata"]["device"], "sda");
 
-    world.edit(CLAIMS, "default", "data", |claim| {
+    world.edit_and_settle(CLAIMS, "default", "data", |claim| {
         claim["spec"]["resources"]["requests"]["storage"] = json!("2Gi");
     });
-    world.settle();
     let grown = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(grown["status"]["capacity"]["storage"], "2Gi", "{grown}");
     assert!(grown["status"]["conditions"].is_null(), "{grown}");
 
-    // Whoever deletes all at once may begin with the volume: its object stays until all is done.
-    world.delete(VOLUMES, "", &name, Propagation::Background);
-    world.settle();
-    world.delete("pods", "default", "user", Propagation::Background);
-    world.delete(CLAIMS, "default", "data", Propagation::Background);
-    world.settle();
+    // The PersistentVolume may be deleted first. It must stay until the driver has deleted the volume.
+    world.delete_and_settle(VOLUMES, "", &name);
+    world.delete("pods", "default", "user");
+    world.delete_and_settle(CLAIMS, "default", "data");
     assert_eq!(world.get(VOLUMES, "", &name), None);
     assert!(attached_to(&world).is_empty());
     let expected = [
@@ -197,10 +187,10 @@ fn a_driver_without_sidecars_is_asked_for_all_that_they_would_do() {
 }
 
 #[test]
-fn a_volume_that_was_there_before_is_taken_off_and_not_destroyed() {
+fn preprovisioned_volume_is_detached_but_not_deleted() {
     let mut world = World::new();
     with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
-    let calls = listen(&mut world, |_, _| Ok(json!({})));
+    let calls = fake_driver(&mut world, |_, _| Ok(json!({})));
     let secret = json!({"name": "key", "namespace": "default"});
     world.create("secrets", json!({"metadata": secret}));
     let source =
@@ -210,16 +200,13 @@ fn a_volume_that_was_there_before_is_taken_off_and_not_destroyed() {
         "spec": {"capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"],
             "storageClassName": "disks", "persistentVolumeReclaimPolicy": "Delete", "csi": source},
     });
-    world.create(VOLUMES, volume);
-    world.settle();
+    world.create_and_settle(VOLUMES, volume);
     world.create(CLAIMS, claim());
-    world.create("pods", pod("user", "n1"));
-    world.settle();
+    world.create_and_settle("pods", pod("user", "n1"));
     assert_eq!(attached_to(&world), ["n1"]);
-    world.delete("secrets", "default", "key", Propagation::Background);
-    world.delete("pods", "default", "user", Propagation::Background);
-    world.delete(CLAIMS, "default", "data", Propagation::Background);
-    world.settle();
+    world.delete("secrets", "default", "key");
+    world.delete("pods", "default", "user");
+    world.delete_and_settle(CLAIMS, "default", "data");
     let volume = world.get(VOLUMES, "", "disk").unwrap();
     assert_eq!(volume["status"]["phase"], "Failed");
     let expected = ["ControllerPublishVolume", "ControllerUnpublishVolume"];
@@ -228,27 +215,24 @@ fn a_volume_that_was_there_before_is_taken_off_and_not_destroyed() {
 }
 
 #[test]
-fn a_volume_whose_claim_goes_while_it_is_made_goes_too() {
+fn claim_deleted_during_provisioning_leaks_no_volume() {
     let mut world = World::new();
     with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
     let is_late = Rc::new(Cell::new(true));
     let late = Rc::clone(&is_late);
-    let calls = listen(&mut world, move |_, _| {
+    let calls = fake_driver(&mut world, move |_, _| {
         if late.get() {
-            Err("no answer in time".to_owned())
+            Err("timed out".to_owned())
         } else {
             Ok(json!({"volume": {"volume_id": "disk-1"}}))
         }
     });
-    world.create(CLAIMS, claim());
-    world.settle();
-    world.delete(CLAIMS, "default", "data", Propagation::Background);
-    world.settle();
+    world.create_and_settle(CLAIMS, claim());
+    world.delete_and_settle(CLAIMS, "default", "data");
     let held = world.get(CLAIMS, "default", "data");
     assert!(held.is_some(), "there may be a volume");
     is_late.set(false);
-    world.now_ms += 20_000;
-    world.settle();
+    world.advance(20_000);
     assert_eq!(world.get(CLAIMS, "default", "data"), None);
     assert!(world.list(VOLUMES, "").is_empty());
     assert_eq!(
@@ -258,7 +242,7 @@ fn a_volume_whose_claim_goes_while_it_is_made_goes_too() {
 }
 
 #[test]
-fn a_claim_goes_though_its_class_or_secret_went_first() {
+fn claim_is_deleted_even_if_its_class_or_secret_is_gone() {
     const CLASSES: &str = "storageclasses.storage.k8s.io";
     for (resource, namespace, name) in [(CLASSES, "", "disks"), ("secrets", "default", "key")] {
         let mut world = World::new();
@@ -274,24 +258,22 @@ fn a_claim_goes_though_its_class_or_secret_went_first() {
                 "csi.storage.k8s.io/provisioner-secret-namespace": "default",
             });
         });
-        listen(&mut world, |_, request| {
+        fake_driver(&mut world, |_, request| {
             if request["secrets"] == json!({}) {
                 Ok(json!({"error": {"code": 3, "message": "no key"}}))
             } else {
-                Err("no answer in time".to_owned())
+                Err("timed out".to_owned())
             }
         });
-        world.create(CLAIMS, claim());
-        world.settle();
-        world.delete(resource, namespace, name, Propagation::Background);
-        world.delete(CLAIMS, "default", "data", Propagation::Background);
-        world.settle();
+        world.create_and_settle(CLAIMS, claim());
+        world.delete(resource, namespace, name);
+        world.delete_and_settle(CLAIMS, "default", "data");
         assert_eq!(world.get(CLAIMS, "default", "data"), None, "{resource}");
     }
 }
 
 #[test]
-fn a_volume_is_asked_for_where_its_class_allows_and_never_for_a_copy() {
+fn provisioning_respects_topology_and_rejects_data_sources() {
     let mut world = World::new();
     with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
     world.edit("nodes", "", "n2", |node| {
@@ -301,37 +283,34 @@ fn a_volume_is_asked_for_where_its_class_allows_and_never_for_a_copy() {
         let only = json!({"key": "zone", "values": ["b"]});
         class["allowedTopologies"] = json!([{"matchLabelExpressions": [only]}]);
     });
-    let calls = listen(&mut world, |_, request| {
+    let calls = fake_driver(&mut world, |_, request| {
         Ok(json!({"volume": {"volume_id": request["name"]}}))
     });
-    world.create(CLAIMS, claim());
-    world.settle();
+    world.create_and_settle(CLAIMS, claim());
     let mut copy = claim();
     copy["metadata"]["name"] = json!("copy");
     copy["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "data"});
-    world.create(CLAIMS, copy);
-    world.settle();
+    world.create_and_settle(CLAIMS, copy);
     let copy = world.get(CLAIMS, "default", "copy").unwrap();
     assert_eq!(copy["status"]["phase"], "Pending");
-    // A driver that knows no places is told none.
+    // A driver without topology keys gets no accessibility requirements.
     world.edit("csinodes.storage.k8s.io", "", "n2", |node| {
         node["spec"]["drivers"][0]["topologyKeys"] = json!([]);
     });
     let mut plain = claim();
     plain["metadata"]["name"] = json!("plain");
-    world.create(CLAIMS, plain);
-    world.settle();
+    world.create_and_settle(CLAIMS, plain);
     let calls = calls.borrow();
-    let places = calls.iter().map(|it| &it.1["accessibility_requirements"]);
-    let places: Vec<&Value> = places.map(|it| &it["requisite"]).collect();
+    let topologies = calls.iter().map(|it| &it.1["accessibility_requirements"]);
+    let topologies: Vec<&Value> = topologies.map(|it| &it["requisite"]).collect();
     assert_eq!(
-        places,
+        topologies,
         [&json!([{"segments": {"zone": "b"}}]), &Value::Null]
     );
 }
 
 #[test]
-fn a_claim_goes_on_from_nodes_that_cannot_have_its_volume() {
+fn selected_node_is_cleared_if_it_cannot_provision() {
     const SELECTED: &str = "volume.kubernetes.io/selected-node";
     const REFUSING: &str = "storage.kontiki.io/refusing-nodes";
     let mut world = World::new();
@@ -340,36 +319,34 @@ fn a_claim_goes_on_from_nodes_that_cannot_have_its_volume() {
     world.edit("storageclasses.storage.k8s.io", "", "disks", |class| {
         class["volumeBindingMode"] = json!("WaitForFirstConsumer");
     });
-    let calls = listen(&mut world, |_, _| {
+    let calls = fake_driver(&mut world, |_, _| {
         Ok(json!({"error": {"code": 8, "message": "no room"}}))
     });
     world.create(CLAIMS, claim());
-    let told = |world: &World, name: &str| {
+    let annotation = |world: &World, name: &str| {
         let claim = world.get(CLAIMS, "default", "data").unwrap();
         claim["metadata"]["annotations"][name].clone()
     };
-    // One is full, the other has no such driver.
+    // `n1` has no capacity, and `bare` lacks the driver.
     for node in ["n1", "bare"] {
-        world.edit(CLAIMS, "default", "data", |claim| {
+        world.edit_and_settle(CLAIMS, "default", "data", |claim| {
             claim["metadata"]["annotations"][SELECTED] = json!(node);
         });
-        world.settle();
-        assert_eq!(told(&world, SELECTED), Value::Null, "{node}");
+        assert_eq!(annotation(&world, SELECTED), Value::Null, "{node}");
     }
-    let refusing = told(&world, REFUSING);
+    let refusing = annotation(&world, REFUSING);
     assert!(refusing.as_str().unwrap().ends_with("Z n1 bare"));
     assert_eq!(methods(&calls), ["CreateVolume"]);
-    world.now_ms += 30_000;
-    world.settle();
+    world.advance(30_000);
     assert_eq!(
-        told(&world, REFUSING),
+        annotation(&world, REFUSING),
         Value::Null,
-        "there may be room again"
+        "refusals should expire"
     );
 }
 
 #[test]
-fn a_driver_that_fails_is_asked_again_and_the_claim_says_why() {
+fn failed_provisioning_is_retried() {
     let mut world = World::new();
     with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
     let is_full = Rc::new(RefCell::new(true));
@@ -381,13 +358,11 @@ fn a_driver_that_fails_is_asked_again_and_the_claim_says_why() {
             json!({"volume": {"volume_id": "disk-1"}})
         })
     }));
-    world.create(CLAIMS, claim());
-    world.settle();
+    world.create_and_settle(CLAIMS, claim());
     let pending = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(pending["status"]["phase"], "Pending");
     *is_full.borrow_mut() = false;
-    world.now_ms += 20_000;
-    world.settle();
+    world.advance(20_000);
     let bound = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(bound["status"]["phase"], "Bound");
     assert_eq!(bound["status"]["capacity"]["storage"], "1Gi");

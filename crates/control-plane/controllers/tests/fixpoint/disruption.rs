@@ -1,15 +1,13 @@
-//! Budgets' statuses over the life of the pods that they are about.
+//! The status of PodDisruptionBudgets, and the `DisruptionTarget` condition.
 
-use kontiki_controllers::Propagation;
 use serde_json::{Value, json};
 
-use crate::with_node;
 use crate::world::{World, deployment};
+use crate::{with_deployment, with_node};
 
 const BUDGETS: &str = "poddisruptionbudgets.policy";
 
-fn budget(world: &mut World, name: &str, app: &str, spec: Value) {
-    let mut spec = spec;
+fn budget(world: &mut World, name: &str, app: &str, mut spec: Value) {
     spec["selector"] = json!({"matchLabels": {"app": app}});
     let metadata = json!({"name": name, "namespace": "default"});
     world.create(BUDGETS, json!({"metadata": metadata, "spec": spec}));
@@ -30,7 +28,7 @@ fn counts(world: &World, name: &str) -> (i64, i64, i64, i64, String) {
 }
 
 #[test]
-fn budgets_count_the_pods_that_owners_are_scaled_to() {
+fn expected_pods_come_from_the_owners_scale() {
     let mut world = with_node();
     budget(&mut world, "most", "web", json!({"maxUnavailable": "30%"}));
     budget(&mut world, "some", "web", json!({"minAvailable": 2}));
@@ -39,8 +37,7 @@ fn budgets_count_the_pods_that_owners_are_scaled_to() {
     assert_eq!(counts(&world, "most"), none(0));
     assert_eq!(counts(&world, "some"), none(2));
 
-    world.create("deployments.apps", deployment("web", 5, "v1"));
-    world.settle();
+    world.create_and_settle("deployments.apps", deployment("web", 5, "v1"));
     let sufficient = || "SufficientPods".to_owned();
     assert_eq!(counts(&world, "most"), (5, 3, 5, 2, sufficient()));
     assert_eq!(counts(&world, "some"), (5, 2, 5, 3, sufficient()));
@@ -48,15 +45,14 @@ fn budgets_count_the_pods_that_owners_are_scaled_to() {
     let pod = world.list("pods", "default")[0].clone();
     let name = pod["metadata"]["name"].as_str().unwrap();
     world.kubelet = false;
-    world.edit("pods", "default", name, |pod| {
+    world.edit_and_settle("pods", "default", name, |pod| {
         pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
     });
-    world.settle();
     assert_eq!(counts(&world, "most"), (5, 3, 4, 1, sufficient()));
 }
 
 #[test]
-fn a_pod_that_is_to_be_evicted_counts_as_gone_for_a_while() {
+fn disrupted_pod_counts_as_unhealthy_until_the_timeout() {
     let mut world = with_node();
     world.create("deployments.apps", deployment("web", 3, "v1"));
     budget(&mut world, "web", "web", json!({"minAvailable": 1}));
@@ -67,7 +63,7 @@ fn a_pod_that_is_to_be_evicted_counts_as_gone_for_a_while() {
     world.edit(BUDGETS, "default", "web", |budget| {
         budget["status"]["disruptedPods"] = json!({name: now});
     });
-    world.edit("pods", "default", name, |pod| {
+    world.edit_and_settle("pods", "default", name, |pod| {
         let target =
             json!({"type": "DisruptionTarget", "status": "True", "lastTransitionTime": now});
         pod["status"]["conditions"]
@@ -75,10 +71,8 @@ fn a_pod_that_is_to_be_evicted_counts_as_gone_for_a_while() {
             .unwrap()
             .push(target);
     });
-    world.settle();
     assert_eq!(counts(&world, "web").3, 1);
-    world.now_ms += 121_000;
-    world.settle();
+    world.advance(121_000);
     assert_eq!(counts(&world, "web").3, 2);
     let budget = world.get(BUDGETS, "default", "web").unwrap();
     assert_eq!(budget["status"]["disruptedPods"], Value::Null);
@@ -87,10 +81,9 @@ fn a_pod_that_is_to_be_evicted_counts_as_gone_for_a_while() {
 }
 
 #[test]
-fn what_cannot_be_counted_allows_nothing() {
+fn failed_sync_allows_no_disruptions() {
     let mut world = with_node();
-    let template = crate::world::template("once", "v1");
-    let mut template = template;
+    let mut template = crate::world::template("once", "v1");
     template["spec"]["restartPolicy"] = json!("Never");
     let metadata = json!({"name": "once", "namespace": "default"});
     world.create(
@@ -109,17 +102,14 @@ fn what_cannot_be_counted_allows_nothing() {
 }
 
 #[test]
-fn a_node_that_comes_back_in_time_leaves_no_mark_on_its_pods() {
-    let mut world = with_node();
-    world.create("deployments.apps", deployment("web", 1, "v1"));
-    world.settle();
+fn disruption_target_is_removed_if_the_node_returns() {
+    let mut world = with_deployment(1);
     let is_marked = |world: &World| {
         let pods = world.list("pods", "default");
         let conditions = pods[0]["status"]["conditions"].as_array().unwrap();
         conditions.iter().any(|it| it["type"] == "DisruptionTarget")
     };
-    world.delete("nodes", "", "n1", Propagation::Background);
-    world.settle();
+    world.delete_and_settle("nodes", "", "n1");
     assert!(is_marked(&world));
     world.add_node("n1");
     world.settle();

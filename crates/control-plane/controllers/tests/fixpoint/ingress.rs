@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::world::World;
 
-/// Who has to do with requests from outside.
+/// The controllers of Ingresses and the Gateway API.
 const CONTROLLERS: &[&str] = &[
     "crd-naming-controller",
     "gateway-api-controller",
@@ -18,11 +18,11 @@ const CONTROLLERS: &[&str] = &[
     "ingress-address-controller",
 ];
 
-/// Two nodes that take requests.
+/// Two nodes with ready proxies.
 fn world() -> World {
     let mut world = World::new();
     world.only = Some(CONTROLLERS);
-    world.start_over();
+    world.restart_manager();
     for (name, ip) in [("n1", "192.0.2.1"), ("n2", "192.0.2.2")] {
         world.add_node(name);
         world.edit("nodes", "", name, |node| {
@@ -40,18 +40,18 @@ fn status(world: &World, resource: &str, name: &str) -> Value {
 }
 
 /// `Type=Status(Reason)` of each condition.
-fn told(conditions: &Value) -> String {
+fn summary(conditions: &Value) -> String {
     let text = |it: &Value| it.as_str().unwrap().to_owned();
     let conditions = conditions.as_array().unwrap().iter();
-    let told = conditions.map(|it| {
+    let summary = conditions.map(|it| {
         let (kind, status, reason) = (text(&it["type"]), text(&it["status"]), text(&it["reason"]));
         format!("{kind}={status}({reason})")
     });
-    told.collect::<Vec<_>>().join(" ")
+    summary.collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn an_ingress_says_where_it_is_served() {
+fn ingress_status_lists_the_proxy_addresses() {
     let mut world = world();
     for (name, class) in [("ours", "kontiki"), ("other", "nginx")] {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -63,16 +63,14 @@ fn an_ingress_says_where_it_is_served() {
     let address = |world: &World, name| {
         status(world, "ingresses.networking.k8s.io", name)["loadBalancer"].clone()
     };
-    assert_eq!(address(&world, "ours"), json!({}), "it is too young");
-    world.now_ms += 3_000;
-    world.settle();
+    assert_eq!(address(&world, "ours"), json!({}), "the status is delayed");
+    world.advance(3_000);
     let both = json!({"ingress": [{"ip": "192.0.2.1"}, {"ip": "192.0.2.2"}]});
     assert_eq!(address(&world, "ours"), both);
     assert_eq!(address(&world, "other"), json!({}));
-    world.edit("nodes", "", "n1", |node| {
+    world.edit_and_settle("nodes", "", "n1", |node| {
         node["metadata"]["labels"][NODE_LABEL] = json!("false")
     });
-    world.settle();
     assert_eq!(
         address(&world, "ours"),
         json!({"ingress": [{"ip": "192.0.2.2"}]})
@@ -80,33 +78,31 @@ fn an_ingress_says_where_it_is_served() {
 }
 
 #[test]
-fn balanced_services_and_ingresses_keep_their_ports_from_one_another() {
-    let mut world = World::of(&[
+fn load_balancers_and_ingresses_do_not_share_ports() {
+    let mut world = World::with_controllers(&[
         "system-namespaces-controller",
         "built-in-classes-controller",
         "service-lb-controller",
     ]);
     world.add_node("n1");
-    let is_ready = |world: &mut World, status: &str| {
-        world.edit("nodes", "", "n1", |node| {
+    let set_ready = |world: &mut World, status: &str| {
+        world.edit_and_settle("nodes", "", "n1", |node| {
             node["status"]["addresses"] = json!([{"type": "InternalIP", "address": "192.0.2.1"}]);
             node["status"]["conditions"][0]["status"] = json!(status);
         });
-        world.settle();
     };
-    is_ready(&mut world, "True");
-    let balanced = |world: &mut World, name: &str, port: u16| {
+    set_ready(&mut world, "True");
+    let create_load_balancer = |world: &mut World, name: &str, port: u16| {
         let ports = json!([{"port": port, "protocol": "TCP"}]);
         let spec = json!({"type": "LoadBalancer", "ports": ports});
         let service = json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec});
-        world.create("services", service);
-        world.settle();
+        world.create_and_settle("services", service);
     };
     let has_address = |world: &World, name: &str| {
         status(world, "services", name)["loadBalancer"]["ingress"][0]["ip"] == "192.0.2.1"
     };
-    balanced(&mut world, "first", 80);
-    // As an earlier build told of it.
+    create_load_balancer(&mut world, "first", 80);
+    // An address without a list of ports holds all ports of the Service.
     world.edit("services", "default", "first", |service| {
         service["status"]["loadBalancer"] = json!({"ingress": [{"ip": "192.0.2.1"}]});
     });
@@ -114,21 +110,24 @@ fn balanced_services_and_ingresses_keep_their_ports_from_one_another() {
     let spec = json!({"ingressClassName": "kontiki", "defaultBackend": backend});
     let ingress = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec});
     world.create("ingresses.networking.k8s.io", ingress);
-    is_ready(&mut world, "False");
-    is_ready(&mut world, "True");
-    assert!(has_address(&world, "first"), "it was there before");
+    set_ready(&mut world, "False");
+    set_ready(&mut world, "True");
+    assert!(
+        has_address(&world, "first"),
+        "the Service had the port first"
+    );
     for (name, port, expected) in [
         ("secure", 443, false),
         ("ssh", 22, false),
         ("db", 5432, true),
     ] {
-        balanced(&mut world, name, port);
+        create_load_balancer(&mut world, name, port);
         assert_eq!(has_address(&world, name), expected, "{name}");
     }
 }
 
 #[test]
-fn the_kinds_of_the_gateway_api_are_such_as_users_may_define() {
+fn gateway_api_crds_are_valid() {
     let kinds = Kinds::built_in();
     let kind = kinds.by_resource(DEFINITIONS).unwrap();
     for mut definition in definitions::all() {
@@ -146,7 +145,7 @@ fn the_kinds_of_the_gateway_api_are_such_as_users_may_define() {
 }
 
 #[test]
-fn another_release_of_the_gateway_api_is_applied_without_a_conflict() {
+fn applying_other_gateway_api_crds_causes_no_conflict() {
     let world = world();
     let kinds = Kinds::built_in();
     let definition = kinds.by_resource(DEFINITIONS).unwrap();
@@ -164,11 +163,11 @@ fn another_release_of_the_gateway_api_is_applied_without_a_conflict() {
 }
 
 #[test]
-fn gateways_and_routes_say_how_they_stand() {
+fn gateways_and_routes_report_their_conditions() {
     let mut world = world();
     let class = world.get(gateway::CLASSES, "", "kontiki").unwrap();
     assert_eq!(
-        told(&class["status"]["conditions"]),
+        summary(&class["status"]["conditions"]),
         "Accepted=True(Accepted)"
     );
     let spec = json!({"gatewayClassName": "kontiki", "listeners": [
@@ -181,12 +180,11 @@ fn gateways_and_routes_say_how_they_stand() {
         {"backendRefs": [{"name": "web", "port": 80}]},
     ]});
     let route = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec});
-    world.create(gateway::HTTP_ROUTES, route);
-    world.settle();
+    world.create_and_settle(gateway::HTTP_ROUTES, route);
 
     let gate = status(&world, gateway::GATEWAYS, "gate");
     assert_eq!(
-        told(&gate["conditions"]),
+        summary(&gate["conditions"]),
         "Accepted=True(ListenersNotValid) Programmed=True(Programmed)"
     );
     assert_eq!(
@@ -194,20 +192,22 @@ fn gateways_and_routes_say_how_they_stand() {
         json!({"type": "IPAddress", "value": "192.0.2.2"})
     );
     assert_eq!(gate["listeners"][0]["attachedRoutes"], 1);
-    let odd = told(&gate["listeners"][1]["conditions"]);
-    assert!(odd.starts_with("Accepted=False(PortUnavailable)"), "{odd}");
+    let unsupported = summary(&gate["listeners"][1]["conditions"]);
+    assert!(
+        unsupported.starts_with("Accepted=False(PortUnavailable)"),
+        "{unsupported}"
+    );
     let conditions = |world: &World| {
         let route = status(world, gateway::HTTP_ROUTES, "web");
         assert_eq!(route["parents"][0]["controllerName"], gateway::CONTROLLER);
-        told(&route["parents"][0]["conditions"])
+        summary(&route["parents"][0]["conditions"])
     };
     assert_eq!(
         conditions(&world),
         "Accepted=True(Accepted) ResolvedRefs=False(BackendNotFound)"
     );
     let service = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"ports": [{"port": 80}]}});
-    world.create("services", service);
-    world.settle();
+    world.create_and_settle("services", service);
     assert_eq!(
         conditions(&world),
         "Accepted=True(Accepted) ResolvedRefs=True(ResolvedRefs)"

@@ -1,32 +1,31 @@
-//! Indexed jobs whose indexes fail or suffice by themselves.
+//! Jobs and CronJobs.
 
 use kontiki_apimachinery::time::rfc3339;
-use kontiki_controllers::Propagation;
 use kontiki_kinds::batch::cron_job::RESCHEDULED;
 use serde_json::{Value, json};
 
 use crate::world::{World, template};
-use crate::{long_note, with_node};
+use crate::{large_annotation, with_node};
 
-fn indexed(completions: i32, more: Value) -> Value {
+fn indexed(completions: i32, extra: Value) -> Value {
     let mut template = template("sum", "v1");
     template["spec"]["restartPolicy"] = json!("Never");
     let mut spec = json!({"completions": completions, "parallelism": completions,
         "completionMode": "Indexed", "template": template,
         "selector": {"matchLabels": {"app": "sum"}}});
-    let more = more.as_object().unwrap().clone();
-    spec.as_object_mut().unwrap().extend(more);
+    let extra = extra.as_object().unwrap().clone();
+    spec.as_object_mut().unwrap().extend(extra);
     json!({"metadata": {"name": "sum", "namespace": "default"}, "spec": spec})
 }
 
-/// Ends the running pod of an index.
-fn end(world: &mut World, index: i32, phase: &str) {
-    let at = "batch.kubernetes.io/job-completion-index";
+/// Finishes the running pod of an index with the given phase.
+fn finish_index(world: &mut World, index: i32, phase: &str) {
+    let annotation = "batch.kubernetes.io/job-completion-index";
     let index = index.to_string();
     let ended = rfc3339(world.now_ms);
     for pod in world.list("pods", "default") {
         let running = pod["status"]["phase"] == "Running";
-        if running && pod["metadata"]["annotations"][at] == *index {
+        if running && pod["metadata"]["annotations"][annotation] == *index {
             let name = pod["metadata"]["name"].as_str().unwrap();
             world.edit("pods", "default", name, |pod| {
                 pod["status"]["phase"] = json!(phase);
@@ -52,7 +51,7 @@ fn last_condition(world: &World) -> (String, String) {
     (text("type"), text("reason"))
 }
 
-/// Creates a CronJob of every minute. Returns the specification of its jobs.
+/// Creates a CronJob that runs every minute. Returns the spec of its Jobs.
 fn every_minute(world: &mut World, policy: &str) -> Value {
     let mut template = template("sum", "v1");
     template["spec"]["restartPolicy"] = json!("Never");
@@ -69,7 +68,7 @@ fn every_minute(world: &mut World, policy: &str) -> Value {
 }
 
 #[test]
-fn a_job_made_by_hand_neither_holds_up_a_run_nor_goes_for_one() {
+fn concurrency_policy_ignores_manual_jobs() {
     for (policy, is_replaced) in [("Forbid", false), ("Replace", true)] {
         let mut world = with_node();
         let spec = every_minute(&mut world, policy);
@@ -78,12 +77,10 @@ fn a_job_made_by_hand_neither_holds_up_a_run_nor_goes_for_one() {
             "uid": cron["metadata"]["uid"], "controller": true});
         let metadata =
             json!({"name": "by-hand", "namespace": "default", "ownerReferences": [owner]});
-        world.create("jobs.batch", json!({"metadata": metadata, "spec": spec}));
-        world.settle();
+        world.create_and_settle("jobs.batch", json!({"metadata": metadata, "spec": spec}));
         let mut runs = Vec::new();
         for _ in 0..2 {
-            world.now_ms += 60_100;
-            world.settle();
+            world.advance(60_100);
             let cron = world.get("cronjobs.batch", "default", "sum").unwrap();
             let active = cron["status"]["active"].as_array().unwrap().clone();
             assert_eq!(active.len(), 1, "{policy}");
@@ -96,33 +93,30 @@ fn a_job_made_by_hand_neither_holds_up_a_run_nor_goes_for_one() {
 }
 
 #[test]
-fn a_new_schedule_makes_up_for_nothing_that_it_would_have_had() {
+fn changed_schedule_does_not_run_past_times() {
     const HOUR_MS: u64 = 3_600_000;
     let mut world = with_node();
     every_minute(&mut world, "Allow");
-    let n_runs = |world: &World| world.list("jobs.batch", "default").len();
+    let num_runs = |world: &World| world.list("jobs.batch", "default").len();
     let reschedule = |world: &mut World, schedule: &str| {
         let now = rfc3339(world.now_ms);
-        world.edit("cronjobs.batch", "default", "sum", |cron| {
+        world.edit_and_settle("cronjobs.batch", "default", "sum", |cron| {
             cron["spec"]["schedule"] = json!(schedule);
-            // As the API notes it.
+            // The API server sets this annotation when the schedule changes.
             cron["metadata"]["annotations"] = json!({ RESCHEDULED: now });
         });
-        world.settle();
     };
     reschedule(&mut world, "0 0 1 1 *");
-    world.now_ms += 2 * HOUR_MS;
-    world.settle();
-    // It is five o'clock.
+    world.advance(2 * HOUR_MS);
+    // It is now 05:00, so today's 04:00 has passed.
     reschedule(&mut world, "0 4 * * *");
-    assert_eq!(n_runs(&world), 0);
-    world.now_ms += 23 * HOUR_MS + 100;
-    world.settle();
-    assert_eq!(n_runs(&world), 1);
+    assert_eq!(num_runs(&world), 0);
+    world.advance(23 * HOUR_MS + 100);
+    assert_eq!(num_runs(&world), 1);
 }
 
 #[test]
-fn a_period_keeps_its_beat_whoever_looks_in_between() {
+fn every_schedule_is_not_shifted_by_a_relist() {
     const HALF_AN_HOUR_MS: u64 = 1_800_000;
     let mut world = with_node();
     every_minute(&mut world, "Allow");
@@ -130,34 +124,32 @@ fn a_period_keeps_its_beat_whoever_looks_in_between() {
         cron["spec"]["schedule"] = json!("@every 1h");
     });
     world.now_ms += HALF_AN_HOUR_MS;
-    world.start_over();
+    world.restart_manager();
     world.settle();
     assert!(world.list("jobs.batch", "default").is_empty());
-    world.now_ms += HALF_AN_HOUR_MS + 100;
-    world.settle();
+    world.advance(HALF_AN_HOUR_MS + 100);
     assert_eq!(world.list("jobs.batch", "default").len(), 1);
 }
 
 #[test]
-fn a_run_whose_job_is_refused_is_made_up_for() {
+fn rejected_scheduled_job_is_retried() {
     let mut world = with_node();
     every_minute(&mut world, "Allow");
-    world.refuses = Some("jobs.batch");
-    world.now_ms += 60_100;
-    world.settle();
+    world.rejects = Some("jobs.batch");
+    world.advance(60_100);
     let last = |world: &World| {
         let cron = world.get("cronjobs.batch", "default", "sum").unwrap();
         cron["status"]["lastScheduleTime"].clone()
     };
     assert_eq!(last(&world), Value::Null);
-    world.refuses = None;
+    world.rejects = None;
     world.settle();
     assert_eq!(world.list("jobs.batch", "default").len(), 1);
     assert!(last(&world).is_string());
 }
 
 #[test]
-fn pods_that_another_controller_counts_are_left_to_it() {
+fn tracking_finalizer_of_another_controller_is_kept() {
     let mut world = with_node();
     let mut pod = template("sum", "v1");
     let held = json!(["batch.kubernetes.io/job-tracking"]);
@@ -165,8 +157,7 @@ fn pods_that_another_controller_counts_are_left_to_it() {
         "uid": "u", "controller": true});
     pod["metadata"] = json!({"name": "sum", "namespace": "default", "finalizers": held,
         "ownerReferences": [owner]});
-    world.create("pods", pod);
-    world.settle();
+    world.create_and_settle("pods", pod);
     world.end_pods("Succeeded");
     world.settle();
     let pod = world.get("pods", "default", "sum").unwrap();
@@ -174,20 +165,14 @@ fn pods_that_another_controller_counts_are_left_to_it() {
 }
 
 #[test]
-fn an_index_fails_by_itself_and_the_job_when_all_are_done() {
+fn indexes_fail_independently() {
     let mut world = with_node();
-    let more = json!({"backoffLimitPerIndex": 1, "backoffLimit": 100});
-    world.create("jobs.batch", indexed(2, more));
-    world.settle();
-    end(&mut world, 0, "Failed");
+    let extra = json!({"backoffLimitPerIndex": 1, "backoffLimit": 100});
+    world.create_and_settle("jobs.batch", indexed(2, extra));
+    finish_index(&mut world, 0, "Failed");
     assert_eq!(status(&world)["failedIndexes"], "");
-    assert_eq!(
-        status(&world)["active"],
-        1,
-        "it waits before it is tried again"
-    );
-    world.now_ms += 10_000;
-    world.settle();
+    assert_eq!(status(&world)["active"], 1, "index 0 is in backoff");
+    world.advance(10_000);
     assert_eq!(status(&world)["active"], 2);
     assert_eq!(status(&world)["failed"], 1);
     let count = "batch.kubernetes.io/job-index-failure-count";
@@ -196,9 +181,9 @@ fn an_index_fails_by_itself_and_the_job_when_all_are_done() {
         .iter()
         .map(|pod| &pod["metadata"]["annotations"][count]);
     assert!(counts.any(|count| count == "1"));
-    end(&mut world, 0, "Failed");
+    finish_index(&mut world, 0, "Failed");
     assert_eq!(status(&world)["failedIndexes"], "0");
-    end(&mut world, 1, "Succeeded");
+    finish_index(&mut world, 1, "Succeeded");
     assert_eq!(status(&world)["completedIndexes"], "1");
     assert_eq!(status(&world)["failed"], 2);
     let ended = ("Failed".to_owned(), "FailedIndexes".to_owned());
@@ -211,130 +196,119 @@ fn an_index_fails_by_itself_and_the_job_when_all_are_done() {
 }
 
 #[test]
-fn an_index_does_not_run_twice_while_its_pod_ends() {
+fn index_is_not_replaced_while_its_pod_terminates() {
     let mut world = with_node();
-    let more = json!({"podReplacementPolicy": "Failed", "backoffLimit": 100});
-    world.create("jobs.batch", indexed(3, more));
-    world.settle();
-    let n_pods = |world: &World, index: &str| {
+    let extra = json!({"podReplacementPolicy": "Failed", "backoffLimit": 100});
+    world.create_and_settle("jobs.batch", indexed(3, extra));
+    let num_pods = |world: &World, index: &str| {
         let pods = world.list("pods", "default").into_iter();
         let names = pods.map(|pod| pod["metadata"]["name"].as_str().unwrap().to_owned());
         let names: Vec<String> = names.filter(|name| name.starts_with(index)).collect();
         (names.len(), names[0].clone())
     };
     world.kubelet = false;
-    let going = n_pods(&world, "sum-0-").1;
-    world.delete("pods", "default", &going, Propagation::Background);
-    end(&mut world, 1, "Failed");
-    world.now_ms += 10_000;
-    world.settle();
-    let counts = ["sum-0-", "sum-1-", "sum-2-"].map(|index| n_pods(&world, index).0);
+    let terminating = num_pods(&world, "sum-0-").1;
+    world.delete("pods", "default", &terminating);
+    finish_index(&mut world, 1, "Failed");
+    world.advance(10_000);
+    let counts = ["sum-0-", "sum-1-", "sum-2-"].map(|index| num_pods(&world, index).0);
     assert_eq!(counts, [1, 2, 1]);
 }
 
 #[test]
-fn what_still_runs_has_failed_with_its_job_before_it_has_ended() {
+fn active_pods_of_a_failed_job_count_as_failed_at_once() {
     let mut world = with_node();
-    let more = json!({"podReplacementPolicy": "Failed", "backoffLimit": 0});
-    world.create("jobs.batch", indexed(3, more));
-    world.settle();
+    let extra = json!({"podReplacementPolicy": "Failed", "backoffLimit": 0});
+    world.create_and_settle("jobs.batch", indexed(3, extra));
     world.kubelet = false;
-    end(&mut world, 0, "Failed");
+    finish_index(&mut world, 0, "Failed");
     assert_eq!(status(&world)["failed"], 3);
     let reason = "BackoffLimitExceeded".to_owned();
-    let under_way = ("FailureTarget".to_owned(), reason.clone());
-    assert_eq!(last_condition(&world), under_way);
+    let interim = ("FailureTarget".to_owned(), reason.clone());
+    assert_eq!(last_condition(&world), interim);
     world.kubelet = true;
     world.settle();
     assert_eq!(last_condition(&world), ("Failed".to_owned(), reason));
-    assert_eq!(status(&world)["failed"], 3, "each once");
+    assert_eq!(status(&world)["failed"], 3, "each pod is counted once");
 }
 
 #[test]
-fn pods_that_fill_several_proposals_are_each_counted_once() {
+fn large_pods_are_counted_once_across_proposals() {
     let mut world = with_node();
-    let more = json!({"activeDeadlineSeconds": 100});
-    let mut job = indexed(20, more);
-    job["spec"]["template"]["metadata"]["annotations"] = long_note();
-    world.create("jobs.batch", job);
-    world.settle();
+    let extra = json!({"activeDeadlineSeconds": 100});
+    let mut job = indexed(20, extra);
+    job["spec"]["template"]["metadata"]["annotations"] = large_annotation();
+    world.create_and_settle("jobs.batch", job);
     assert_eq!(status(&world)["active"], 20);
-    world.now_ms += 101_000;
-    world.settle();
+    world.advance(101_000);
     assert_eq!(status(&world)["failed"], 20);
     let ended = ("Failed".to_owned(), "DeadlineExceeded".to_owned());
     assert_eq!(last_condition(&world), ended);
 }
 
 #[test]
-fn too_many_failed_indexes_end_the_job() {
+fn max_failed_indexes_fails_the_job() {
     let mut world = with_node();
-    let more = json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1, "backoffLimit": 100});
-    world.create("jobs.batch", indexed(4, more));
-    world.settle();
-    end(&mut world, 0, "Failed");
+    let extra = json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1, "backoffLimit": 100});
+    world.create_and_settle("jobs.batch", indexed(4, extra));
+    finish_index(&mut world, 0, "Failed");
     assert_eq!(status(&world)["active"], 3);
-    end(&mut world, 2, "Failed");
+    finish_index(&mut world, 2, "Failed");
     let ended = ("Failed".to_owned(), "MaxFailedIndexesExceeded".to_owned());
     assert_eq!(last_condition(&world), ended);
-    // The others end with the job: their pods have failed, their indexes have not.
+    // The remaining pods count as failed with the Job, but their indexes do not.
     assert_eq!(status(&world)["failedIndexes"], "0,2");
     assert_eq!(status(&world)["failed"], 4);
 }
 
 #[test]
-fn a_rule_of_success_ends_the_job_before_all_have_succeeded() {
+fn success_policy_completes_the_job_early() {
     let mut world = with_node();
-    let more = json!({"successPolicy": {"rules": [{"succeededIndexes": "1"}]}});
-    world.create("jobs.batch", indexed(3, more));
-    world.settle();
-    end(&mut world, 0, "Succeeded");
+    let extra = json!({"successPolicy": {"rules": [{"succeededIndexes": "1"}]}});
+    world.create_and_settle("jobs.batch", indexed(3, extra));
+    finish_index(&mut world, 0, "Succeeded");
     assert_eq!(status(&world)["active"], 2);
-    end(&mut world, 1, "Succeeded");
+    finish_index(&mut world, 1, "Succeeded");
     let ended = ("Complete".to_owned(), "SuccessPolicy".to_owned());
     assert_eq!(last_condition(&world), ended);
     let pods = world.list("pods", "default");
     assert!(pods.iter().all(|pod| pod["status"]["phase"] != "Running"));
-    assert_eq!(status(&world)["failed"], Value::Null, "nobody needed it");
+    assert_eq!(status(&world)["failed"], Value::Null);
 }
 
 #[test]
-fn who_fails_by_one_rule_does_not_succeed_by_another() {
+fn failure_takes_precedence_over_the_success_policy() {
     let mut world = with_node();
-    let more = json!({"backoffLimitPerIndex": 0, "backoffLimit": 100,
+    let extra = json!({"backoffLimitPerIndex": 0, "backoffLimit": 100,
         "successPolicy": {"rules": [{"succeededIndexes": "1"}]}});
-    world.create("jobs.batch", indexed(2, more));
-    world.settle();
-    end(&mut world, 0, "Failed");
-    end(&mut world, 1, "Succeeded");
+    world.create_and_settle("jobs.batch", indexed(2, extra));
+    finish_index(&mut world, 0, "Failed");
+    finish_index(&mut world, 1, "Succeeded");
     let ended = ("Failed".to_owned(), "FailedIndexes".to_owned());
     assert_eq!(last_condition(&world), ended);
 }
 
 #[test]
-fn a_pod_that_its_node_refuses_is_made_up_for() {
+fn pod_rejected_by_its_node_is_replaced() {
     let mut world = with_node();
-    world.create("jobs.batch", indexed(1, json!({})));
-    world.settle();
-    // It has no containers that could tell when it ended.
+    world.create_and_settle("jobs.batch", indexed(1, json!({})));
+    // The pod has no container statuses with a finish time.
     world.end_pods("Failed");
     world.settle();
     assert_eq!(status(&world)["failed"], 1);
     assert_eq!(status(&world)["active"], Value::Null);
-    world.now_ms += 10_000;
-    world.settle();
+    world.advance(10_000);
     assert_eq!(status(&world)["active"], 1);
 }
 
 #[test]
-fn pods_are_named_after_their_indexes_whatever_the_template_says() {
+fn indexed_pods_have_the_index_in_name_and_hostname() {
     let mut world = with_node();
     let mut job = indexed(2, json!({}));
     let name = "sum".repeat(20);
     job["metadata"]["name"] = json!(name);
     job["spec"]["template"]["spec"]["hostname"] = json!("other");
-    world.create("jobs.batch", job);
-    world.settle();
+    world.create_and_settle("jobs.batch", job);
     for pod in world.list("pods", "default") {
         let index = &pod["metadata"]["labels"]["batch.kubernetes.io/job-completion-index"];
         let index = index.as_str().unwrap();
@@ -345,13 +319,12 @@ fn pods_are_named_after_their_indexes_whatever_the_template_says() {
 }
 
 #[test]
-fn an_index_that_the_policy_fails_is_not_tried_again() {
+fn fail_index_action_stops_retries() {
     let mut world = with_node();
-    let more = json!({"backoffLimitPerIndex": 5, "backoffLimit": 100, "podFailurePolicy": {"rules": [
+    let extra = json!({"backoffLimitPerIndex": 5, "backoffLimit": 100, "podFailurePolicy": {"rules": [
         {"action": "FailIndex", "onPodConditions": [{"type": "ConfigIssue", "status": "True"}]},
     ]}});
-    world.create("jobs.batch", indexed(2, more));
-    world.settle();
+    world.create_and_settle("jobs.batch", indexed(2, extra));
     for pod in world.list("pods", "default") {
         let name = pod["metadata"]["name"].as_str().unwrap();
         if name.contains("sum-0") {

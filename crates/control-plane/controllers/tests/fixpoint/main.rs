@@ -1,34 +1,42 @@
-//! All controllers together, run to the fixpoint.
+//! Runs all controllers together until they reach a fixpoint.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 mod autoscaling;
 mod certificates;
 mod csi;
-mod custom;
-mod daemons;
+mod custom_resources;
+mod daemon_sets;
 mod disruption;
+mod fault_scenarios;
+mod faults;
 mod ingress;
 mod jobs;
-mod news;
-mod odd;
-mod owners;
+mod managed_fields;
 mod rollouts;
-mod sieve;
-mod stories;
+mod undecodable;
 mod volumes;
+mod work_queue;
 mod workloads;
 mod world;
 
 use kontiki_controllers::Propagation;
 use kontiki_state::Snapshot;
 use serde_json::{Value, json};
+use workloads::set_image;
 use world::{World, deployment, template};
 
 fn with_node() -> World {
     let mut world = World::new();
     world.add_node("n1");
     world.settle();
+    world
+}
+
+/// A settled world with one node and the Deployment `web`.
+fn with_deployment(replicas: i32) -> World {
+    let mut world = with_node();
+    world.create_and_settle("deployments.apps", deployment("web", replicas, "v1"));
     world
 }
 
@@ -47,7 +55,7 @@ fn ready_pods(snapshot: &Snapshot) -> usize {
 }
 
 #[test]
-fn a_cluster_starts_with_its_namespaces_accounts_and_addresses() {
+fn new_cluster_gets_namespaces_service_accounts_and_pod_cidrs() {
     let world = with_node();
     for namespace in ["default", "kube-system", "kube-public", "kube-node-lease"] {
         assert!(
@@ -62,10 +70,8 @@ fn a_cluster_starts_with_its_namespaces_accounts_and_addresses() {
 }
 
 #[test]
-fn a_rolling_update_keeps_within_its_bounds_and_rolls_back() {
-    let mut world = with_node();
-    world.create("deployments.apps", deployment("web", 5, "v1"));
-    world.settle();
+fn rolling_update_respects_its_bounds_and_rolls_back() {
+    let mut world = with_deployment(5);
     let status = world.get("deployments.apps", "default", "web").unwrap()["status"].clone();
     assert_eq!(status["availableReplicas"], 5, "{status}");
     let progressing = status["conditions"].as_array().unwrap();
@@ -76,16 +82,14 @@ fn a_rolling_update_keeps_within_its_bounds_and_rolls_back() {
     assert_eq!(progressing["reason"], "NewReplicaSetAvailable");
 
     world.check = Some(Box::new(|snapshot| {
-        let living = snapshot
+        let active = snapshot
             .list("pods", None, None)
             .filter(|pod| !pod.header.deleting)
             .count();
-        assert!(living <= 6, "never above maxSurge: {living}");
+        assert!(active <= 6, "never above maxSurge: {active}");
         assert!(ready_pods(snapshot) >= 4, "never below minAvailable");
     }));
-    world.edit("deployments.apps", "default", "web", |it| {
-        it["spec"]["template"] = template("web", "v2")
-    });
+    set_image(&mut world, "deployments.apps", "web", "v2");
     world.settle();
     let sets = world.list("replicasets.apps", "default");
     assert_eq!(sets.len(), 2);
@@ -104,10 +108,8 @@ fn a_rolling_update_keeps_within_its_bounds_and_rolls_back() {
     assert_eq!(size("v1", &world), Some((json!(0), json!("1"))));
     assert_eq!(size("v2", &world), Some((json!(5), json!("2"))));
 
-    // Undo: the old template again, as a new revision of the old set.
-    world.edit("deployments.apps", "default", "web", |it| {
-        it["spec"]["template"] = template("web", "v1")
-    });
+    // Rolling back reuses the old ReplicaSet with a new revision.
+    set_image(&mut world, "deployments.apps", "web", "v1");
     world.settle();
     assert_eq!(size("v1", &world), Some((json!(5), json!("3"))));
     let deployment = world.get("deployments.apps", "default", "web").unwrap();
@@ -126,8 +128,7 @@ fn recreate_never_runs_old_and_new_together() {
     let mut world = with_node();
     let mut old = deployment("web", 3, "v1");
     old["spec"]["strategy"] = json!({"type": "Recreate"});
-    world.create("deployments.apps", old);
-    world.settle();
+    world.create_and_settle("deployments.apps", old);
     world.check = Some(Box::new(|snapshot| {
         let pods = snapshot.list("pods", None, None).map(|pod| pod.value());
         let images: std::collections::BTreeSet<String> = pods
@@ -140,34 +141,32 @@ fn recreate_never_runs_old_and_new_together() {
             .collect();
         assert!(images.len() <= 1, "{images:?}");
     }));
-    world.edit("deployments.apps", "default", "web", |it| {
-        it["spec"]["template"] = template("web", "v2")
-    });
+    set_image(&mut world, "deployments.apps", "web", "v2");
     world.settle();
     assert_eq!(ready_pods(&world.snapshot()), 3);
 }
 
 #[test]
-fn pause_scale_and_resume() {
-    let mut world = with_node();
-    world.create("deployments.apps", deployment("web", 2, "v1"));
-    world.settle();
-    world.edit("deployments.apps", "default", "web", |it| {
+fn paused_deployment_scales_but_does_not_roll_out() {
+    let mut world = with_deployment(2);
+    world.edit_and_settle("deployments.apps", "default", "web", |it| {
         it["spec"]["paused"] = json!(true);
         it["spec"]["template"] = template("web", "v2");
         it["spec"]["replicas"] = json!(4);
     });
-    world.settle();
     assert_eq!(
         world.list("replicasets.apps", "default").len(),
         1,
         "no rollout while paused"
     );
-    assert_eq!(world.list("pods", "default").len(), 4, "but scaling");
-    world.edit("deployments.apps", "default", "web", |it| {
+    assert_eq!(
+        world.list("pods", "default").len(),
+        4,
+        "scaled while paused"
+    );
+    world.edit_and_settle("deployments.apps", "default", "web", |it| {
         it["spec"]["paused"] = json!(false)
     });
-    world.settle();
     assert_eq!(world.list("replicasets.apps", "default").len(), 2);
     let images: Vec<Value> = world.list("pods", "default");
     assert!(
@@ -178,16 +177,15 @@ fn pause_scale_and_resume() {
 }
 
 #[test]
-fn what_a_deployment_says_no_longer_is_not_in_its_set_either() {
+fn min_ready_seconds_is_synced_to_the_replica_set() {
     let mut world = with_node();
     world.create("deployments.apps", deployment("web", 1, "v1"));
     let mut set_with = |seconds: Option<i32>| {
-        world.edit("deployments.apps", "default", "web", |it| {
+        world.edit_and_settle("deployments.apps", "default", "web", |it| {
             let spec = it["spec"].as_object_mut().unwrap();
             spec.remove("minReadySeconds");
             spec.extend(seconds.map(|seconds| ("minReadySeconds".to_owned(), json!(seconds))));
         });
-        world.settle();
         world.list("replicasets.apps", "default").remove(0)
     };
     assert_eq!(set_with(Some(5))["spec"]["minReadySeconds"], 5);
@@ -195,16 +193,15 @@ fn what_a_deployment_says_no_longer_is_not_in_its_set_either() {
 }
 
 #[test]
-fn deletion_cascades_in_the_background_or_foreground_or_not_at_all() {
+fn deletion_follows_the_propagation_policy() {
     for (propagation, left) in [
         (Propagation::Background, 0),
         (Propagation::Foreground, 0),
         (Propagation::Orphan, 2),
     ] {
         let mut world = with_node();
-        world.create("deployments.apps", deployment("web", 2, "v1"));
-        world.settle();
-        world.delete("deployments.apps", "default", "web", propagation);
+        world.create_and_settle("deployments.apps", deployment("web", 2, "v1"));
+        world.delete_with("deployments.apps", "default", "web", propagation);
         world.settle();
         assert!(
             world.get("deployments.apps", "default", "web").is_none(),
@@ -221,7 +218,7 @@ fn deletion_cascades_in_the_background_or_foreground_or_not_at_all() {
 }
 
 #[test]
-fn owners_in_a_circle_go_together() {
+fn foreground_deletion_resolves_ownership_cycles() {
     let mut world = with_node();
     let names = ["a", "b", "c"];
     for name in names {
@@ -241,37 +238,34 @@ fn owners_in_a_circle_go_together() {
     }
     world.settle();
     assert_eq!(world.list("pods", "default").len(), 3);
-    world.delete("pods", "default", "a", Propagation::Foreground);
+    world.delete_with("pods", "default", "a", Propagation::Foreground);
     world.settle();
     assert!(world.list("pods", "default").is_empty());
 }
 
-/// A note of which a few fill a proposal.
-fn long_note() -> Value {
+/// An annotation so large that a few objects with it fill a proposal.
+fn large_annotation() -> Value {
     json!({"note": "x".repeat(250_000)})
 }
 
 #[test]
-fn a_deleted_namespace_is_emptied_and_goes() {
+fn deleted_namespace_is_emptied_pods_first() {
     let mut world = with_node();
-    world.create("namespaces", json!({"metadata": {"name": "team"}}));
-    world.settle();
+    world.create_and_settle("namespaces", json!({"metadata": {"name": "team"}}));
     let mut web = deployment("web", 20, "v1");
     web["metadata"]["namespace"] = json!("team");
-    web["spec"]["template"]["metadata"]["annotations"] = long_note();
+    web["spec"]["template"]["metadata"]["annotations"] = large_annotation();
     world.create("deployments.apps", web);
     let guard = json!({"name": "guard", "namespace": "team"});
     let guard = json!({"metadata": guard, "spec": {"podSelector": {}}});
-    world.create("networkpolicies.networking.k8s.io", guard);
-    world.settle();
+    world.create_and_settle("networkpolicies.networking.k8s.io", guard);
     assert_eq!(world.list("pods", "team").len(), 20);
     world.check = Some(Box::new(|snapshot| {
-        let n_left = |resource| snapshot.list(resource, Some("team"), None).count();
-        let is_guarded = n_left("networkpolicies.networking.k8s.io") > 0;
-        assert!(is_guarded || n_left("pods") == 0);
+        let num_left = |resource| snapshot.list(resource, Some("team"), None).count();
+        let is_guarded = num_left("networkpolicies.networking.k8s.io") > 0;
+        assert!(is_guarded || num_left("pods") == 0);
     }));
-    world.delete("namespaces", "", "team", Propagation::Background);
-    world.settle();
+    world.delete_and_settle("namespaces", "", "team");
     assert!(world.get("namespaces", "", "team").is_none());
     assert_eq!(
         world
@@ -284,7 +278,7 @@ fn a_deleted_namespace_is_emptied_and_goes() {
 }
 
 #[test]
-fn a_job_runs_to_completion_and_counts_each_pod_once() {
+fn job_completes_and_counts_each_pod_once() {
     let mut world = with_node();
     let mut spec = template("sum", "v1");
     spec["spec"]["restartPolicy"] = json!("Never");
@@ -318,29 +312,26 @@ fn a_job_runs_to_completion_and_counts_each_pod_once() {
 }
 
 #[test]
-fn a_refused_replica_set_is_not_told_to_be_made() {
+fn rejected_replica_set_is_reported_and_stalls_the_rollout() {
     let mut world = with_node();
-    world.refuses = Some("replicasets.apps");
-    world.create("deployments.apps", deployment("web", 3, "v1"));
-    world.settle();
+    world.rejects = Some("replicasets.apps");
+    world.create_and_settle("deployments.apps", deployment("web", 3, "v1"));
     let conditions = |world: &World| {
         let web = world.get("deployments.apps", "default", "web").unwrap();
         web["status"]["conditions"].clone()
     };
-    let told = conditions(&world);
-    assert_eq!(told.as_array().unwrap().len(), 1, "{told}");
-    assert_eq!(told[0]["reason"], "ReplicaSetCreateError");
-    world.refuses = None;
+    let reported = conditions(&world);
+    assert_eq!(reported.as_array().unwrap().len(), 1, "{reported}");
+    assert_eq!(reported[0]["reason"], "ReplicaSetCreateError");
+    world.rejects = None;
     world.settle();
     assert_eq!(ready_pods(&world.snapshot()), 3);
-    let told = conditions(&world);
-    let all = told.as_array().unwrap();
-    assert!(all.iter().all(|it| it["status"] == "True"), "{told}");
-    // Nor do old pods make room for one that does not come.
-    world.refuses = Some("replicasets.apps");
-    world.edit("deployments.apps", "default", "web", |it| {
-        it["spec"]["template"] = template("web", "v2")
-    });
+    let reported = conditions(&world);
+    let all = reported.as_array().unwrap();
+    assert!(all.iter().all(|it| it["status"] == "True"), "{reported}");
+    // Old pods are not deleted while the new ReplicaSet is rejected.
+    world.rejects = Some("replicasets.apps");
+    set_image(&mut world, "deployments.apps", "web", "v2");
     world.settle();
     assert_eq!(ready_pods(&world.snapshot()), 3);
 }
@@ -361,23 +352,18 @@ fn endpoint_slices_follow_pods() {
     assert_eq!(slices.len(), 1);
     assert_eq!(slices[0]["ports"][0]["port"], 8080);
     assert_eq!(slices[0]["endpoints"].as_array().unwrap().len(), 3);
-    world.edit("deployments.apps", "default", "web", |it| {
-        it["spec"]["replicas"] = json!(0)
-    });
-    world.settle();
+    world.scale_and_settle("deployments.apps", "web", 0);
     let slices = world.list("endpointslices.discovery.k8s.io", "default");
-    assert_eq!(slices.len(), 1, "an empty slice says: nobody");
+    assert_eq!(slices.len(), 1, "expected a placeholder slice");
     assert!(slices[0]["endpoints"].as_array().is_none_or(Vec::is_empty));
     for families in [json!(["IPv4", "IPv6"]), json!(["IPv6"])] {
-        world.edit("services", "default", "web", |service| {
+        world.edit_and_settle("services", "default", "web", |service| {
             service["spec"]["ipFamilies"] = families.clone();
         });
-        world.settle();
         let slices = world.list("endpointslices.discovery.k8s.io", "default");
         assert_eq!(slices.len(), families.as_array().unwrap().len());
     }
-    world.delete("services", "default", "web", Propagation::Background);
-    world.settle();
+    world.delete_and_settle("services", "default", "web");
     assert!(
         world
             .list("endpointslices.discovery.k8s.io", "default")
@@ -386,15 +372,13 @@ fn endpoint_slices_follow_pods() {
 }
 
 #[test]
-fn a_silent_node_is_tainted_and_evicted_from_but_not_when_all_are_silent() {
+fn unreachable_node_is_evicted_unless_all_nodes_are_down() {
     let mut world = with_node();
     world.add_node("n2");
-    world.create("deployments.apps", deployment("web", 1, "v1"));
-    world.settle();
+    world.create_and_settle("deployments.apps", deployment("web", 1, "v1"));
     world.heartbeats.insert("n1".into(), world.now_ms);
-    world.start_over();
-    world.now_ms += 41_000;
-    world.settle();
+    world.restart_manager();
+    world.advance(41_000);
     let taints = world.get("nodes", "", "n1").unwrap()["spec"]["taints"].clone();
     let effects: Vec<&str> = taints
         .as_array()
@@ -405,8 +389,7 @@ fn a_silent_node_is_tainted_and_evicted_from_but_not_when_all_are_silent() {
     assert_eq!(effects, ["NoSchedule", "NoExecute"], "{taints}");
     assert_eq!(ready_pods(&world.snapshot()), 1, "still listed");
     world.kubelet = false;
-    world.now_ms += 301_000;
-    world.settle();
+    world.advance(301_000);
     let pods = world.list("pods", "default");
     assert!(
         pods.iter()
@@ -415,53 +398,52 @@ fn a_silent_node_is_tainted_and_evicted_from_but_not_when_all_are_silent() {
     );
 
     world.heartbeats.insert("n2".into(), 0);
-    world.start_over();
+    world.restart_manager();
     world.settle();
-    let all_dark = world.get("nodes", "", "n1").unwrap()["spec"]["taints"].clone();
-    let evicting = all_dark
+    let all_down = world.get("nodes", "", "n1").unwrap()["spec"]["taints"].clone();
+    let evicting = all_down
         .as_array()
         .unwrap()
         .iter()
         .any(|it| it["effect"] == "NoExecute");
-    assert!(!evicting, "everything is dark: nobody is evicted");
+    assert!(!evicting, "nothing is evicted while all nodes are down");
 }
 
 #[test]
-fn pods_are_thought_not_ready_only_while_nobody_hears_their_node() {
-    let mut world = with_node();
-    world.create("deployments.apps", deployment("web", 1, "v1"));
-    world.settle();
+fn pods_are_marked_not_ready_only_without_heartbeats() {
+    let mut world = with_deployment(1);
     let ready = |world: &World| {
         let pod = world.list("pods", "default").remove(0);
         pod["status"]["conditions"][0]["status"].clone()
     };
-    world.edit("nodes", "", "n1", |node| {
+    world.edit_and_settle("nodes", "", "n1", |node| {
         node["status"]["conditions"][0]["status"] = json!("False");
     });
-    world.settle();
-    assert_eq!(ready(&world), "True", "the node speaks for its pods");
+    assert_eq!(
+        ready(&world),
+        "True",
+        "a live node reports readiness itself"
+    );
     world.heartbeats.insert("n1".into(), world.now_ms);
-    world.start_over();
-    world.now_ms += 41_000;
-    world.settle();
+    world.restart_manager();
+    world.advance(41_000);
     assert_eq!(ready(&world), "False");
 }
 
 #[test]
-fn a_node_that_leaves_gives_its_addresses_to_one_that_waits() {
+fn pod_cidr_of_a_deleted_node_is_reassigned() {
     let mut world = World::new();
     world.settings.cluster_cidr = "10.244.0.0/24".into();
     ["n1", "n2"].iter().for_each(|name| world.add_node(name));
     world.settle();
-    let share = |world: &World| world.get("nodes", "", "n2").unwrap()["spec"]["podCIDR"].clone();
-    assert_eq!(share(&world), Value::Null);
-    world.delete("nodes", "", "n1", Propagation::Background);
-    world.settle();
-    assert_eq!(share(&world), "10.244.0.0/24");
+    let pod_cidr = |world: &World| world.get("nodes", "", "n2").unwrap()["spec"]["podCIDR"].clone();
+    assert_eq!(pod_cidr(&world), Value::Null);
+    world.delete_and_settle("nodes", "", "n1");
+    assert_eq!(pod_cidr(&world), "10.244.0.0/24");
 }
 
 #[test]
-fn the_systems_priority_classes_and_flow_schemas_are_there_and_come_back() {
+fn default_priority_classes_and_flow_schemas_are_maintained() {
     const CLASSES: &str = "priorityclasses.scheduling.k8s.io";
     const SCHEMAS: &str = "flowschemas.flowcontrol.apiserver.k8s.io";
     const LEVELS: &str = "prioritylevelconfigurations.flowcontrol.apiserver.k8s.io";
@@ -471,49 +453,44 @@ fn the_systems_priority_classes_and_flow_schemas_are_there_and_come_back() {
     assert_eq!(world.list(LEVELS, "").len(), 8);
     let schema = world.get(SCHEMAS, "", "probes").unwrap();
     assert_eq!(schema["status"]["conditions"][0]["status"], "False");
-    // What someone changes is put right again.
+    // Changes are reverted.
     world.edit(SCHEMAS, "", "probes", |schema| {
         schema["spec"]["matchingPrecedence"] = json!(77);
     });
-    world.delete(LEVELS, "", "workload-low", Propagation::Background);
-    world.settle();
+    world.delete_and_settle(LEVELS, "", "workload-low");
     let schema = world.get(SCHEMAS, "", "probes").unwrap();
     assert_eq!(schema["spec"]["matchingPrecedence"], 2);
     assert!(world.get(LEVELS, "", "workload-low").is_some());
-    // Unless it says that it is meant to be so.
-    world.edit(SCHEMAS, "", "probes", |schema| {
+    // They are kept if the annotation turns automatic updates off.
+    world.edit_and_settle(SCHEMAS, "", "probes", |schema| {
         schema["metadata"]["annotations"] = json!({"apf.kubernetes.io/autoupdate-spec": "false"});
         schema["spec"]["matchingPrecedence"] = json!(77);
         schema["spec"]["priorityLevelConfiguration"]["name"] = json!("none");
     });
-    world.settle();
     let schema = world.get(SCHEMAS, "", "probes").unwrap();
     assert_eq!(schema["spec"]["matchingPrecedence"], 77);
     assert_eq!(schema["status"]["conditions"][0]["reason"], "NotFound");
 }
 
 #[test]
-fn pods_of_an_unknown_priority_class_are_refused_until_there_is_one() {
+fn pods_are_created_once_their_priority_class_exists() {
     let mut world = with_node();
     let mut web = deployment("web", 1, "nginx");
     web["spec"]["template"]["spec"]["priorityClassName"] = json!("high");
-    world.create("deployments.apps", web);
-    world.settle();
+    world.create_and_settle("deployments.apps", web);
     assert!(world.list("pods", "default").is_empty());
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
-    world.create("priorityclasses.scheduling.k8s.io", class);
-    world.settle();
+    world.create_and_settle("priorityclasses.scheduling.k8s.io", class);
     assert_eq!(world.list("pods", "default")[0]["spec"]["priority"], 1000);
 }
 
 #[test]
-fn quotas_tell_what_is_used_of_them() {
+fn quota_status_reports_usage() {
     let mut world = with_node();
-    // What is created is charged by admission, which is not here; its turn comes every five minutes.
+    // This world has no quota admission to charge new objects, so wait for the periodic recount.
     let settle = |world: &mut World| {
         world.settle();
-        world.now_ms += 300_000;
-        world.settle();
+        world.advance(300_000);
     };
     let quota = |hard: Value| json!({"metadata": {"name": "q", "namespace": "default"}, "spec": {"hard": hard}});
     let hard = json!({"pods": "5", "count/replicasets.apps": "4", "services": "3", "limits.memory": "1Gi"});
@@ -525,9 +502,7 @@ fn quotas_tell_what_is_used_of_them() {
     let used =
         json!({"pods": "3", "count/replicasets.apps": "1", "services": "0", "limits.memory": "0"});
     assert_eq!(status(&world), json!({"hard": hard, "used": used}));
-    world.edit("deployments.apps", "default", "web", |web| {
-        web["spec"]["replicas"] = json!(1)
-    });
+    world.scale("deployments.apps", "web", 1);
     world.edit("resourcequotas", "default", "q", |quota| {
         quota["spec"]["hard"] = json!({"pods": "2"});
     });
@@ -536,7 +511,7 @@ fn quotas_tell_what_is_used_of_them() {
         status(&world),
         json!({"hard": {"pods": "2"}, "used": {"pods": "1"}})
     );
-    // Scoped quotas count what they are about only.
+    // A scoped quota only counts the objects in its scope.
     world.edit("resourcequotas", "default", "q", |quota| {
         quota["spec"]["scopes"] = json!(["NotBestEffort"]);
     });

@@ -1,6 +1,5 @@
-//! Claims, volumes and the directories of nodes, from the first claim to the last cleaning up.
+//! The binding, provisioning, protection and reclaiming of PersistentVolumes.
 
-use kontiki_controllers::Propagation;
 use serde_json::{Value, json};
 
 use crate::with_node;
@@ -34,15 +33,13 @@ fn phase(world: &World, resource: &str, name: &str) -> String {
 }
 
 #[test]
-fn a_claim_takes_the_smallest_volume_and_lets_it_go_as_the_policy_says() {
+fn claim_binds_the_smallest_volume_and_reclaim_policy_applies() {
     for (policy, after) in [("Retain", "Released"), ("Delete", "Failed")] {
         let mut world = with_node();
         world.create(VOLUMES, volume("large", "9Gi", policy));
-        world.create(VOLUMES, volume("small", "2Gi", policy));
-        world.settle();
+        world.create_and_settle(VOLUMES, volume("small", "2Gi", policy));
         assert_eq!(phase(&world, VOLUMES, "small"), "Available");
-        world.create(CLAIMS, claim("manual"));
-        world.settle();
+        world.create_and_settle(CLAIMS, claim("manual"));
         assert_eq!(phase(&world, CLAIMS, "data"), "Bound");
         assert_eq!(phase(&world, VOLUMES, "small"), "Bound");
         assert_eq!(phase(&world, VOLUMES, "large"), "Available");
@@ -52,33 +49,30 @@ fn a_claim_takes_the_smallest_volume_and_lets_it_go_as_the_policy_says() {
         let annotations = &bound["metadata"]["annotations"];
         assert_eq!(annotations["pv.kubernetes.io/bind-completed"], "yes");
         assert_eq!(annotations["pv.kubernetes.io/bound-by-controller"], "yes");
-        world.delete(CLAIMS, "default", "data", Propagation::Background);
-        world.settle();
+        world.delete_and_settle(CLAIMS, "default", "data");
         assert_eq!(phase(&world, VOLUMES, "small"), after, "{policy}");
     }
 }
 
 #[test]
-fn two_claims_never_share_a_volume_and_a_lost_one_is_told() {
+fn volume_is_bound_once_and_its_loss_is_reported() {
     let mut world = with_node();
     world.create(VOLUMES, volume("only", "2Gi", "Retain"));
     world.create(CLAIMS, claim("manual"));
     let mut other = claim("manual");
     other["metadata"]["name"] = json!("other");
-    world.create(CLAIMS, other);
-    world.settle();
+    world.create_and_settle(CLAIMS, other);
     let mut phases = [
         phase(&world, CLAIMS, "data"),
         phase(&world, CLAIMS, "other"),
     ];
     phases.sort();
     assert_eq!(phases, ["Bound", "Pending"]);
-    world.delete(VOLUMES, "", "only", Propagation::Background);
-    // A bound volume is held; somebody knows better.
-    world.edit(VOLUMES, "", "only", |it| {
+    world.delete(VOLUMES, "", "only");
+    // Force the deletion of the bound volume by removing its finalizer.
+    world.edit_and_settle(VOLUMES, "", "only", |it| {
         it["metadata"]["finalizers"] = json!([])
     });
-    world.settle();
     let mut phases = [
         phase(&world, CLAIMS, "data"),
         phase(&world, CLAIMS, "other"),
@@ -88,7 +82,7 @@ fn two_claims_never_share_a_volume_and_a_lost_one_is_told() {
 }
 
 #[test]
-fn a_reserved_volume_waits_for_its_claim_and_a_named_one_is_waited_for() {
+fn prebound_volumes_and_claims_wait_for_their_partner() {
     let mut world = with_node();
     let mut reserved = volume("reserved", "9Gi", "Retain");
     reserved["spec"]["claimRef"] = json!({"namespace": "default", "name": "data"});
@@ -97,90 +91,84 @@ fn a_reserved_volume_waits_for_its_claim_and_a_named_one_is_waited_for() {
     let mut named = claim("manual");
     named["metadata"]["name"] = json!("named");
     named["spec"]["volumeName"] = json!("later");
-    world.create(CLAIMS, named);
-    world.settle();
+    world.create_and_settle(CLAIMS, named);
     assert_eq!(phase(&world, VOLUMES, "reserved"), "Available");
     assert_eq!(phase(&world, CLAIMS, "named"), "Pending");
     world.create(CLAIMS, claim("manual"));
-    world.create(VOLUMES, volume("later", "3Gi", "Retain"));
-    world.settle();
+    world.create_and_settle(VOLUMES, volume("later", "3Gi", "Retain"));
     let bound = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(bound["spec"]["volumeName"], "reserved");
     assert_eq!(phase(&world, CLAIMS, "named"), "Bound");
 }
 
 #[test]
-fn a_directory_is_made_where_the_first_consumer_goes_and_removed_with_its_claim() {
+fn local_path_volume_is_provisioned_expanded_and_deleted() {
     let mut world = with_node();
     let mut open = claim("");
     open["spec"]
         .as_object_mut()
         .unwrap()
         .remove("storageClassName");
-    world.create(CLAIMS, open);
-    world.settle();
+    world.create_and_settle(CLAIMS, open);
     let pending = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(
         pending["spec"]["storageClassName"], "local-path",
         "the default"
     );
     assert_eq!(phase(&world, CLAIMS, "data"), "Pending");
-    world.edit(CLAIMS, "default", "data", |claim| {
+    world.edit_and_settle(CLAIMS, "default", "data", |claim| {
         claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
     });
-    world.settle();
     assert_eq!(phase(&world, CLAIMS, "data"), "Bound");
     let bound = world.get(CLAIMS, "default", "data").unwrap();
     let name = bound["spec"]["volumeName"].as_str().unwrap().to_owned();
-    let made = world.get(VOLUMES, "", &name).unwrap();
-    assert_eq!(made["spec"]["csi"]["volumeAttributes"]["node"], "n1");
-    assert_eq!(made["spec"]["persistentVolumeReclaimPolicy"], "Delete");
+    let provisioned = world.get(VOLUMES, "", &name).unwrap();
+    assert_eq!(provisioned["spec"]["csi"]["volumeAttributes"]["node"], "n1");
+    assert_eq!(
+        provisioned["spec"]["persistentVolumeReclaimPolicy"],
+        "Delete"
+    );
     let of_node = world.snapshot().by_field(VOLUMES, "spec.nodeName", "n1");
-    assert_eq!(of_node.len(), 1, "its agent finds it");
-    // It grows as it is asked to.
-    world.edit(CLAIMS, "default", "data", |claim| {
+    assert_eq!(of_node.len(), 1, "the volume should be indexed by its node");
+    // Expansion is granted at once.
+    world.edit_and_settle(CLAIMS, "default", "data", |claim| {
         claim["spec"]["resources"]["requests"]["storage"] = json!("5Gi");
     });
-    world.settle();
     let grown = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(grown["status"]["capacity"]["storage"], "5Gi");
-    world.delete(CLAIMS, "default", "data", Propagation::Background);
-    world.settle();
+    world.delete_and_settle(CLAIMS, "default", "data");
     assert!(world.get(VOLUMES, "", &name).is_none());
 }
 
 #[test]
-fn the_class_comes_back_and_keeps_what_was_changed() {
+fn default_storage_class_keeps_changes_and_is_recreated() {
     let mut world = with_node();
     let default = "storageclass.kubernetes.io/is-default-class";
-    world.edit(CLASSES, "", "local-path", |class| {
+    world.edit_and_settle(CLASSES, "", "local-path", |class| {
         class["metadata"]["annotations"][default] = json!("false");
     });
-    world.settle();
     let class = world.get(CLASSES, "", "local-path").unwrap();
     assert_eq!(class["metadata"]["annotations"][default], "false");
-    world.delete(CLASSES, "", "local-path", Propagation::Background);
-    world.settle();
+    world.delete_and_settle(CLASSES, "", "local-path");
     assert!(world.get(CLASSES, "", "local-path").is_some());
 }
 
 #[test]
-fn a_provisioner_outside_is_told_and_waited_for() {
+fn claim_is_annotated_for_an_external_provisioner() {
     let mut world = with_node();
     let class = json!({"metadata": {"name": "cloud"}, "provisioner": "disks.example.com"});
     world.create(CLASSES, class);
-    world.create(CLAIMS, claim("cloud"));
-    world.settle();
-    let told = world.get(CLAIMS, "default", "data").unwrap();
+    world.create_and_settle(CLAIMS, claim("cloud"));
+    let annotated = world.get(CLAIMS, "default", "data").unwrap();
     assert_eq!(
-        told["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"],
+        annotated["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"],
         "disks.example.com"
     );
     assert_eq!(phase(&world, CLAIMS, "data"), "Pending");
 }
 
 #[test]
-fn what_is_in_use_is_deleted_after_its_last_user() {
+fn claims_and_volumes_in_use_are_protected() {
     let mut world = with_node();
     world.create(VOLUMES, volume("small", "2Gi", "Retain"));
     world.create(CLAIMS, claim("manual"));
@@ -189,16 +177,13 @@ fn what_is_in_use_is_deleted_after_its_last_user() {
         "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}],
             "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]},
     });
-    world.create("pods", pod);
-    world.settle();
+    world.create_and_settle("pods", pod);
     for (resource, namespace, name) in [(CLAIMS, "default", "data"), (VOLUMES, "", "small")] {
-        world.delete(resource, namespace, name, Propagation::Background);
-        world.settle();
+        world.delete_and_settle(resource, namespace, name);
         let held = world.get(resource, namespace, name).unwrap();
         assert!(held["metadata"]["deletionTimestamp"].is_string(), "{name}");
     }
-    world.delete("pods", "default", "user", Propagation::Background);
-    world.settle();
+    world.delete_and_settle("pods", "default", "user");
     assert_eq!(world.get(CLAIMS, "default", "data"), None);
     assert_eq!(world.get(VOLUMES, "", "small"), None);
 }

@@ -1,8 +1,7 @@
-//! A small world for controllers: an in-memory state, a clock that is set, and a fake kubelet and scheduler.
+//! The test harness for controllers: an in-memory state, a manual clock, and a fake kubelet and scheduler.
 //!
-//! Every step reconciles the keys that changes concern against one snapshot and applies the writes, as the manager does;
-//! the fixpoint is reached when nothing changes any more. Then a look at everything must find nothing to do either: what
-//! it finds no watch tells of.
+//! Like the manager, each step reconciles the affected keys against one snapshot and applies the writes. The fixpoint is reached
+//! when nothing changes anymore. A full resync must then find nothing to do either, or else a watch is missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +12,8 @@ use kontiki_base::random::SeededRandom;
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
-    Answer, Answers, CONTROLLERS, Error, Plan, Propagation, Question, Settings, View, Write,
-    defined,
+    ApiResponse, ApiResponses, CONTROLLERS, Error, Plan, Propagation, Question, Settings, View,
+    Write, served_kinds,
 };
 use kontiki_kinds::{Kinds, by_resource};
 use kontiki_registry::testing::{fixture_writer, ready, update_op};
@@ -24,41 +23,40 @@ use kontiki_state::{
 };
 use serde_json::{Value, json};
 
-use crate::news::{Job, News, all};
+use crate::work_queue::{WorkItem, WorkQueue, all_keys};
 
-/// What must hold of every state.
+/// An invariant of every state.
 pub type Check = Box<dyn Fn(&Snapshot)>;
-/// Answers controllers' questions.
+/// Answers the API requests of controllers.
 pub type Api = Box<dyn Fn(&Question) -> Result<Value, String>>;
 
 pub struct World {
     pub state: State,
     pub now_ms: u64,
     index: u64,
-    bits: u64,
+    seed: u64,
     pub settings: Settings,
     pub kinds: Kinds,
     pub heartbeats: BTreeMap<String, u64>,
     /// Checked after every applied step.
     pub check: Option<Check>,
-    /// The resource whose creations admission refuses.
-    pub refuses: Option<&'static str>,
-    /// Pods are made ready by the fake kubelet.
+    /// The resource whose creates admission rejects.
+    pub rejects: Option<&'static str>,
+    /// Whether the fake kubelet runs pods.
     pub kubelet: bool,
-    pub n_steps: usize,
-    /// Controllers' writes until the manager dies once, in the midst of a plan.
-    pub dies_after: Option<usize>,
-    /// Steps until the manager once sees nothing of what is there.
-    pub misses: Option<usize>,
-    /// The controllers that run, by name; if none are named, all but the one that defines the Gateway API's kinds: these
-    /// are large, and every world would pay for them at every step.
+    /// The number of controller writes until the manager crashes once, possibly in the middle of a plan.
+    pub crashes_after: Option<usize>,
+    /// The number of steps until the manager skips one.
+    pub skips_step: Option<usize>,
+    /// The names of the controllers to run. `None` runs all except the one that creates the Gateway API's CRDs, which are so
+    /// large that they would slow down every step.
     pub only: Option<&'static [&'static str]>,
-    /// Views of the past, if they are kept: a controller may be shown them again.
-    pub past: Option<Vec<Snapshot>>,
-    /// Who answers questions; without him there is no answer.
+    /// If set, collects the snapshot of each step, to be replayed as a stale view.
+    pub history: Option<Vec<Snapshot>>,
+    /// Without it, all API requests fail.
     pub api: Option<Api>,
-    answers: Answers,
-    news: News,
+    responses: ApiResponses,
+    queue: WorkQueue,
 }
 
 /// Admission that rejects the creates of one resource.
@@ -74,7 +72,7 @@ impl Admission for RejectCreates {
         _: &'a Attributes<'a>,
         _: &'a mut Value,
     ) -> BoxFuture<'a, Result<(), Status>> {
-        Box::pin(async { Err(Status::new(Reason::Forbidden, "it is refused")) })
+        Box::pin(async { Err(Status::new(Reason::Forbidden, "rejected by the test")) })
     }
 
     fn validate<'a>(
@@ -89,20 +87,20 @@ impl Admission for RejectCreates {
 
 impl World {
     pub fn new() -> Self {
-        let mut world = Self::with(State::new());
+        let mut world = Self::from_state(State::new());
         world.settle();
         world
     }
 
-    /// One in which only some controllers ever run: it has little else.
-    pub fn of(only: &'static [&'static str]) -> Self {
-        let mut world = Self::with(State::new());
+    /// A world in which only the named controllers run.
+    pub fn with_controllers(only: &'static [&'static str]) -> Self {
+        let mut world = Self::from_state(State::new());
         world.only = Some(only);
         world.settle();
         world
     }
 
-    /// Another world that begins where this one is, and draws the same numbers.
+    /// A copy of this world that continues with the same random numbers.
     pub fn fork(&self) -> Self {
         let snapshot = self.snapshot();
         let origin = Origin {
@@ -114,33 +112,32 @@ impl World {
         let objects = objects.map(|object| Object::decode(&object.encode()).unwrap());
         Self {
             index: self.index,
-            bits: self.bits,
+            seed: self.seed,
             heartbeats: self.heartbeats.clone(),
             only: self.only,
-            ..Self::with(State::load(origin, objects).unwrap())
+            ..Self::from_state(State::load(origin, objects).unwrap())
         }
     }
 
-    fn with(state: State) -> Self {
+    fn from_state(state: State) -> Self {
         Self {
             state,
             now_ms: 1_767_322_800_000,
             index: 0,
-            bits: 1,
+            seed: 1,
             settings: Settings::default(),
             kinds: Kinds::built_in(),
             heartbeats: BTreeMap::new(),
             check: None,
-            refuses: None,
+            rejects: None,
             kubelet: true,
-            n_steps: 0,
-            dies_after: None,
-            misses: None,
+            crashes_after: None,
+            skips_step: None,
             only: None,
-            past: None,
+            history: None,
             api: None,
-            answers: Answers::new(),
-            news: News::default(),
+            responses: ApiResponses::new(),
+            queue: WorkQueue::default(),
         }
     }
 
@@ -148,7 +145,7 @@ impl World {
         self.state.snapshot()
     }
 
-    /// Returns whether all is done.
+    /// Returns whether all operations succeeded.
     fn apply(&mut self, proposal: Proposal) -> bool {
         self.index += 1;
         let proposals = vec![proposal];
@@ -157,24 +154,24 @@ impl World {
             .apply(self.index, 1, &Command::Batch { proposals });
         self.state.validate().unwrap();
         if let Some(check) = &self.check {
-            check(&self.state.snapshot());
+            check(&self.snapshot());
         }
         applied.results.iter().flatten().all(OpResult::is_done)
     }
 
-    /// Commits what a user writes.
+    /// Commits the writes of a user.
     pub fn commit(&mut self, writes: Vec<Write>, atomic: bool) {
         self.commit_as(
-            fixture_writer(&self.snapshot(), self.now_ms, self.bits),
+            fixture_writer(&self.snapshot(), self.now_ms, self.seed),
             writes,
             atomic,
         );
     }
 
-    /// Returns whether all is done.
+    /// Returns whether all writes succeeded.
     fn commit_as(&mut self, writer: Component, writes: Vec<Write>, atomic: bool) -> bool {
         // Only creates advance the seed, so that generated names do not depend on how often other writes were repeated.
-        self.bits += u64::from(
+        self.seed += u64::from(
             writes
                 .iter()
                 .any(|write| matches!(write, Write::Create { .. })),
@@ -188,14 +185,14 @@ impl World {
             invalid.is_none(),
             "a controller wrote an invalid object: {invalid:?}"
         );
-        let is_whole = committed.rejections.is_empty() && !committed.is_truncated;
+        let is_complete = committed.rejections.is_empty() && !committed.is_truncated;
         if committed.ops.is_empty() {
-            return is_whole;
+            return is_complete;
         }
         let mut proposal = Proposal::batch(committed.ops);
         proposal.atomic = atomic;
         proposal.admissible().unwrap();
-        self.apply(proposal) && is_whole
+        self.apply(proposal) && is_complete
     }
 
     pub fn create(&mut self, resource: &str, object: Value) {
@@ -208,7 +205,7 @@ impl World {
         self.commit(vec![write], false);
     }
 
-    /// A node that is heard of for ever.
+    /// Adds a ready node whose heartbeat never expires.
     pub fn add_node(&mut self, name: &str) {
         let labels = json!({"kubernetes.io/hostname": name});
         self.create(
@@ -228,11 +225,7 @@ impl World {
         name: &str,
         edit: impl FnOnce(&mut Value),
     ) {
-        let stored = self
-            .state
-            .snapshot()
-            .find(resource, namespace, name)
-            .unwrap();
+        let stored = self.snapshot().find(resource, namespace, name).unwrap();
         let mut object = stored.value();
         edit(&mut object);
         let (key, revision) = (stored.key.clone(), stored.revision);
@@ -247,18 +240,14 @@ impl World {
         );
     }
 
-    pub fn delete(
+    pub fn delete_with(
         &mut self,
         resource: &str,
         namespace: &str,
         name: &str,
         propagation: Propagation,
     ) {
-        let stored = self
-            .state
-            .snapshot()
-            .find(resource, namespace, name)
-            .unwrap();
+        let stored = self.snapshot().find(resource, namespace, name).unwrap();
         let (key, uid) = (stored.key.clone(), stored.header.uid.clone());
         let write = Write::Delete {
             key,
@@ -271,8 +260,51 @@ impl World {
         self.commit(vec![write], false);
     }
 
+    /// Sets `spec.replicas` of an object in the default namespace.
+    pub fn scale(&mut self, resource: &str, name: &str, replicas: i32) {
+        self.edit(resource, "default", name, |it| {
+            it["spec"]["replicas"] = json!(replicas)
+        });
+    }
+
+    pub fn delete(&mut self, resource: &str, namespace: &str, name: &str) {
+        self.delete_with(resource, namespace, name, Propagation::Background);
+    }
+
+    pub fn create_and_settle(&mut self, resource: &str, object: Value) {
+        self.create(resource, object);
+        self.settle();
+    }
+
+    pub fn edit_and_settle(
+        &mut self,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+        edit: impl FnOnce(&mut Value),
+    ) {
+        self.edit(resource, namespace, name, edit);
+        self.settle();
+    }
+
+    pub fn scale_and_settle(&mut self, resource: &str, name: &str, replicas: i32) {
+        self.scale(resource, name, replicas);
+        self.settle();
+    }
+
+    pub fn delete_and_settle(&mut self, resource: &str, namespace: &str, name: &str) {
+        self.delete(resource, namespace, name);
+        self.settle();
+    }
+
+    /// Advances the clock, and runs to the fixpoint.
+    pub fn advance(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.settle();
+    }
+
     pub fn list(&self, resource: &str, namespace: &str) -> Vec<Value> {
-        let snapshot = self.state.snapshot();
+        let snapshot = self.snapshot();
         snapshot
             .list(resource, Some(namespace), None)
             .map(|object| object.value())
@@ -280,35 +312,32 @@ impl World {
     }
 
     pub fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
-        self.state
-            .snapshot()
+        self.snapshot()
             .find(resource, namespace, name)
             .map(|object| object.value())
     }
 
-    /// One round of all that there is to look at. Returns whether something changed.
+    /// Reconciles all queued keys and runs the kubelet. Returns whether anything changed.
     pub fn step(&mut self) -> bool {
-        let before = self.state.snapshot().revision();
-        let snapshot = self.state.snapshot();
-        if let Some(past) = &mut self.past {
-            past.push(snapshot.clone());
+        let before = self.snapshot().revision();
+        let snapshot = self.snapshot();
+        if let Some(history) = &mut self.history {
+            history.push(snapshot.clone());
         }
-        let misses = self.misses == Some(0);
-        self.misses = self.misses.and_then(|left| left.checked_sub(1));
-        let mortal = self.dies_after.is_some();
-        let has_asked = misses || self.reconcile(&snapshot, false);
-        let died = mortal && self.dies_after.is_none();
+        let skips_step = self.skips_step == Some(0);
+        self.skips_step = self.skips_step.and_then(|left| left.checked_sub(1));
+        let may_crash = self.crashes_after.is_some();
+        let sent_requests = skips_step || self.reconcile(&snapshot, false);
+        let crashed = may_crash && self.crashes_after.is_none();
         self.run_pods();
-        self.n_steps += 1;
-        died || has_asked || self.state.snapshot().revision() != before
+        crashed || sent_requests || self.snapshot().revision() != before
     }
 
-    /// Controllers act on a view, of now or of the past: on what is new, or on everything. Returns whether one asked
-    /// something.
-    pub fn reconcile(&mut self, snapshot: &Snapshot, everything: bool) -> bool {
+    /// Reconciles the queued keys, or all keys, against a current or stale snapshot. Returns whether an API request was made.
+    pub fn reconcile(&mut self, snapshot: &Snapshot, resync: bool) -> bool {
         let heartbeats = self.heartbeats.clone();
         let settings = self.settings.clone();
-        self.kinds = defined(&self.kinds, snapshot);
+        self.kinds = served_kinds(&self.kinds, snapshot);
         let kinds = self.kinds.clone();
         let view = View {
             snapshot,
@@ -317,47 +346,50 @@ impl World {
             leader_since_ms: 0,
             settings: &settings,
             kinds: &kinds,
-            answers: &self.answers,
-            unreadable: &|_| (),
+            responses: &self.responses,
+            on_decode_error: &|_| (),
         };
         let only = self.only;
         let runs = |name: &str| match only {
             Some(only) => only.contains(&name),
             None => name != "gateway-api-controller",
         };
-        let mut jobs = if everything {
-            all(&view)
+        let mut items = if resync {
+            all_keys(&view)
         } else {
-            self.news.take(&view)
+            self.queue.take(&view)
         };
-        jobs.retain(|(idx, _)| {
+        items.retain(|(idx, _)| {
             let name = CONTROLLERS[*idx].name();
-            // What is charged to a quota is counted again by time alone.
-            runs(name) && !(everything && name == "resourcequota-controller")
+            // Quotas are recounted periodically, so a resync may find work without a watch being missing.
+            runs(name) && !(resync && name == "resourcequota-controller")
         });
-        let reconcile = |job: Job| match CONTROLLERS[job.0].reconcile(&view, &job.1) {
-            // It is tried again when something changes.
-            Err(Error::Undecodable(_)) => (Plan::none(), job),
-            plan => (plan.unwrap(), job),
+        let reconcile = |item: WorkItem| match CONTROLLERS[item.0].reconcile(&view, &item.1) {
+            // The key is retried when something changes.
+            Err(Error::Undecodable(_)) => (Plan::default(), item),
+            plan => (plan.unwrap(), item),
         };
-        let plans: Vec<(Plan, Job)> = jobs.into_iter().map(reconcile).collect();
-        let mut has_asked = false;
-        for (plan, job) in plans {
-            for question in plan.asks {
-                has_asked = true;
-                self.answer(question);
-                self.news.come_back(job.clone(), self.now_ms);
+        let plans: Vec<(Plan, WorkItem)> = items.into_iter().map(reconcile).collect();
+        let mut sent_requests = false;
+        for (plan, item) in plans {
+            for api_request in plan.requests {
+                sent_requests = true;
+                self.respond(api_request);
+                self.queue.requeue_at(item.clone(), self.now_ms);
             }
             if let Some(after) = plan.requeue_after {
                 let at_ms = self.now_ms + after.as_millis() as u64;
-                self.news.come_back(job.clone(), at_ms);
+                self.queue.requeue_at(item.clone(), at_ms);
             }
-            let n_writes = plan.writes.len().min(self.dies_after.unwrap_or(usize::MAX));
+            let num_writes = plan
+                .writes
+                .len()
+                .min(self.crashes_after.unwrap_or(usize::MAX));
             let mut writes = plan.writes;
-            if !plan.atomic || n_writes == 0 {
-                writes.truncate(n_writes);
+            if !plan.atomic || num_writes == 0 {
+                writes.truncate(num_writes);
             }
-            let controller = CONTROLLERS[job.0];
+            let controller = CONTROLLERS[item.0];
             let actor = Actor::Controller {
                 name: controller.name(),
                 field_manager: controller.field_manager(),
@@ -365,74 +397,81 @@ impl World {
             let registry = Registry::new(
                 self.snapshot(),
                 self.now_ms,
-                Arc::new(SeededRandom::new(self.bits)),
+                Arc::new(SeededRandom::new(self.seed)),
             );
-            let writer = Component::new(registry, actor, Arc::new(RejectCreates(self.refuses)));
+            let writer = Component::new(registry, actor, Arc::new(RejectCreates(self.rejects)));
             if !self.commit_as(writer, writes, plan.atomic) {
-                self.news.come_back(job, self.now_ms);
+                self.queue.requeue_at(item, self.now_ms);
             }
-            self.dies_after = self.dies_after.map(|left| left - n_writes);
-            if self.dies_after == Some(0) {
-                self.dies_after = None;
-                self.start_over();
-                return has_asked;
+            self.crashes_after = self.crashes_after.map(|left| left - num_writes);
+            if self.crashes_after == Some(0) {
+                self.crashes_after = None;
+                self.restart_manager();
+                return sent_requests;
             }
         }
-        has_asked
+        sent_requests
     }
 
-    /// When a controller looks again although nothing has changed.
-    pub fn next_look_ms(&self) -> Option<u64> {
-        self.news.next_ms()
+    /// When the next requeued key is due.
+    pub fn next_requeue_ms(&self) -> Option<u64> {
+        self.queue.next_ms()
     }
 
-    fn answer(&mut self, question: Question) {
-        let nobody = || Err("the server could not find the requested resource".to_owned());
-        let body = self.api.as_ref().map_or_else(nobody, |api| api(&question));
-        let answer = Answer {
+    fn respond(&mut self, api_request: Question) {
+        let not_found = || Err("the server could not find the requested resource".to_owned());
+        let body = self
+            .api
+            .as_ref()
+            .map_or_else(not_found, |api| api(&api_request));
+        let respond = ApiResponse {
             at_ms: self.now_ms,
             body: body.map(std::sync::Arc::new),
         };
-        self.answers.insert(question, answer);
+        self.responses.insert(api_request, respond);
     }
 
-    /// Another manager takes over, which has seen nothing yet.
-    pub fn start_over(&mut self) {
-        self.news = News::default();
+    /// Simulates a new leader, which relists everything.
+    pub fn restart_manager(&mut self) {
+        self.queue = WorkQueue::default();
     }
 
-    /// Runs until nothing changes, and a look at everything finds nothing to do.
+    /// Runs to the fixpoint, and asserts that a full resync finds nothing to do.
     pub fn settle(&mut self) {
         let mut last = 0;
         for _ in 0..100 {
-            last = self.state.snapshot().revision();
+            last = self.snapshot().revision();
             if !self.step() {
                 self.reconcile(&self.snapshot(), true);
                 let snapshot = self.snapshot();
                 let new = snapshot.objects().find(|object| object.revision > last);
                 assert!(
                     new.is_none(),
-                    "no watch told of this: {:?}",
+                    "a watch is missing, only the resync wrote this: {:?}",
                     new.map(|it| it.value())
                 );
-                assert_eq!(snapshot.revision(), last, "no watch told of a deletion");
+                assert_eq!(
+                    snapshot.revision(),
+                    last,
+                    "a watch is missing for a deletion"
+                );
                 return;
             }
         }
-        let snapshot = self.state.snapshot();
-        let restless = snapshot.objects().filter(|object| object.revision > last);
-        let restless: Vec<String> = restless.map(|it| format!("{}", it.value())).collect();
-        panic!("no fixpoint, still changing: {restless:#?}");
+        let snapshot = self.snapshot();
+        let changing = snapshot.objects().filter(|object| object.revision > last);
+        let changing: Vec<String> = changing.map(|it| format!("{}", it.value())).collect();
+        panic!("no fixpoint, still changing: {changing:#?}");
     }
 
-    /// Binds pods, makes them ready, ends those that are deleted.
+    /// Binds pods, makes them ready, and removes deleted ones.
     fn run_pods(&mut self) {
         if !self.kubelet {
             return;
         }
         let kind = by_resource("pods").unwrap();
         let mut ops = Vec::new();
-        for object in self.state.snapshot().list("pods", None, None) {
+        for object in self.snapshot().list("pods", None, None) {
             let mut pod = object.value();
             let pre = Precondition::revision(object.revision);
             let phase = pod["status"]["phase"]
@@ -449,7 +488,7 @@ impl World {
                     continue;
                 }
             } else if phase != "Running" && phase != "Succeeded" && phase != "Failed" {
-                pod["spec"]["nodeName"] = pinned(&pod).unwrap_or_else(|| json!("n1"));
+                pod["spec"]["nodeName"] = pinned_node(&pod).unwrap_or_else(|| json!("n1"));
                 pod["status"] = json!({
                     "phase": "Running", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}],
                     "startTime": time::rfc3339(self.now_ms),
@@ -466,10 +505,9 @@ impl World {
         }
     }
 
-    /// Ends the pods of a job, as its containers would.
+    /// Finishes all running pods with the given phase.
     pub fn end_pods(&mut self, phase: &str) {
         let pods: Vec<Key> = self
-            .state
             .snapshot()
             .list("pods", None, None)
             .map(|pod| pod.key.clone())
@@ -485,8 +523,8 @@ impl World {
     }
 }
 
-/// The node that a daemon's pod asks for.
-fn pinned(pod: &Value) -> Option<Value> {
+/// The node that a DaemonSet's pod is pinned to.
+fn pinned_node(pod: &Value) -> Option<Value> {
     let terms = pod.pointer(
         "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms",
     )?;

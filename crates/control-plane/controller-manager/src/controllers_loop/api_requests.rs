@@ -1,0 +1,79 @@
+//! Sends the requests that controllers make to other APIs, such as metrics. Keys that need the same response share one
+//! request, and the response is cached for a while.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use kontiki_controllers::{ApiResponse, ApiResponses, Question};
+use serde_json::Value;
+
+use super::WorkItem;
+use crate::Ask;
+
+/// The maximum number of requests in flight.
+const MAX_IN_FLIGHT: usize = 256;
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long responses are cached. This is longer than any controller considers them fresh.
+const CACHE_TTL_MS: u64 = 60_000;
+
+type Body = Result<Arc<Value>, String>;
+
+#[derive(Default)]
+pub(super) struct RequestCache {
+    pub(super) responses: ApiResponses,
+    waiting: BTreeMap<Question, Vec<WorkItem>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, (Question, Body)>>,
+}
+
+/// Whether a request has to wait for one in flight: an identical one, or another CSI call for the same object. This keeps a
+/// volume from being detached from a node while it is being attached there.
+fn waits_for(request: &Question, sent: &Question) -> bool {
+    let are_calls = request.body.is_some() && sent.body.is_some();
+    request == sent || (are_calls && request.query == sent.query)
+}
+
+impl RequestCache {
+    /// Sends a request for a key, or makes the key wait for the response to an identical one. Returns false if too many
+    /// requests are in flight.
+    pub(super) fn send(&mut self, client: &Ask, request: Question, item: &WorkItem) -> bool {
+        let mut pending = self.waiting.iter_mut();
+        if let Some((_, waiting)) = pending.find(|(sent, _)| waits_for(&request, sent)) {
+            if !waiting.contains(item) {
+                waiting.push(item.clone());
+            }
+            return true;
+        }
+        if self.in_flight.len() >= MAX_IN_FLIGHT {
+            return false;
+        }
+        let in_flight = client(request.clone());
+        self.waiting.insert(request.clone(), vec![item.clone()]);
+        self.in_flight.push(Box::pin(async move {
+            let body = tokio::time::timeout(TIMEOUT, in_flight).await;
+            let timed_out = |_| Err("the request timed out".to_owned());
+            (request, body.unwrap_or_else(timed_out))
+        }));
+        true
+    }
+
+    /// Waits for the next response. Returns `None` if no request is in flight.
+    pub(super) async fn next(&mut self) -> Option<(Question, Body)> {
+        self.in_flight.next().await
+    }
+
+    /// Caches a response, and returns the work items that waited for it.
+    pub(super) fn take(&mut self, request: Question, body: Body, now_ms: u64) -> Vec<WorkItem> {
+        let waiting = self.waiting.remove(&request).unwrap_or_default();
+        self.responses
+            .retain(|_, response| response.at_ms + CACHE_TTL_MS > now_ms);
+        let response = ApiResponse {
+            at_ms: now_ms,
+            body,
+        };
+        self.responses.insert(request, response);
+        waiting
+    }
+}

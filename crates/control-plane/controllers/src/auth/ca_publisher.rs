@@ -1,0 +1,121 @@
+//! The ConfigMaps that publish the cluster's certificate authorities.
+//!
+//! `kube-root-ca.crt` is in every namespace, so that pods can verify the API server. `extension-apiserver-authentication`
+//! tells aggregated API servers which CAs to trust for client certificates and for this server's front proxy certificate.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_base::resources::{CONFIG_MAPS, NAMESPACES};
+use kontiki_state::Object;
+use kontiki_state::command::CONFIGURATION;
+use serde_json::json;
+
+use crate::framework::prelude::*;
+use crate::framework::view::Settings;
+use crate::{namespace_is_active, namespace_key};
+
+const ROOT_CA: &str = "kube-root-ca.crt";
+const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when \
+                                   using internal endpoints such as the internal service IP or \
+                                   kubernetes.default.svc. No other usage is guaranteed across \
+                                   distributions of Kubernetes clusters.";
+const EXTENSIONS: &str = "extension-apiserver-authentication";
+/// The namespace of the ConfigMap for aggregated API servers.
+const EXTENSIONS_NAMESPACE: &str = "kube-system";
+/// The common name of the client certificate that this server presents to aggregated API servers.
+pub const FRONT_PROXY_NAME: &str = "front-proxy-client";
+
+pub struct Authorities;
+
+impl Controller for Authorities {
+    fn name(&self) -> &'static str {
+        "root-ca-certificate-publisher-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(NAMESPACES, own_key),
+                Watch::new(CONFIG_MAPS, if_published),
+                // Changes with each step of a CA rotation.
+                Watch::new(CONFIGURATION, |view, _| view.keys(NAMESPACES)),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        let namespace = &*key.name;
+        if !namespace_is_active(view, namespace) {
+            return Ok(plan);
+        }
+        let settings = view.settings;
+        if !settings.root_ca_pem.is_empty() {
+            let data = BTreeMap::from([("ca.crt".to_owned(), settings.root_ca_pem.clone())]);
+            let description = Some(ROOT_CA_DESCRIPTION);
+            publish(&mut plan, view, (namespace, ROOT_CA), description, data)?;
+        }
+        if namespace == EXTENSIONS_NAMESPACE && !settings.front_proxy_ca_pem.is_empty() {
+            let data = extension_auth_data(settings);
+            publish(&mut plan, view, (namespace, EXTENSIONS), None, data)?;
+        }
+        Ok(plan)
+    }
+}
+
+fn if_published(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let (namespace, name) = (&*object.key.namespace, &*object.key.name);
+    if name == ROOT_CA || (name == EXTENSIONS && namespace == EXTENSIONS_NAMESPACE) {
+        namespace_key(view, object)
+    } else {
+        Vec::new()
+    }
+}
+
+/// Creates a ConfigMap, or restores its data.
+fn publish(
+    plan: &mut Plan,
+    view: &View<'_>,
+    (namespace, name): (&str, &str),
+    description: Option<&str>,
+    data: BTreeMap<String, String>,
+) -> Result<(), Error> {
+    let described = |text: &str| ("kubernetes.io/description".to_owned(), text.to_owned());
+    match view.get::<ConfigMap>(namespace, name)? {
+        Some(map) => plan.edit(&map.object, |value| value["data"] = json!(data)),
+        None => plan.create(&ConfigMap {
+            metadata: ObjectMeta {
+                name: Some(name.into()),
+                namespace: Some(namespace.into()),
+                annotations: description.map(|text| BTreeMap::from([described(text)])),
+                ..ObjectMeta::default()
+            },
+            data: Some(data),
+            ..ConfigMap::default()
+        }),
+    }
+    Ok(())
+}
+
+/// The CAs, and the headers that identify the user of a forwarded request, for aggregated API servers.
+fn extension_auth_data(settings: &Settings) -> BTreeMap<String, String> {
+    let list = |item: &str| json!([item]).to_string();
+    let data = [
+        ("client-ca-file", settings.root_ca_pem.clone()),
+        (
+            "requestheader-client-ca-file",
+            settings.front_proxy_ca_pem.clone(),
+        ),
+        ("requestheader-allowed-names", list(FRONT_PROXY_NAME)),
+        ("requestheader-username-headers", list("X-Remote-User")),
+        ("requestheader-uid-headers", list("X-Remote-Uid")),
+        ("requestheader-group-headers", list("X-Remote-Group")),
+        (
+            "requestheader-extra-headers-prefix",
+            list("X-Remote-Extra-"),
+        ),
+    ];
+    BTreeMap::from(data.map(|(key, value)| (key.to_owned(), value)))
+}

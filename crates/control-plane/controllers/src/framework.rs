@@ -1,0 +1,14 @@
+//! What all controllers share: their input (`View`), their output (`Plan`), ownership, and helpers for pods and nodes.
+
+pub(crate) mod api_request;
+pub(crate) mod conditions;
+pub(crate) mod nodes;
+pub(crate) mod ownership;
+pub(crate) mod partial_pod;
+pub(crate) mod plan;
+pub(crate) mod pods;
+pub(crate) mod prelude;
+pub(crate) mod selector;
+#[cfg(test)]
+pub(crate) mod testing;
+pub(crate) mod view;

@@ -1,0 +1,203 @@
+//! Adoption and release: an owner adopts matching objects that have no controller, and releases objects that no longer match
+//! its selector (upstream's `ControllerRefManager`).
+
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::ReplicationController;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::{Metadata, Resource};
+use kontiki_base::resources::REPLICA_SETS;
+use kontiki_state::Object;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::framework::plan::{Plan, to_value};
+use crate::framework::pods::controller_ref;
+use crate::framework::selector::selects;
+use crate::framework::view::{Stored, View, controller_of, resource_of, typed, with_metadata};
+use crate::{Error, WorkKey};
+
+/// The owner's objects of type `T` after adoption and release, which are added to the plan.
+pub fn claim<O, T>(
+    view: &View<'_>,
+    owner: &Stored<O>,
+    selector: &LabelSelector,
+    plan: &mut Plan,
+) -> Result<Vec<Stored<T>>, Error>
+where
+    O: Resource + Metadata<Ty = ObjectMeta>,
+    T: Resource + Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static,
+{
+    claim_named(view, owner, selector, &|_| true, plan)
+}
+
+/// Like `claim`, but for objects whose names are derived from their owner. Objects with other names are released and never
+/// adopted.
+pub fn claim_named<O, T>(
+    view: &View<'_>,
+    owner: &Stored<O>,
+    selector: &LabelSelector,
+    named: &dyn Fn(&str) -> bool,
+    plan: &mut Plan,
+) -> Result<Vec<Stored<T>>, Error>
+where
+    O: Resource + Metadata<Ty = ObjectMeta>,
+    T: Resource + Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static,
+{
+    let is_owner_deleting = owner.metadata().deletion_timestamp.is_some();
+    let mut claimed = Vec::new();
+    for object in view.controlled::<T>(owner.uid())? {
+        if selects(selector, object.metadata().labels.as_ref()) && named(object.name()) {
+            claimed.push(object);
+        } else if !is_owner_deleting {
+            release(&object.object, owner.uid(), plan);
+        }
+    }
+    if is_owner_deleting {
+        return Ok(claimed);
+    }
+    // Headers contain the labels and the owners' UIDs, so few objects have to be decoded to find orphans.
+    let namespace = Some(owner.namespace());
+    for object in view.snapshot.list(&resource_of::<T>(), namespace, None) {
+        let header = &object.header;
+        if !header.deleting
+            && !header.owners.contains(&owner.object.header.uid)
+            && named(&object.key.name)
+            && selects(selector, &header.labels)
+            && is_orphan(&object)
+        {
+            adopt(&object, &to_value(&controller_ref(owner)), plan);
+            claimed.push(typed::<T>(object)?);
+        }
+    }
+    Ok(claimed)
+}
+
+/// Whether an object has no controller. It may have other owners.
+pub fn is_orphan(object: &Object) -> bool {
+    let is_free = |metadata: &ObjectMeta| controller_of(metadata).is_none();
+    object.header.owners.is_empty() || with_metadata(object, is_free).unwrap_or(false)
+}
+
+/// Makes `reference` the controller of an object.
+pub fn adopt(object: &Object, reference: &Value, plan: &mut Plan) {
+    plan.edit(object, |value| {
+        let metadata = &mut value["metadata"];
+        if let Some(owners) = metadata["ownerReferences"].as_array_mut() {
+            owners.retain(|owner| owner["uid"] != reference["uid"]);
+            owners.push(reference.clone());
+        } else {
+            metadata["ownerReferences"] = json!([reference]);
+        }
+    });
+}
+
+/// Plans the removal of an owner reference.
+pub fn release(object: &Object, owner_uid: &str, plan: &mut Plan) {
+    plan.edit(object, |value| remove_owner(value, owner_uid));
+}
+
+pub fn remove_owner(value: &mut Value, owner_uid: &str) {
+    let Some(metadata) = value["metadata"].as_object_mut() else {
+        return;
+    };
+    let Some(owners) = metadata
+        .get_mut("ownerReferences")
+        .and_then(Value::as_array_mut)
+    else {
+        return;
+    };
+    owners.retain(|owner| owner["uid"] != owner_uid);
+    if owners.is_empty() {
+        metadata.remove("ownerReferences");
+    }
+}
+
+/// The key of an object's controller, if that is of kind `T`.
+pub fn controller_keys<T: Resource>(object: &Object) -> Vec<WorkKey> {
+    if object.header.owners.is_empty() {
+        return Vec::new();
+    }
+    let key = |metadata: &ObjectMeta| {
+        let owner = controller_of(metadata)?;
+        let is_of_kind = owner.kind == T::KIND && owner.api_version == T::API_VERSION;
+        is_of_kind.then(|| WorkKey::new(object.key.namespace.clone(), owner.name.as_str()))
+    };
+    let key = with_metadata(object, key).ok().flatten();
+    key.into_iter().collect()
+}
+
+/// Like `controller_keys`, but maps an orphan to the objects of kind `T` that could adopt it.
+fn owner_keys<T>(
+    view: &View<'_>,
+    object: &Object,
+    selector: fn(&T) -> Option<&LabelSelector>,
+) -> Vec<WorkKey>
+where
+    T: Resource + DeserializeOwned + Send + Sync + 'static,
+{
+    if !is_orphan(object) {
+        return controller_keys::<T>(object);
+    }
+    let candidates = view.list_decodable::<T>(Some(&object.key.namespace));
+    let matching = candidates.into_iter().filter(|candidate| {
+        selector(candidate).is_some_and(|selector| selects(selector, &object.header.labels))
+    });
+    matching
+        .map(|candidate| WorkKey::for_object(&candidate.object))
+        .collect()
+}
+
+pub fn pod_to_replica_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    owner_keys::<ReplicaSet>(view, object, |set| Some(&set.spec.as_ref()?.selector))
+}
+
+pub fn pod_to_replication_controllers(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    if !is_orphan(object) {
+        return controller_keys::<ReplicationController>(object);
+    }
+    let controllers = view.list_decodable::<ReplicationController>(Some(&object.key.namespace));
+    let matching = controllers.into_iter().filter(|it| {
+        let selector = it.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        selector.is_some_and(|desired| {
+            let mut desired = desired.iter();
+            desired.all(|(key, value)| object.header.label(key) == Some(value.as_str()))
+        })
+    });
+    matching.map(|it| WorkKey::for_object(&it.object)).collect()
+}
+
+/// For pods and ControllerRevisions.
+pub fn to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    owner_keys::<StatefulSet>(view, object, |set| Some(&set.spec.as_ref()?.selector))
+}
+
+/// For pods and ControllerRevisions.
+pub fn to_daemon_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    owner_keys::<DaemonSet>(view, object, |set| Some(&set.spec.as_ref()?.selector))
+}
+
+pub fn pod_to_jobs(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    owner_keys::<Job>(view, object, |job| job.spec.as_ref()?.selector.as_ref())
+}
+
+pub fn replica_set_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    owner_keys::<Deployment>(view, object, |deployment| {
+        Some(&deployment.spec.as_ref()?.selector)
+    })
+}
+
+/// Maps a pod to the Deployment of its ReplicaSet, because a `Recreate` rollout waits for the last old pod.
+pub fn pod_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let sets = controller_keys::<ReplicaSet>(object);
+    let found = sets
+        .iter()
+        .filter_map(|key| view.snapshot.find(REPLICA_SETS, &key.namespace, &key.name));
+    found
+        .flat_map(|set| controller_keys::<Deployment>(&set))
+        .collect()
+}
+
+pub fn job_to_cron_jobs(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    controller_keys::<CronJob>(object)
+}

@@ -1,0 +1,252 @@
+//! Properties of pods that several controllers need: whether a pod is active, ready or available, and the order in which pods
+//! are deleted.
+
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_state::Object;
+use serde_json::json;
+
+use crate::framework::plan::{Plan, to_value};
+use crate::framework::view::{Stored, View, created_ms, to_ms};
+
+/// The maximum length of a `generateName` prefix, which leaves room for the suffix.
+const PREFIX_CHARS: usize = 58;
+
+/// The maximum total size of the pods that one reconcile creates.
+const BURST_BYTES: usize = 8 << 20;
+
+/// The number of pods that one reconcile may create from the template in `owner`: `limit`, or fewer if the template is large.
+/// Each pod is a copy of it, which stays in memory until the plan is committed.
+pub fn burst(owner: &Object, limit: usize) -> usize {
+    (BURST_BYTES / owner.size_bytes().max(1)).clamp(1, limit)
+}
+
+/// The phase of a stored pod, read from its header without decoding it.
+pub fn header_phase(pod: &Object) -> PodPhase {
+    PodPhase::parse(pod.header.field("status.phase"))
+}
+
+pub fn is_finished(pod: &Pod) -> bool {
+    pod.phase().is_terminal()
+}
+
+pub fn is_deleting(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_some()
+}
+
+/// Whether a pod is assigned to a node.
+pub fn is_bound(pod: &Pod) -> bool {
+    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+    node.is_some_and(|node| !node.is_empty())
+}
+
+/// Whether a pod is neither finished nor being deleted.
+pub fn is_active(pod: &Pod) -> bool {
+    !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
+}
+
+pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == type_)
+}
+
+pub fn is_ready(pod: &Pod) -> bool {
+    condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
+}
+
+pub fn ready_since_ms(pod: &Pod) -> Option<u64> {
+    let ready = condition(pod, "Ready").filter(|ready| ready.status == "True")?;
+    Some(ready.last_transition_time.as_ref().map_or(0, to_ms))
+}
+
+/// The time until a ready pod is available: `Some(0)` if it already is, and `None` if it is not ready.
+pub fn available_in_ms(pod: &Pod, min_ready_seconds: i32, now_ms: u64) -> Option<u64> {
+    let since = ready_since_ms(pod)?;
+    let min_ready_ms = u64::try_from(min_ready_seconds).unwrap_or(0) * 1000;
+    if min_ready_ms == 0 {
+        // The node's clock, which `since` is from, may be ahead of ours.
+        return Some(0);
+    }
+    Some((since + min_ready_ms).saturating_sub(now_ms))
+}
+
+/// Whether a pod has been ready for `min_ready_seconds`. If it is still waiting for that, requeues the key.
+pub fn is_available(pod: &Pod, min_ready_seconds: i32, now_ms: u64, plan: &mut Plan) -> bool {
+    let wait = available_in_ms(pod, min_ready_seconds, now_ms);
+    if let Some(wait) = wait.filter(|wait| *wait > 0) {
+        plan.requeue_after_ms(wait);
+    }
+    wait == Some(0)
+}
+
+/// The time when a pod finished, as far as it is known (upstream's `getFinishedTime`): the end of its last container, or when
+/// it was no longer ready, or when it was deleted. For a pod that its node refused, it is the creation time.
+pub fn finished_ms(pod: &Pod) -> u64 {
+    let status = pod.status.as_ref();
+    let containers = status.and_then(|status| status.container_statuses.as_ref());
+    let ends = containers.into_iter().flatten().map(|container| {
+        let ended = container.state.as_ref()?.terminated.as_ref()?;
+        ended.finished_at.as_ref().map(to_ms)
+    });
+    let last_end = || ends.collect::<Option<Vec<u64>>>()?.into_iter().max();
+    let unready_since = || {
+        let ready = condition(pod, "Ready").filter(|ready| ready.status == "False")?;
+        ready.last_transition_time.as_ref().map(to_ms)
+    };
+    let deleted = || {
+        let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
+        let gone = pod.metadata.deletion_timestamp.as_ref().map(to_ms)?;
+        Some(gone.saturating_sub(grace.unsigned_abs() * 1000))
+    };
+    let created = || created_ms(&pod.metadata);
+    let finished = last_end().or_else(unready_since).or_else(deleted);
+    finished.unwrap_or_else(created)
+}
+
+/// The highest restart count among the containers.
+fn restarts(pod: &Pod) -> i32 {
+    let statuses = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.container_statuses.as_ref());
+    statuses
+        .into_iter()
+        .flatten()
+        .map(|status| status.restart_count)
+        .max()
+        .unwrap_or(0)
+}
+
+/// `controller.kubernetes.io/pod-deletion-cost`.
+fn deletion_cost(pod: &Pod) -> i32 {
+    let annotations = pod.metadata.annotations.as_ref();
+    let cost = annotations
+        .and_then(|annotations| annotations.get("controller.kubernetes.io/pod-deletion-cost"));
+    cost.and_then(|cost| cost.parse().ok()).unwrap_or(0)
+}
+
+/// Upstream's `ActivePodsWithRanks`: the smallest is deleted first. `rank` is the number of related pods on the node.
+pub fn deletion_rank(pod: &Pod, rank: usize, now_ms: u64) -> impl Ord + use<> {
+    let assigned = is_bound(pod);
+    let phase = match pod.phase() {
+        PodPhase::Pending => 0,
+        PodPhase::Unknown => 1,
+        _ => 2,
+    };
+    let newest_first = |since: Option<u64>| {
+        // Ages are compared on a logarithmic scale, as upstream does since LogarithmicScaleDown.
+        since.map_or(0, |since| {
+            let seconds = now_ms.saturating_sub(since) / 1000;
+            if seconds == 0 {
+                0
+            } else {
+                64 - seconds.leading_zeros()
+            }
+        })
+    };
+    let created = pod.metadata.creation_timestamp.as_ref().map(to_ms);
+    (
+        assigned,
+        phase,
+        is_ready(pod),
+        deletion_cost(pod),
+        std::cmp::Reverse(rank),
+        newest_first(ready_since_ms(pod)),
+        std::cmp::Reverse(restarts(pod)),
+        newest_first(created),
+        pod.metadata.uid.clone(),
+    )
+}
+
+/// A pod from a template. The write path completes its `generateName`.
+pub fn from_template(
+    template: &PodTemplateSpec,
+    namespace: &str,
+    generate_name: &str,
+    owner: OwnerReference,
+) -> Pod {
+    let from = template.metadata.clone().unwrap_or_default();
+    Pod {
+        metadata: ObjectMeta {
+            namespace: Some(namespace.into()),
+            generate_name: Some(generate_name.into()),
+            labels: from.labels,
+            annotations: from.annotations,
+            finalizers: from.finalizers,
+            owner_references: Some(vec![owner]),
+            ..ObjectMeta::default()
+        },
+        spec: template.spec.clone(),
+        status: None,
+    }
+}
+
+/// A controller reference to `owner`.
+pub fn controller_ref<T: k8s_openapi::Resource>(owner: &Stored<T>) -> OwnerReference {
+    OwnerReference {
+        api_version: T::API_VERSION.into(),
+        kind: T::KIND.into(),
+        name: owner.name().into(),
+        uid: owner.uid().into(),
+        controller: Some(true),
+        block_owner_deletion: Some(true),
+    }
+}
+
+/// The `generateName` prefix for an owner, truncated so that the generated name is valid.
+pub fn name_prefix(owner: &str) -> String {
+    name_prefix_with(owner, "-")
+}
+
+/// Like `name_prefix`, with a suffix that is never truncated.
+pub fn name_prefix_with(owner: &str, end: &str) -> String {
+    let room = PREFIX_CHARS.saturating_sub(end.len());
+    let mut prefix: String = owner.chars().take(room).collect();
+    prefix.push_str(end);
+    prefix
+}
+
+/// Sets a pod's `DisruptionTarget` condition, which reports why it is about to be deleted.
+pub fn mark_disrupted(
+    view: &View<'_>,
+    pod: &Stored<Pod>,
+    reason: &str,
+    message: &str,
+    plan: &mut Plan,
+) {
+    let condition = json!({
+        "type": "DisruptionTarget",
+        "status": "True",
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": to_value(&view.now()),
+    });
+    plan.edit_status(&pod.object, |value| {
+        let conditions = &mut value["status"]["conditions"];
+        if let Some(conditions) = conditions.as_array_mut() {
+            conditions.retain(|old| old["type"] != "DisruptionTarget");
+            conditions.push(condition);
+        } else {
+            *conditions = json!([condition]);
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn availability_ignores_clock_skew_without_min_ready_seconds() {
+        let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-02T03:00:00Z"});
+        let pod: Pod = serde_json::from_value(json!({"status": {"conditions": [ready]}})).unwrap();
+        let since = ready_since_ms(&pod).unwrap();
+        let hour_before = since - 3_600_000;
+        assert_eq!(available_in_ms(&pod, 0, hour_before), Some(0));
+        assert_eq!(available_in_ms(&pod, 5, since + 1000), Some(4000));
+        assert_eq!(available_in_ms(&pod, 5, since + 6000), Some(0));
+    }
+}

@@ -1,0 +1,281 @@
+//! The input of a controller: a snapshot of the whole state, the time, and the heartbeats of nodes.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use k8s_openapi::Resource;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
+use k8s_openapi::jiff::Timestamp;
+use kontiki_base::resources::PODS;
+use kontiki_kinds::Kinds;
+use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_state::{Object, Snapshot};
+use serde::de::DeserializeOwned;
+
+use crate::{ApiResponses, CertificateSigner, Error, PartialPod, WorkKey};
+
+/// Cluster configuration that is not stored as objects.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// Pod addresses of all nodes, such as `10.244.0.0/16`; an IPv6 network may follow after a comma.
+    pub cluster_cidr: String,
+    /// The network of service addresses, in CIDR notation.
+    pub service_cidr: String,
+    /// The prefix length of each node's IPv4 pod CIDR.
+    pub node_mask: u8,
+    /// Address of `default/kubernetes`.
+    pub kubernetes_service_ip: String,
+    /// Address of `kube-system/kube-dns`.
+    pub cluster_dns_ip: String,
+    /// Where the replicas serve the API: address and port, sorted.
+    pub api_endpoints: Vec<(String, u16)>,
+    /// The API's CA, for `kube-root-ca.crt`; empty to publish none.
+    pub root_ca_pem: String,
+    /// The SHA-256 of `root_ca_pem`, by which nodes detect a CA rotation. Empty if the CA was never rotated.
+    pub rotated_ca_digest: String,
+    /// The CA of the client certificate that is presented to aggregated API servers; empty to publish none.
+    pub front_proxy_ca_pem: String,
+    /// Signs with the API's CA; `None` to sign nothing.
+    pub signer: Option<Arc<dyn CertificateSigner>>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            cluster_cidr: "10.244.0.0/16".into(),
+            service_cidr: "10.96.0.0/16".into(),
+            node_mask: 24,
+            kubernetes_service_ip: "10.96.0.1".into(),
+            cluster_dns_ip: "10.96.0.10".into(),
+            api_endpoints: Vec::new(),
+            root_ca_pem: String::new(),
+            rotated_ca_digest: String::new(),
+            front_proxy_ca_pem: String::new(),
+            signer: None,
+        }
+    }
+}
+
+/// A consistent view of the cluster for one reconcile.
+pub struct View<'a> {
+    /// All objects at one revision.
+    pub snapshot: &'a Snapshot,
+    /// The current time, in Unix milliseconds.
+    pub now_ms: u64,
+    /// Returns the time of a node's last heartbeat, in Unix milliseconds.
+    pub heartbeats: &'a dyn Fn(&str) -> Option<u64>,
+    /// When this replica became leader: nodes get a full grace period from then on.
+    pub leader_since_ms: u64,
+    pub settings: &'a Settings,
+    /// The built-in kinds and those that the snapshot's CRDs define.
+    pub kinds: &'a Kinds,
+    /// The responses to the requests of earlier plans.
+    pub responses: &'a ApiResponses,
+    /// Called with the error if an object cannot be decoded but the controller can continue.
+    pub on_decode_error: &'a dyn Fn(&Error),
+}
+
+/// The kinds that are served at a snapshot. Unchanged CRDs are reused from `before`.
+pub fn served_kinds(before: &Kinds, snapshot: &Snapshot) -> Kinds {
+    let objects: Vec<Arc<Object>> = snapshot.list(DEFINITIONS, None, None).collect();
+    before.with(objects.iter().map(|object| {
+        let read = || Some(object.value());
+        (&*object.key.name, object.revision, read)
+    }))
+}
+
+/// A stored object together with its decoded form, to which it dereferences.
+#[derive(Debug)]
+pub struct Stored<T> {
+    pub object: Arc<Object>,
+    typed: Arc<T>,
+}
+
+impl<T> Clone for Stored<T> {
+    fn clone(&self) -> Self {
+        Self {
+            object: self.object.clone(),
+            typed: self.typed.clone(),
+        }
+    }
+}
+
+impl<T> Deref for Stored<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.typed
+    }
+}
+
+impl<T> Stored<T> {
+    pub fn name(&self) -> &str {
+        &self.object.key.name
+    }
+
+    pub fn namespace(&self) -> &str {
+        &self.object.key.namespace
+    }
+
+    pub fn uid(&self) -> &str {
+        &self.object.header.uid
+    }
+}
+
+/// The resource name of a type as used in store keys, such as `deployments.apps`.
+pub fn resource_of<T: Resource>() -> String {
+    match T::GROUP {
+        "" => T::URL_PATH_SEGMENT.to_owned(),
+        group => [T::URL_PATH_SEGMENT, ".", group].concat(),
+    }
+}
+
+/// Decodes a stored object.
+pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(
+    object: Arc<Object>,
+) -> Result<Stored<T>, Error> {
+    let typed = decoded::<T>(&object)?;
+    Ok(Stored { object, typed })
+}
+
+fn decoded<T: DeserializeOwned + Send + Sync + 'static>(object: &Object) -> Result<Arc<T>, Error> {
+    let typed = object.typed::<T>();
+    typed.map_err(|error| Error::Undecodable(error.to_string()))
+}
+
+impl View<'_> {
+    pub fn get<T>(&self, namespace: &str, name: &str) -> Result<Option<Stored<T>>, Error>
+    where
+        T: Resource + DeserializeOwned + Send + Sync + 'static,
+    {
+        self.snapshot
+            .find(&resource_of::<T>(), namespace, name)
+            .map(typed)
+            .transpose()
+    }
+
+    /// The objects of a namespace, or of all. Fails if one cannot be decoded, for callers that must not mistake it for absent.
+    pub fn list<T>(&self, namespace: Option<&str>) -> Result<Vec<Stored<T>>, Error>
+    where
+        T: Resource + DeserializeOwned + Send + Sync + 'static,
+    {
+        self.snapshot
+            .list(&resource_of::<T>(), namespace, None)
+            .map(typed)
+            .collect()
+    }
+
+    /// Like `list`, but skips undecodable objects, so that they do not block work on the others.
+    pub fn list_decodable<T>(&self, namespace: Option<&str>) -> Vec<Stored<T>>
+    where
+        T: Resource + DeserializeOwned + Send + Sync + 'static,
+    {
+        self.list_with_undecodable(namespace).0
+    }
+
+    /// Like `list`, but also returns the objects that cannot be decoded, since they still exist.
+    pub fn list_with_undecodable<T>(
+        &self,
+        namespace: Option<&str>,
+    ) -> (Vec<Stored<T>>, Vec<Arc<Object>>)
+    where
+        T: Resource + DeserializeOwned + Send + Sync + 'static,
+    {
+        let (mut found, mut undecodable) = (Vec::new(), Vec::new());
+        for object in self.snapshot.list(&resource_of::<T>(), namespace, None) {
+            match self.try_decode(object.clone()) {
+                Some(list_decodable) => found.push(list_decodable),
+                None => undecodable.push(object),
+            }
+        }
+        (found, undecodable)
+    }
+
+    /// Decodes an object, or reports the error and returns `None`.
+    pub fn try_decode<T>(&self, object: Arc<Object>) -> Option<Stored<T>>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
+        let found = typed(object);
+        if let Err(error) = &found {
+            (self.on_decode_error)(error);
+        }
+        found.ok()
+    }
+
+    /// The objects of type `T` whose controller has this UID.
+    pub fn controlled<T>(&self, uid: &str) -> Result<Vec<Stored<T>>, Error>
+    where
+        T: Resource + DeserializeOwned + Send + Sync + 'static,
+        T: k8s_openapi::Metadata<Ty = ObjectMeta>,
+    {
+        let resource = resource_of::<T>();
+        let mut found = Vec::new();
+        for object in self.snapshot.by_owner(uid) {
+            if *object.key.resource == *resource {
+                let typed = typed::<T>(object)?;
+                let metadata = k8s_openapi::Metadata::metadata(&*typed);
+                if controller_of(metadata).is_some_and(|owner| owner.uid == uid) {
+                    found.push(typed);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The work keys of all objects of a resource.
+    pub fn keys(&self, resource: &str) -> Vec<WorkKey> {
+        let objects = self.snapshot.list(resource, None, None);
+        objects.map(|object| WorkKey::for_object(&object)).collect()
+    }
+
+    /// Whether an object has been removed, or replaced by another one of the same name.
+    pub fn is_gone(&self, object: &Object) -> bool {
+        let stored = self.snapshot.get(&object.key);
+        stored.is_none_or(|stored| stored.header.uid != object.header.uid)
+    }
+
+    /// The current time as an API timestamp.
+    pub fn now(&self) -> Time {
+        to_time(self.now_ms)
+    }
+}
+
+/// Reads the metadata of any object. A pod is decoded as `PartialPod`, so that the result is shared with other readers.
+pub fn with_metadata<T>(object: &Object, read: impl FnOnce(&ObjectMeta) -> T) -> Result<T, Error> {
+    #[derive(serde::Deserialize)]
+    struct Partial {
+        metadata: ObjectMeta,
+    }
+    if &*object.key.resource == PODS
+        && let Ok(pod) = decoded::<PartialPod>(object)
+    {
+        return Ok(read(&pod.metadata));
+    }
+    Ok(read(&decoded::<Partial>(object)?.metadata))
+}
+
+/// The reference to an object's controller.
+pub fn controller_of(metadata: &ObjectMeta) -> Option<&OwnerReference> {
+    metadata
+        .owner_references
+        .iter()
+        .flatten()
+        .find(|owner| owner.controller == Some(true))
+}
+
+/// Converts Unix milliseconds to an API timestamp, which has whole seconds.
+pub fn to_time(unix_ms: u64) -> Time {
+    let seconds = i64::try_from(unix_ms / 1000).unwrap_or(0);
+    Time(Timestamp::from_second(seconds).unwrap_or(Timestamp::UNIX_EPOCH))
+}
+
+/// Converts an API timestamp to Unix milliseconds.
+pub fn to_ms(time: &Time) -> u64 {
+    u64::try_from(time.0.as_millisecond()).unwrap_or(0)
+}
+
+/// The creation time in Unix milliseconds, or 0 if it is not set.
+pub fn created_ms(metadata: &ObjectMeta) -> u64 {
+    metadata.creation_timestamp.as_ref().map_or(0, to_ms)
+}

@@ -1,0 +1,10 @@
+//! Controllers of Services, their endpoints, Ingresses and the Gateway API.
+
+pub(crate) mod endpoint_slice;
+pub(crate) mod endpoint_slice_mirroring;
+pub(crate) mod endpoints;
+pub(crate) mod gateway_api;
+pub(crate) mod ingress;
+pub(crate) mod load_balancer;
+pub(crate) mod service_cidrs;
+pub(crate) mod service_endpoints;

@@ -1,0 +1,304 @@
+//! EndpointSlices: the endpoints of each Service, in slices of at most 100. Changes affect as few slices as possible.
+
+mod hints;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_base::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
+use kontiki_state::Object;
+
+use crate::framework::plan::to_value;
+use crate::framework::pods::{controller_ref, is_ready};
+use crate::framework::prelude::*;
+use crate::network::service_endpoints::{
+    MANAGED_BY, Port, SERVICE_NAME, hostname, pod_ip, pod_reference, pod_to_services, ports_on,
+    publishes_not_ready, selected_pods, selector,
+};
+
+/// The maximum number of endpoints in one slice (upstream's `--max-endpoints-per-slice`).
+const MAX_PER_SLICE: usize = 100;
+/// How often the hints are recomputed for Services that distribute endpoints in proportion to the zones' CPUs.
+const HINTS_RESYNC_MS: u64 = 60_000;
+const MANAGER: &str = "endpointslice-controller.k8s.io";
+const HEADLESS: &str = "service.kubernetes.io/headless";
+const ZONE: &str = "topology.kubernetes.io/zone";
+
+pub struct EndpointSliceController;
+
+impl Controller for EndpointSliceController {
+    fn name(&self) -> &'static str {
+        "endpoint-slice-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(SERVICES, own_key),
+                Watch::new(PODS, pod_to_services),
+                Watch::new(ENDPOINT_SLICES, slice_to_service),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        let Some(service) = view.get::<Service>(&key.namespace, &key.name)? else {
+            return Ok(plan);
+        };
+        if service.metadata.deletion_timestamp.is_some() {
+            return Ok(plan);
+        }
+        let slices = owned_slices(view, &service)?;
+        let spec = service.spec.as_ref();
+        let external = spec.and_then(|spec| spec.type_.as_deref()) == Some("ExternalName");
+        if selector(&service).is_none() || external {
+            slices
+                .iter()
+                .filter(|_| external)
+                .for_each(|slice| plan.delete(&slice.object));
+            return Ok(plan);
+        }
+        if hints::is_proportional(&service) {
+            plan.requeue_after_ms(HINTS_RESYNC_MS);
+        }
+        let families = spec.and_then(|spec| spec.ip_families.clone());
+        let families = families.filter(|families| !families.is_empty());
+        let families = families.unwrap_or_else(|| vec!["IPv4".into()]);
+        let obsolete = slices
+            .iter()
+            .filter(|slice| !families.contains(&slice.address_type));
+        obsolete.for_each(|slice| plan.delete(&slice.object));
+        for family in &families {
+            let of_family = slices.iter().filter(|slice| slice.address_type == *family);
+            reconcile_family(view, &service, family, of_family.collect(), &mut plan);
+        }
+        Ok(plan)
+    }
+}
+
+fn slice_to_service(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let ours = object.header.label(MANAGED_BY) == Some(MANAGER);
+    let service = object.header.label(SERVICE_NAME).filter(|_| ours);
+    service
+        .map(|name| WorkKey::new(object.key.namespace.clone(), name))
+        .into_iter()
+        .collect()
+}
+
+fn owned_slices(
+    view: &View<'_>,
+    service: &Stored<Service>,
+) -> Result<Vec<Stored<EndpointSlice>>, Error> {
+    let mut slices = view.controlled::<EndpointSlice>(service.uid())?;
+    slices.retain(|slice| {
+        slice.object.header.label(MANAGED_BY) == Some(MANAGER)
+            && slice.metadata.deletion_timestamp.is_none()
+    });
+    Ok(slices)
+}
+
+/// The desired endpoints, grouped by their ports.
+fn desired_endpoints(
+    view: &View<'_>,
+    service: &Stored<Service>,
+    v6: bool,
+) -> BTreeMap<Vec<Port>, Vec<Endpoint>> {
+    let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
+    for pod in selected_pods(view, service, true) {
+        if let Some(ip) = pod_ip(&pod, v6) {
+            let endpoint = endpoint(view, service, &pod, ip);
+            groups
+                .entry(ports_on(service, &pod))
+                .or_default()
+                .push(endpoint);
+        }
+    }
+    let mut all: Vec<&mut Endpoint> = groups.values_mut().flatten().collect();
+    hints::set(view, service, &mut all);
+    groups
+}
+
+fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &Stored<Pod>, ip: &str) -> Endpoint {
+    let serving = is_ready(pod);
+    let terminating = pod.metadata.deletion_timestamp.is_some();
+    let node_name = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
+    let node = node_name
+        .as_ref()
+        .and_then(|name| view.snapshot.find(NODES, "", name));
+    let zone = node.and_then(|node| node.header.label(ZONE).map(str::to_owned));
+    let zone = zone.filter(|zone| !zone.is_empty());
+    Endpoint {
+        addresses: vec![ip.to_owned()],
+        conditions: Some(EndpointConditions {
+            ready: Some(publishes_not_ready(service) || (serving && !terminating)),
+            serving: Some(serving),
+            terminating: Some(terminating),
+        }),
+        hostname: hostname(service, pod),
+        node_name,
+        zone,
+        target_ref: Some(pod_reference(pod)),
+        deprecated_topology: None,
+        hints: None,
+    }
+}
+
+fn key_of(endpoint: &Endpoint) -> (String, String) {
+    let target = endpoint
+        .target_ref
+        .as_ref()
+        .and_then(|target| target.uid.clone());
+    (
+        endpoint.addresses.first().cloned().unwrap_or_default(),
+        target.unwrap_or_default(),
+    )
+}
+
+fn reconcile_family(
+    view: &View<'_>,
+    service: &Stored<Service>,
+    family: &str,
+    slices: Vec<&Stored<EndpointSlice>>,
+    plan: &mut Plan,
+) {
+    let mut groups = desired_endpoints(view, service, family == "IPv6");
+    if groups.is_empty() {
+        groups.insert(Vec::new(), Vec::new()); // a Service without endpoints has one empty placeholder slice
+    }
+    let mut by_ports: BTreeMap<Vec<Port>, Vec<&Stored<EndpointSlice>>> = BTreeMap::new();
+    for slice in slices {
+        by_ports
+            .entry(Port::of_slice(slice))
+            .or_default()
+            .push(slice);
+    }
+    let idle = by_ports.extract_if(.., |ports, _| !groups.contains_key(ports));
+    let mut spare: Vec<&Stored<EndpointSlice>> = idle.flat_map(|(_, slices)| slices).collect();
+    for (ports, endpoints) in groups {
+        let existing = by_ports.remove(&ports).unwrap_or_default();
+        pack(
+            service, family, &ports, endpoints, &existing, &mut spare, plan,
+        );
+    }
+    spare.iter().for_each(|slice| plan.delete(&slice.object));
+}
+
+/// Distributes endpoints over slices. Existing endpoints stay in their slice. New ones fill the slices that change anyway, then
+/// any with room, then new slices. Slices that become empty are added to `spare`.
+fn pack<'a>(
+    service: &Stored<Service>,
+    family: &str,
+    ports: &[Port],
+    endpoints: Vec<Endpoint>,
+    existing: &[&'a Stored<EndpointSlice>],
+    spare: &mut Vec<&'a Stored<EndpointSlice>>,
+    plan: &mut Plan,
+) {
+    let placeholder = endpoints.is_empty();
+    let mut missing: BTreeMap<(String, String), Endpoint> = endpoints
+        .into_iter()
+        .map(|endpoint| (key_of(&endpoint), endpoint))
+        .collect();
+    let mut kept: Vec<(&'a Stored<EndpointSlice>, Vec<Endpoint>, bool)> = Vec::new();
+    for slice in existing.iter().copied() {
+        let mut seen = BTreeSet::new();
+        let mut content = Vec::new();
+        for old in &slice.endpoints {
+            let key = key_of(old);
+            if seen.insert(key.clone())
+                && let Some(endpoint) = missing.remove(&key)
+            {
+                content.push(endpoint);
+            }
+        }
+        let changed = content != slice.endpoints;
+        kept.push((slice, content, changed));
+    }
+    let mut missing: Vec<Endpoint> = missing.into_values().collect();
+    kept.sort_by_key(|(_, content, changed)| (!*changed, std::cmp::Reverse(content.len())));
+    for (_, content, _) in &mut kept {
+        let room = MAX_PER_SLICE
+            .saturating_sub(content.len())
+            .min(missing.len());
+        content.extend(missing.drain(..room));
+    }
+    let mut num_written = 0;
+    for (slice, content, _) in kept {
+        if content.is_empty() && !(placeholder && num_written == 0) {
+            spare.push(slice);
+            continue;
+        }
+        num_written += 1;
+        let labels = labels(service);
+        plan.edit(&slice.object, |value| {
+            if content != slice.endpoints {
+                value["endpoints"] = to_value(&content);
+            }
+            value["metadata"]["labels"] = to_value(&labels);
+        });
+    }
+    let lacks_placeholder = placeholder && num_written == 0;
+    let chunks = missing.chunks(MAX_PER_SLICE).map(<[Endpoint]>::to_vec);
+    for content in lacks_placeholder.then(Vec::new).into_iter().chain(chunks) {
+        let new = new_slice(service, family, ports, content);
+        match spare.pop() {
+            Some(slice) => reuse_slice(slice, &new, plan),
+            None => plan.create(&new),
+        }
+    }
+}
+
+/// Reuses a spare slice for new content. Unlike a delete and a create, this leaves no moment without endpoints.
+fn reuse_slice(slice: &Stored<EndpointSlice>, new: &EndpointSlice, plan: &mut Plan) {
+    let new = to_value(new);
+    plan.edit(&slice.object, |value| {
+        value["metadata"]["labels"] = new["metadata"]["labels"].clone();
+        let Some(fields) = value.as_object_mut() else {
+            return;
+        };
+        for field in ["endpoints", "ports"] {
+            fields.remove(field);
+            let content = new.get(field).cloned();
+            fields.extend(content.map(|content| (field.to_owned(), content)));
+        }
+    });
+}
+
+fn labels(service: &Stored<Service>) -> BTreeMap<String, String> {
+    let mut labels = service.metadata.labels.clone().unwrap_or_default();
+    labels.remove(HEADLESS);
+    if service
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.cluster_ip.as_deref())
+        == Some("None")
+    {
+        labels.insert(HEADLESS.into(), String::new());
+    }
+    labels.insert(SERVICE_NAME.into(), service.name().into());
+    labels.insert(MANAGED_BY.into(), MANAGER.into());
+    labels
+}
+
+fn new_slice(
+    service: &Stored<Service>,
+    family: &str,
+    ports: &[Port],
+    endpoints: Vec<Endpoint>,
+) -> EndpointSlice {
+    EndpointSlice {
+        metadata: ObjectMeta {
+            generate_name: Some(format!("{}-", service.name())),
+            namespace: Some(service.namespace().into()),
+            labels: Some(labels(service)),
+            owner_references: Some(vec![controller_ref(service)]),
+            ..ObjectMeta::default()
+        },
+        address_type: family.into(),
+        endpoints,
+        ports: (!ports.is_empty()).then(|| Port::for_slice(ports)),
+    }
+}

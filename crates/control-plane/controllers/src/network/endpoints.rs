@@ -1,0 +1,160 @@
+//! Endpoints, the predecessor of EndpointSlices: one object for each Service with a selector.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_base::resources::{ENDPOINTS, PODS, SERVICES};
+use serde_json::Value;
+
+use crate::framework::plan::to_value;
+use crate::framework::pods::is_ready;
+use crate::framework::prelude::*;
+use crate::network::service_endpoints::{
+    Port, hostname, pod_ip, pod_reference, pod_to_services, ports_on, publishes_not_ready,
+    selected_pods, selector,
+};
+
+const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+/// The maximum number of addresses in one object. If there are more, ready ones have precedence.
+const CAPACITY: usize = 1000;
+/// The annotation of objects that lack addresses because of this limit.
+const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
+
+pub struct EndpointsController;
+
+impl Controller for EndpointsController {
+    fn name(&self) -> &'static str {
+        "endpoint-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(SERVICES, own_key),
+                Watch::new(PODS, pod_to_services),
+                Watch::new(ENDPOINTS, own_key),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        let existing = view.get::<Endpoints>(&key.namespace, &key.name)?;
+        let Some(service) = view.get::<Service>(&key.namespace, &key.name)? else {
+            if let Some(existing) = existing.filter(is_managed) {
+                plan.delete(&existing.object);
+            }
+            return Ok(plan);
+        };
+        if selector(&service).is_none() {
+            return Ok(plan);
+        }
+        let (subsets, is_over) = subsets(view, &service);
+        let annotations =
+            is_over.then(|| BTreeMap::from([(OVER_CAPACITY.into(), "truncated".into())]));
+        let mut labels = service.metadata.labels.clone().unwrap_or_default();
+        labels.insert(MANAGED_BY.into(), "endpoint-controller".into());
+        match existing {
+            Some(existing) => plan.edit(&existing.object, |value| {
+                let metadata = metadata_mut(value);
+                metadata.insert("labels".into(), to_value(&labels));
+                if is_over {
+                    let annotations = metadata.entry("annotations").or_insert(Value::Null);
+                    annotations[OVER_CAPACITY] = "truncated".into();
+                } else if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
+                    annotations.remove(OVER_CAPACITY);
+                }
+                match &subsets {
+                    Some(subsets) => value["subsets"] = to_value(subsets),
+                    None => drop(value.as_object_mut().map(|fields| fields.remove("subsets"))),
+                }
+            }),
+            None => plan.create(&Endpoints {
+                metadata: ObjectMeta {
+                    name: Some(service.name().into()),
+                    namespace: Some(service.namespace().into()),
+                    labels: Some(labels),
+                    annotations,
+                    ..ObjectMeta::default()
+                },
+                subsets,
+            }),
+        }
+        Ok(plan)
+    }
+}
+
+fn is_managed(endpoints: &Stored<Endpoints>) -> bool {
+    endpoints.object.header.label(MANAGED_BY).is_some()
+}
+
+#[derive(Default)]
+struct Addresses {
+    ready: Vec<EndpointAddress>,
+    not_ready: Vec<EndpointAddress>,
+}
+
+/// The addresses of a Service by their ports, and whether some were omitted because there are too many.
+fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSubset>>, bool) {
+    let include_not_ready = publishes_not_ready(service);
+    let spec = service.spec.as_ref();
+    let families = spec.and_then(|spec| spec.ip_families.as_ref());
+    let v6 = families
+        .and_then(|families| families.first())
+        .is_some_and(|first| first == "IPv6");
+    let ports = spec.and_then(|spec| spec.ports.as_ref());
+    let has_ports = ports.is_some_and(|ports| !ports.is_empty());
+    let mut groups: BTreeMap<Vec<Port>, Addresses> = BTreeMap::new();
+    let mut pods = selected_pods(view, service, include_not_ready);
+    let is_over = pods.len() > CAPACITY;
+    if is_over {
+        pods.sort_by_cached_key(|pod| !is_ready(pod));
+        pods.truncate(CAPACITY);
+    }
+    for pod in pods {
+        let Some(ip) = pod_ip(&pod, v6) else { continue };
+        let ports = ports_on(service, &pod);
+        // A pod without a matching port is only listed if the Service has no ports, as a headless one may.
+        if ports.is_empty() && has_ports {
+            continue;
+        }
+        let address = EndpointAddress {
+            ip: ip.to_owned(),
+            hostname: hostname(service, &pod),
+            node_name: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+            target_ref: Some(pod_reference(&pod)),
+        };
+        let group = groups.entry(ports).or_default();
+        let side = if include_not_ready || is_ready(&pod) {
+            &mut group.ready
+        } else {
+            &mut group.not_ready
+        };
+        side.push(address);
+    }
+    let subsets: Vec<EndpointSubset> = groups.into_iter().map(subset).collect();
+    ((!subsets.is_empty()).then_some(subsets), is_over)
+}
+
+fn subset((ports, mut addresses): (Vec<Port>, Addresses)) -> EndpointSubset {
+    let some = |list: &mut Vec<EndpointAddress>| {
+        list.sort_by(|a, b| a.ip.cmp(&b.ip));
+        (!list.is_empty()).then(|| std::mem::take(list))
+    };
+    let port = |port: Port| EndpointPort {
+        name: (!port.name.is_empty()).then_some(port.name),
+        port: port.number,
+        protocol: Some(port.protocol),
+        app_protocol: port.app_protocol,
+    };
+    let ports: Vec<EndpointPort> = ports.into_iter().map(port).collect();
+    EndpointSubset {
+        addresses: some(&mut addresses.ready),
+        not_ready_addresses: some(&mut addresses.not_ready),
+        ports: (!ports.is_empty()).then_some(ports),
+    }
+}

@@ -1,0 +1,67 @@
+//! Resolves the references of Gateways and routes in a snapshot.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kontiki_base::resources::{NAMESPACES, SECRETS, SERVICES};
+use kontiki_routes::gateway::{
+    CLASSES, CONTROLLER, GATEWAYS, GRANTS, Gateway, GatewayClass, ReferenceGrant, World,
+};
+use kontiki_state::Snapshot;
+
+use crate::framework::selector::selects;
+
+#[deprecated = "Around=>SnapshotResolver later 7103"]
+pub struct Around<'a>(pub &'a Snapshot);
+
+impl Around<'_> {
+    /// Whether a GatewayClass names the built-in controller.
+    #[deprecated = "is_ours=>is_built_in_class later 7104"]
+    pub fn is_ours(&self, class: &str) -> bool {
+        let class = self.0.find(CLASSES, "", class);
+        let class = class.and_then(|class| class.typed::<GatewayClass>().ok());
+        class.is_some_and(|class| class.spec.controller_name == CONTROLLER)
+    }
+}
+
+impl World for Around<'_> {
+    fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>> {
+        let gateway = self.0.find(GATEWAYS, namespace, name)?.typed::<Gateway>();
+        gateway
+            .ok()
+            .filter(|gateway| self.is_ours(&gateway.spec.gateway_class_name))
+    }
+
+    fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>> {
+        let grants = self.0.list(GRANTS, Some(namespace), None);
+        grants.filter_map(|grant| grant.typed().ok()).collect()
+    }
+
+    fn selects(&self, selector: &LabelSelector, namespace: &str) -> bool {
+        let namespace = self.0.find(NAMESPACES, "", namespace);
+        let namespace = namespace.and_then(|namespace| namespace.typed::<Namespace>().ok());
+        namespace.is_some_and(|namespace| selects(selector, namespace.metadata.labels.as_ref()))
+    }
+
+    fn has_port(&self, namespace: &str, service: &str, port: i32) -> bool {
+        let service = self.0.find(SERVICES, namespace, service);
+        let service = service.and_then(|service| service.typed::<Service>().ok());
+        service.is_some_and(|service| {
+            let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref());
+            ports.unwrap_or_default().iter().any(|it| it.port == port)
+        })
+    }
+
+    fn has_certificate(&self, namespace: &str, secret: &str) -> bool {
+        let secret = self.0.find(SECRETS, namespace, secret);
+        let secret = secret.and_then(|secret| secret.typed::<Secret>().ok());
+        let has = |name: &str, begin: &[u8]| {
+            let data = secret
+                .as_ref()
+                .and_then(|secret| secret.data.as_ref()?.get(name));
+            data.is_some_and(|data| data.0.windows(begin.len()).any(|window| window == begin))
+        };
+        has("tls.crt", b"-----BEGIN CERTIFICATE-----") && has("tls.key", b"-----BEGIN ")
+    }
+}

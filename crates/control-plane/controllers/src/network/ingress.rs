@@ -1,0 +1,102 @@
+//! Ingresses of the built-in class, which the nodes' proxies serve: their status lists the addresses of these nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressClassSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NODES};
+use kontiki_routes::ingress::{CLASS, CONTROLLER, class_of, is_ours};
+use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
+use serde_json::json;
+
+use crate::framework::nodes::{has_condition, is_ready};
+use crate::framework::prelude::*;
+use crate::framework::view::to_ms;
+
+/// The maximum number of addresses in a status, which is the limit of the Gateway API.
+const MAX_ADDRESSES: usize = 16;
+/// The status of a new Ingress is not updated for this long, because its creator may update it immediately and would get a
+/// conflict. It must be at least two seconds, because creation times have a resolution of one second.
+const STATUS_DELAY_MS: u64 = 3_000;
+
+/// The IngressClass of the nodes' proxies, marked as the default.
+pub fn class() -> IngressClass {
+    let default = "ingressclass.kubernetes.io/is-default-class";
+    IngressClass {
+        metadata: ObjectMeta {
+            name: Some(CLASS.into()),
+            annotations: Some(BTreeMap::from([(default.into(), "true".into())])),
+            ..ObjectMeta::default()
+        },
+        spec: Some(IngressClassSpec {
+            controller: Some(CONTROLLER.into()),
+            parameters: None,
+        }),
+    }
+}
+
+pub struct IngressAddresses;
+
+impl Controller for IngressAddresses {
+    fn name(&self) -> &'static str {
+        "ingress-address-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(INGRESSES, own_key),
+                Watch::new(INGRESS_CLASSES, |view, _| view.keys(INGRESSES)),
+                Watch::new(NODES, |view, _| view.keys(INGRESSES)),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        let Some(ingress) = view.get::<Ingress>(&key.namespace, &key.name)? else {
+            return Ok(plan);
+        };
+        let class = class_of(&ingress).map(|name| view.get::<IngressClass>("", name));
+        if class
+            .transpose()?
+            .flatten()
+            .is_some_and(|class| is_ours(&class))
+        {
+            let created = ingress.metadata.creation_timestamp.as_ref();
+            let age_ms = view.now_ms.saturating_sub(created.map_or(0, to_ms));
+            if age_ms < STATUS_DELAY_MS {
+                plan.requeue_after_ms(STATUS_DELAY_MS - age_ms);
+                return Ok(plan);
+            }
+            let entries = addresses(view).into_iter().map(|ip| json!({"ip": ip}));
+            let entries: Vec<_> = entries.collect();
+            let balancer = if entries.is_empty() {
+                json!({})
+            } else {
+                json!({"ingress": entries})
+            };
+            plan.set_status(&ingress.object, &json!({"loadBalancer": balancer}));
+        }
+        Ok(plan)
+    }
+}
+
+/// The sorted addresses of the ready nodes that run a proxy.
+pub(crate) fn addresses(view: &View<'_>) -> BTreeSet<String> {
+    let nodes = view.list_decodable::<Node>(None);
+    let serving = nodes.iter().filter(|node| {
+        is_ready(node)
+            && has_condition(node, NODE_CONDITION)
+            && node.object.header.label(NODE_LABEL) != Some("false")
+    });
+    let addresses = serving.filter_map(|node| {
+        let addresses = node.status.as_ref()?.addresses.as_deref()?;
+        let of_type = |kind: &str| addresses.iter().find(|address| address.type_ == kind);
+        let address = of_type("ExternalIP").or_else(|| of_type("InternalIP"))?;
+        Some(address.address.clone())
+    });
+    let addresses: BTreeSet<String> = addresses.collect();
+    addresses.into_iter().take(MAX_ADDRESSES).collect()
+}

@@ -1,0 +1,157 @@
+//! Node lifecycle: marks nodes without heartbeats as Unknown, translates conditions into taints, and limits the rate of
+//! evictions in each zone.
+//!
+//! Heartbeats are kept in memory (`View::heartbeats`), and only changes are written. The rate limits are upstream's: 0.1 nodes/s
+//! per zone. If 55% of a zone is unhealthy, the rate is 0.01/s, or zero for zones of up to 50 nodes. If all zones are down,
+//! nothing is evicted, because the fault is more likely in the control plane. The time of the last eviction is read from the
+//! NoExecute taints, so that a new leader continues at the same pace.
+
+mod taints;
+mod zones;
+
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
+use kontiki_base::resources::{NODES, PODS};
+use kontiki_state::Object;
+use serde_json::json;
+
+use crate::framework::plan::to_value;
+use crate::framework::prelude::*;
+use crate::framework::view::created_ms;
+
+/// How long a node may miss heartbeats before it is marked `Unknown` (`--node-monitor-grace-period`).
+const GRACE_MS: u64 = 40_000;
+/// The namespace in the work keys of zones.
+const ZONE_KEY: &str = "zone";
+/// The conditions that a node reports itself.
+const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+
+pub struct NodeLifecycle;
+
+impl Controller for NodeLifecycle {
+    fn name(&self) -> &'static str {
+        "node-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const { &[Watch::new(NODES, node_and_zone)] }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        if &*key.namespace == ZONE_KEY {
+            return zones::reconcile(view, &key.name);
+        }
+        let mut plan = Plan::default();
+        let Some(node) = view.get::<Node>("", &key.name)? else {
+            return Ok(plan);
+        };
+        let last_heartbeat = last_heartbeat_ms(view, &node);
+        let due = last_heartbeat + GRACE_MS;
+        let mut conditions = node
+            .status
+            .as_ref()
+            .and_then(|status| status.conditions.clone());
+        let conditions = conditions.get_or_insert_default();
+        if due <= view.now_ms {
+            mark_unknown(view, conditions);
+        } else {
+            plan.requeue_after_ms(due - view.now_ms);
+        }
+        let ready = status_of(conditions, "Ready");
+        let old_conditions = node
+            .status
+            .as_ref()
+            .and_then(|status| status.conditions.as_deref());
+        if status_of(old_conditions.unwrap_or_default(), "Ready") == "True" && ready != "True" {
+            plan.event(
+                &node,
+                "NodeNotReady",
+                format!("Node {} status is now: NodeNotReady", node.name()),
+            );
+        }
+        if due <= view.now_ms {
+            mark_pods_not_ready(view, &node, &mut plan);
+        }
+        let taints = taints::desired(&node, conditions, view);
+        let old_taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
+        // Skip the edit if possible: it decodes the whole node, and every node is reconciled once per grace period.
+        if old_conditions != Some(&conditions[..]) || old_taints.unwrap_or_default() != taints {
+            plan.edit(&node.object, |value| {
+                value["status"]["conditions"] = to_value(conditions);
+                taints::write(value, &taints);
+            });
+        }
+        Ok(plan)
+    }
+}
+
+fn node_and_zone(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let zone = zones::name(zones::labels(object));
+    vec![WorkKey::for_object(object), WorkKey::new(ZONE_KEY, zone)]
+}
+
+/// A node gets a full grace period from its creation and from each change of leader.
+fn last_heartbeat_ms(view: &View<'_>, node: &Stored<Node>) -> u64 {
+    let created = created_ms(&node.metadata);
+    let last_heartbeat = (view.heartbeats)(node.name()).unwrap_or(0);
+    last_heartbeat.max(created).max(view.leader_since_ms)
+}
+
+/// The status of a condition, empty when there is none.
+fn status_of<'a>(conditions: &'a [NodeCondition], type_: &str) -> &'a str {
+    let found = conditions.iter().find(|condition| condition.type_ == type_);
+    found.map_or("", |condition| condition.status.as_str())
+}
+
+fn mark_unknown(view: &View<'_>, conditions: &mut Vec<NodeCondition>) {
+    for type_ in REPORTED {
+        match conditions
+            .iter_mut()
+            .find(|condition| condition.type_ == type_)
+        {
+            Some(condition) if condition.status == "Unknown" => {}
+            Some(condition) => {
+                condition.status = "Unknown".into();
+                condition.reason = Some("NodeStatusUnknown".into());
+                condition.message = Some("Kubelet stopped posting node status.".into());
+                condition.last_transition_time = Some(view.now());
+            }
+            None => conditions.push(NodeCondition {
+                type_: type_.into(),
+                status: "Unknown".into(),
+                reason: Some("NodeStatusNeverUpdated".into()),
+                message: Some("Kubelet never posted node status.".into()),
+                last_heartbeat_time: None,
+                last_transition_time: Some(view.now()),
+            }),
+        }
+    }
+}
+
+/// Services must not send traffic to pods of a node without heartbeats. A node with heartbeats reports the readiness of its
+/// pods itself, even if the node is not ready. If we contradicted it, both sides would overwrite each other forever.
+fn mark_pods_not_ready(view: &View<'_>, node: &Stored<Node>, plan: &mut Plan) {
+    for object in view.snapshot.by_field(PODS, "spec.nodeName", node.name()) {
+        let Some(pod) = view.try_decode::<Pod>(object) else {
+            continue;
+        };
+        if crate::framework::pods::condition(&pod, "Ready")
+            .is_none_or(|ready| ready.status != "True")
+        {
+            continue;
+        }
+        let now = to_value(&view.now());
+        plan.edit_status(&pod.object, |value| {
+            let conditions = value["status"]["conditions"].as_array_mut();
+            for condition in conditions.into_iter().flatten() {
+                if condition["type"] == "Ready" {
+                    condition["status"] = json!("False");
+                    condition["lastTransitionTime"] = now.clone();
+                }
+            }
+        });
+        plan.warn(&pod, "NodeNotReady", "Node is not ready");
+    }
+}
+
+#[cfg(test)]
+mod tests;

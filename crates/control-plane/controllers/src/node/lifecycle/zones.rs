@@ -1,0 +1,162 @@
+//! Limits the rate of evictions: in each zone, one node at a time gets its NoExecute taint.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Node;
+use kontiki_state::Object;
+
+use super::{status_of, taints};
+use crate::framework::nodes::taints_of;
+use crate::framework::prelude::*;
+use crate::framework::view::to_ms;
+
+/// The interval between tainting two nodes of a zone (`--node-eviction-rate` 0.1/s).
+const NORMAL_MS: u64 = 10_000;
+/// The interval in a large, partially disrupted zone (`--secondary-node-eviction-rate` 0.01/s).
+const SLOW_MS: u64 = 100_000;
+/// The percentage of unhealthy nodes at which a zone is partially disrupted (`--unhealthy-zone-threshold`).
+const UNHEALTHY_PERCENT: usize = 55;
+/// Partially disrupted zones up to this size stop evicting (`--large-cluster-size-threshold`).
+const LARGE: usize = 50;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ZoneState {
+    Normal,
+    /// More than two nodes, and at least `UNHEALTHY_PERCENT`, are not ready.
+    PartialDisruption,
+    /// No node is ready.
+    FullDisruption,
+}
+
+/// A node's region and zone labels.
+pub fn labels(node: &Object) -> [&str; 2] {
+    let label = |name| node.header.label(name).unwrap_or_default();
+    [
+        "topology.kubernetes.io/region",
+        "topology.kubernetes.io/zone",
+    ]
+    .map(label)
+}
+
+/// The name of a zone in work keys.
+pub fn name([region, zone]: [&str; 2]) -> String {
+    format!("{region}:\u{0}:{zone}")
+}
+
+fn ready(node: &Node) -> &str {
+    let conditions = node
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_deref());
+    status_of(conditions.unwrap_or_default(), "Ready")
+}
+
+/// The state of a zone, from the numbers of its nodes.
+pub fn state(num_ready: usize, num_not_ready: usize) -> ZoneState {
+    if num_ready == 0 && num_not_ready > 0 {
+        ZoneState::FullDisruption
+    } else if num_not_ready > 2
+        && num_not_ready * 100 >= UNHEALTHY_PERCENT * (num_ready + num_not_ready)
+    {
+        ZoneState::PartialDisruption
+    } else {
+        ZoneState::Normal
+    }
+}
+
+/// The interval between evictions, or `None` to evict nothing.
+pub fn eviction_interval_ms(zone: ZoneState, num_nodes: usize, all_full: bool) -> Option<u64> {
+    match zone {
+        _ if all_full => None,
+        ZoneState::Normal | ZoneState::FullDisruption => Some(NORMAL_MS),
+        ZoneState::PartialDisruption => (num_nodes > LARGE).then_some(SLOW_MS),
+    }
+}
+
+/// Taints at most one node of the zone.
+pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
+    let mut plan = Plan::default();
+    let all = view.list_decodable::<Node>(None);
+    let mut zones: BTreeMap<_, Vec<&Stored<Node>>> = BTreeMap::new();
+    for node in &all {
+        zones.entry(labels(&node.object)).or_default().push(node);
+    }
+    let state_of = |nodes: &[&Stored<Node>]| {
+        let num_ready = nodes.iter().filter(|node| ready(node) == "True").count();
+        state(num_ready, nodes.len() - num_ready)
+    };
+    let all_full = zones
+        .values()
+        .all(|nodes| state_of(nodes) == ZoneState::FullDisruption);
+    let Some((_, nodes)) = zones.iter().find(|(labels, _)| name(**labels) == zone) else {
+        return Ok(plan);
+    };
+    let Some(interval) = eviction_interval_ms(state_of(nodes), nodes.len(), all_full) else {
+        if all_full {
+            release(nodes, &mut plan);
+        }
+        return Ok(plan);
+    };
+    let evicting = |node: &Node| {
+        taints_of(node)
+            .iter()
+            .find(|it| taints::evicts(it))
+            .cloned()
+    };
+    let mut waiting: Vec<&Stored<Node>> = nodes
+        .iter()
+        .copied()
+        .filter(|node| ready(node) != "True" && evicting(node).is_none())
+        .filter(|node| is_past_startup(view, node))
+        .collect();
+    waiting.sort_by_key(|node| (transition_ms(node), node.name().to_owned()));
+    let Some(first) = waiting.first() else {
+        return Ok(plan);
+    };
+    let added = nodes
+        .iter()
+        .filter_map(|node| evicting(node)?.time_added.as_ref().map(to_ms));
+    let next = added.max().map_or(0, |last| last + interval);
+    if next > view.now_ms {
+        plan.requeue_after_ms(next - view.now_ms);
+        return Ok(plan);
+    }
+    let key = taints::key_for(ready(first)).unwrap_or(taints::UNREACHABLE);
+    let mut list = taints_of(first).to_vec();
+    list.push(taints::new(key, "NoExecute", view));
+    plan.edit(&first.object, |value| taints::write(value, &list));
+    if waiting.len() > 1 {
+        plan.requeue_after_ms(interval);
+    }
+    Ok(plan)
+}
+
+/// A new node without conditions is not tainted before its grace period is over.
+fn is_past_startup(view: &View<'_>, node: &Stored<Node>) -> bool {
+    !ready(node).is_empty() || super::last_heartbeat_ms(view, node) + super::GRACE_MS <= view.now_ms
+}
+
+fn transition_ms(node: &Node) -> u64 {
+    let conditions = node
+        .status
+        .as_ref()
+        .and_then(|status| status.conditions.as_ref());
+    let ready = conditions
+        .into_iter()
+        .flatten()
+        .find(|condition| condition.type_ == "Ready");
+    ready
+        .and_then(|ready| ready.last_transition_time.as_ref())
+        .map_or(0, to_ms)
+}
+
+/// All zones are down: stops evictions, and removes the NoExecute taints again.
+fn release(nodes: &[&Stored<Node>], plan: &mut Plan) {
+    for node in nodes {
+        let mut list = taints_of(node).to_vec();
+        if list.iter().any(taints::evicts) {
+            list.retain(|taint| !taints::evicts(taint));
+            plan.edit(&node.object, |value| taints::write(value, &list));
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Controllers that bind, provision, attach and protect volumes.
+
+pub(crate) mod csi;
+pub(crate) mod ephemeral_volumes;
+pub(crate) mod persistent_volumes;
+pub(crate) mod protection;

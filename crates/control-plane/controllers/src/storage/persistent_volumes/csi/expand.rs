@@ -1,0 +1,177 @@
+//! Expands a volume whose claim requests more: first the volume and then, if the driver requires it, its file system.
+
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod,
+};
+use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::volumes::{LOCAL_PATH, capacity, claims_of, requested};
+use serde_json::{Value, json};
+
+use super::RETRY_MS;
+use super::provision::bytes;
+use crate::framework::prelude::*;
+use crate::storage::csi::{Call, Driver, NO_READY_NODE, capability, secrets};
+
+/// The condition of a claim whose file system has to be expanded on its node.
+const PENDING: &str = "FileSystemResizePending";
+
+struct Reconciler<'a> {
+    view: &'a View<'a>,
+    claim: &'a Stored<PersistentVolumeClaim>,
+    volume: &'a Stored<PersistentVolume>,
+    source: &'a CSIPersistentVolumeSource,
+    plan: &'a mut Plan,
+}
+
+/// Plans the next step of the expansion of a bound claim.
+pub fn expand(
+    view: &View<'_>,
+    volume: &Stored<PersistentVolume>,
+    claim: &Stored<PersistentVolumeClaim>,
+    plan: &mut Plan,
+) -> Result<(), Error> {
+    let source = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    let Some(source) = source.filter(|source| source.driver != LOCAL_PATH) else {
+        return Ok(());
+    };
+    let mut work = Reconciler {
+        view,
+        claim,
+        volume,
+        source,
+        plan,
+    };
+    if requested(claim) > capacity(volume) {
+        work.volume()
+    } else if is_pending(claim) {
+        work.file_system()
+    } else {
+        Ok(())
+    }
+}
+
+fn is_pending(claim: &PersistentVolumeClaim) -> bool {
+    let status = claim.status.as_ref();
+    let conditions = status.and_then(|status| status.conditions.as_ref());
+    let mut conditions = conditions.into_iter().flatten();
+    conditions.any(|it| it.type_ == PENDING && it.status == "True")
+}
+
+impl Reconciler<'_> {
+    /// The request for `ControllerExpandVolume` or `NodeExpandVolume`. `None` if a Secret is missing.
+    fn request(&mut self, on_node: bool) -> Result<Option<Value>, Error> {
+        let secret = if on_node {
+            &self.source.node_expand_secret_ref
+        } else {
+            &self.source.controller_expand_secret_ref
+        };
+        let secrets = match secrets(self.view, secret.as_ref())? {
+            Ok(secrets) => secrets,
+            Err(message) => {
+                self.fail(&message);
+                self.plan.requeue_after_ms(RETRY_MS);
+                return Ok(None);
+            }
+        };
+        let spec = self.volume.spec.clone().unwrap_or_default();
+        Ok(Some(json!({
+            "volume_id": self.source.volume_handle,
+            "capacity_range": {"required_bytes": bytes(requested(self.claim))},
+            "volume_capability": capability(&spec, self.source.fs_type.as_deref()),
+            "secrets": secrets,
+        })))
+    }
+
+    fn fail(&mut self, message: &str) {
+        let message = format!("resize volume {:?} failed: {message}", self.volume.name());
+        self.plan.warn(self.claim, "VolumeResizeFailed", message);
+    }
+
+    fn volume(&mut self) -> Result<(), Error> {
+        let Some(driver) = Driver::served(self.view, &self.source.driver)? else {
+            return Ok(());
+        };
+        let Some(request) = self.request(false)? else {
+            return Ok(());
+        };
+        let nodes = driver.nodes(Some(self.volume));
+        let Some((node, _)) = nodes.first() else {
+            self.fail(NO_READY_NODE);
+            self.plan.requeue_after_ms(RETRY_MS);
+            return Ok(());
+        };
+        let (method, uid) = ("ControllerExpandVolume", self.claim.uid());
+        let needs_node_expansion = match driver.call(self.plan, node.name(), method, uid, &request)
+        {
+            Call::Pending => return Ok(()),
+            Call::Done(response) => response["node_expansion_required"] == true,
+            // The driver only supports expansion on the node.
+            Call::Unknown => true,
+            Call::Failed { message, .. } => {
+                self.fail(&message);
+                return Ok(());
+            }
+        };
+        let size = requested(self.claim).to_string();
+        self.plan.edit(&self.volume.object, |value| {
+            value["spec"]["capacity"]["storage"] = json!(size);
+        });
+        if needs_node_expansion {
+            let now = self.view.now();
+            self.plan.edit_status(&self.claim.object, |value| {
+                let message = "Waiting for user to (re-)start a pod to finish file system resize of volume on node.";
+                value["status"]["conditions"] = json!([{
+                    "type": PENDING, "status": "True", "lastTransitionTime": now, "message": message,
+                }]);
+            });
+        } else {
+            self.finish();
+        }
+        self.plan.atomic = true;
+        Ok(())
+    }
+
+    /// Expands the file system on a node where a running pod uses the volume, or waits until there is one.
+    fn file_system(&mut self) -> Result<(), Error> {
+        let pods = self
+            .view
+            .list_decodable::<Pod>(Some(self.claim.namespace()));
+        let node = pods.iter().find_map(|pod| {
+            let uses = claims_of(pod).iter().any(|name| name == self.claim.name());
+            let is_running = pod.phase() == PodPhase::Running;
+            let node = pod.spec.as_ref()?.node_name.clone();
+            node.filter(|_| uses && is_running)
+        });
+        let Some(node) = node else {
+            self.plan.requeue_after_ms(RETRY_MS);
+            return Ok(());
+        };
+        let Some(request) = self.request(true)? else {
+            return Ok(());
+        };
+        let driver = Driver::new(self.view, &self.source.driver);
+        let (method, uid) = ("NodeExpandVolume", self.claim.uid());
+        match driver.call(self.plan, &node, method, uid, &request) {
+            Call::Pending => {}
+            Call::Done(_) | Call::Unknown => {
+                self.finish();
+                let message = "MountVolume.NodeExpandVolume succeeded for volume";
+                let message = format!("{message} {:?}", self.volume.name());
+                self.plan
+                    .event(self.claim, "FileSystemResizeSuccessful", message);
+            }
+            Call::Failed { message, .. } => self.fail(&message),
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) {
+        let size = requested(self.claim).to_string();
+        self.plan.edit_status(&self.claim.object, |value| {
+            value["status"]["capacity"]["storage"] = json!(size);
+            if let Some(status) = value["status"].as_object_mut() {
+                status.remove("conditions");
+            }
+        });
+    }
+}

@@ -1,0 +1,186 @@
+//! The phase of a volume, and what happens to it after its claim is deleted.
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kontiki_apimachinery::volumes::volume_of;
+use kontiki_base::resources::{
+    CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS,
+};
+use kontiki_state::Object;
+use serde_json::{Value, json};
+
+use super::{BY_CONTROLLER, PROVISIONED_BY, annotation, csi, local_path};
+use crate::framework::prelude::*;
+use crate::storage::csi::{volume_of_attachment, volumes_of_driver};
+
+pub struct VolumePhases;
+
+impl Controller for VolumePhases {
+    fn name(&self) -> &'static str {
+        "persistentvolume-binder"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(PERSISTENT_VOLUMES, own_key),
+                Watch::new(PERSISTENT_VOLUME_CLAIMS, volume_of_claim),
+                // A volume can only be deleted after it has been detached.
+                Watch::new(VOLUME_ATTACHMENTS, volume_of_attachment),
+                Watch::new(CSI_DRIVERS, volumes_of_driver),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        let Some(volume) = view.get::<PersistentVolume>("", &key.name)? else {
+            return Ok(plan);
+        };
+        let spec = volume.spec.clone().unwrap_or_default();
+        let reference = spec.claim_ref.unwrap_or_default();
+        let uid = reference.uid.as_deref().unwrap_or("");
+        if uid.is_empty() {
+            set_phase(view, &volume, "Available", None, &mut plan);
+            return Ok(plan);
+        }
+        let claim = view.get::<PersistentVolumeClaim>(
+            reference.namespace.as_deref().unwrap_or_default(),
+            reference.name.as_deref().unwrap_or_default(),
+        )?;
+        match claim.filter(|claim| claim.uid() == uid) {
+            None => release(view, &volume, &mut plan)?,
+            // `ClaimBinder` writes both sides of the binding.
+            Some(claim) if volume_of(&claim) == volume.name() || volume_of(&claim).is_empty() => {}
+            Some(_) => unbind(view, &volume, &mut plan)?,
+        }
+        Ok(plan)
+    }
+}
+
+fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let Ok(claim) = object.typed::<PersistentVolumeClaim>() else {
+        return Vec::new();
+    };
+    // Include the volume that may have been provisioned for the claim but is not bound yet.
+    let made = local_path::name_for(&object.header.uid);
+    let named = [volume_of(&claim), &made].map(str::to_owned).into_iter();
+    let named = named.filter(|name| !name.is_empty());
+    named.map(|name| WorkKey::new("", name)).collect()
+}
+
+fn phase(volume: &PersistentVolume) -> &str {
+    let status = volume.status.as_ref();
+    status.and_then(|it| it.phase.as_deref()).unwrap_or("")
+}
+
+fn set_phase(
+    view: &View<'_>,
+    volume: &Stored<PersistentVolume>,
+    phase: &str,
+    message: Option<&str>,
+    plan: &mut Plan,
+) {
+    let since = view.now();
+    plan.edit_status(&volume.object, |value: &mut Value| {
+        if value["status"]["phase"] != phase {
+            value["status"] = json!({"phase": phase, "lastPhaseTransitionTime": since});
+            if let Some(message) = message {
+                value["status"]["message"] = json!(message);
+            }
+        }
+    });
+}
+
+fn is_released(volume: &PersistentVolume) -> bool {
+    matches!(phase(volume), "Released" | "Failed")
+}
+
+/// Whether a released volume still has to be deleted by its driver.
+pub fn is_left_to_driver(view: &View<'_>, volume: &PersistentVolume) -> Result<bool, Error> {
+    let spec = volume.spec.as_ref();
+    let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    let is_over = is_released(volume) && policy == Some("Delete");
+    Ok(is_over && csi::deleter(view, volume)?.is_some())
+}
+
+/// Marks a volume whose claim is gone as released, then applies its reclaim policy.
+fn release(
+    view: &View<'_>,
+    volume: &Stored<PersistentVolume>,
+    plan: &mut Plan,
+) -> Result<(), Error> {
+    if !is_released(volume) {
+        set_phase(view, volume, "Released", None, plan);
+        return Ok(()); // the status change triggers the next reconcile
+    }
+    let spec = volume.spec.clone().unwrap_or_default();
+    let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
+    match spec.persistent_volume_reclaim_policy.as_deref() {
+        Some("Delete") if provisioner == Some(local_path::PROVISIONER) => {
+            plan.delete(&volume.object)
+        }
+        // The provisioner that has created a volume also deletes it.
+        Some("Delete") if provisioner.is_some() => csi::delete(view, volume, plan)?,
+        Some("Delete") => fail(
+            view,
+            volume,
+            "VolumeFailedDelete",
+            "error getting deleter volume plugin for volume",
+            plan,
+        ),
+        Some("Recycle") => fail(
+            view,
+            volume,
+            "VolumeFailedRecycle",
+            "No recycler plugin found for the volume!",
+            plan,
+        ),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn fail(
+    view: &View<'_>,
+    volume: &Stored<PersistentVolume>,
+    reason: &str,
+    message: &str,
+    plan: &mut Plan,
+) {
+    if phase(volume) != "Failed" {
+        set_phase(view, volume, "Failed", Some(message), plan);
+        plan.warn(volume, reason, message);
+    }
+}
+
+/// Frees a volume whose claim is bound to another one.
+fn unbind(
+    view: &View<'_>,
+    volume: &Stored<PersistentVolume>,
+    plan: &mut Plan,
+) -> Result<(), Error> {
+    let annotations = volume.metadata.annotations.as_ref();
+    let spec = volume.spec.clone().unwrap_or_default();
+    let made = annotation(annotations, PROVISIONED_BY).is_some();
+    if made && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
+        return release(view, volume, plan);
+    }
+    let ours = annotation(annotations, BY_CONTROLLER).is_some();
+    let since = view.now();
+    plan.edit(&volume.object, |value: &mut Value| {
+        if ours {
+            if let Some(spec) = value["spec"].as_object_mut() {
+                spec.remove("claimRef");
+            }
+            if let Some(annotations) = value["metadata"]["annotations"].as_object_mut() {
+                annotations.remove(BY_CONTROLLER);
+            }
+        } else if let Some(reference) = value["spec"]["claimRef"].as_object_mut() {
+            // A volume that a user has reserved by name stays reserved.
+            reference.remove("uid");
+            reference.remove("resourceVersion");
+        }
+        value["status"] = json!({"phase": "Available", "lastPhaseTransitionTime": since});
+    });
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! A claim is in use if a pod that is assigned to a node refers to it. Other pods don't count, because they are not scheduled
+//! with a claim that is being deleted.
+
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::volumes::{CLAIM_IN_USE, claims_of};
+use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};
+use kontiki_state::Object;
+
+use super::protect;
+use crate::PartialPod;
+use crate::framework::prelude::*;
+
+pub struct ClaimProtection;
+
+impl Controller for ClaimProtection {
+    fn name(&self) -> &'static str {
+        "pvc-protection-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(PERSISTENT_VOLUME_CLAIMS, own_key),
+                Watch::new(PODS, terminating_claims),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        if let Some(claim) = view
+            .snapshot
+            .find(PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name)
+        {
+            protect(&mut plan, &claim, CLAIM_IN_USE, || {
+                let pods = view.list::<Pod>(Some(&key.namespace))?;
+                Ok(pods.iter().any(|pod| uses(pod, &key.name)))
+            })?;
+        }
+        Ok(plan)
+    }
+}
+
+fn uses(pod: &Pod, claim: &str) -> bool {
+    crate::framework::pods::is_bound(pod) && claims_of(pod).iter().any(|name| name == claim)
+}
+
+/// Maps a pod to those of its claims that are being deleted.
+fn terminating_claims(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let Ok(pod) = object.typed::<PartialPod>() else {
+        return Vec::new();
+    };
+    let namespace = &object.key.namespace;
+    let waits = |name: &String| {
+        let claim = view
+            .snapshot
+            .find(PERSISTENT_VOLUME_CLAIMS, namespace, name);
+        claim.is_some_and(|claim| claim.header.deleting)
+    };
+    let claims = claims_of(&pod).into_iter().filter(waits);
+    claims
+        .map(|name| WorkKey::new(namespace.clone(), name))
+        .collect()
+}

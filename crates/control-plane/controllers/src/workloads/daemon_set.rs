@@ -1,0 +1,119 @@
+//! DaemonSets: a pod on each node that should have one, updated node by node (upstream's `daemon` controller).
+//!
+//! `node_pods` decides which nodes should run a pod and which have one, `manage` creates and deletes pods, `rolling` updates
+//! them, `revisions` maintains the history, and `status` counts. The default scheduler binds the pods: each one has an affinity
+//! to the name of its node.
+
+mod manage;
+mod node_pods;
+mod revisions;
+mod rolling;
+mod status;
+mod template;
+
+use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kontiki_base::resources::{CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS};
+use node_pods::{Fit, NodePods};
+pub use template::tolerate;
+
+use crate::framework::ownership::{claim, to_daemon_sets};
+use crate::framework::pods::burst;
+use crate::framework::prelude::*;
+use crate::framework::selector;
+use crate::workloads::history;
+
+/// The maximum number of pods created or deleted in one reconcile (upstream's `BurstReplicas`).
+const BURST: usize = 250;
+
+pub struct DaemonSetController;
+
+struct Reconciler<'a> {
+    view: &'a View<'a>,
+    set: Stored<DaemonSet>,
+    spec: DaemonSetSpec,
+    status: DaemonSetStatus,
+    /// The hash of the current template, as in the pods' label.
+    hash: String,
+    /// `deprecated.daemonset.template.generation`.
+    generation: Option<String>,
+    nodes: Vec<(Stored<Node>, Fit)>,
+    pods: NodePods,
+    plan: Plan,
+    /// How many more pods this reconcile may create or delete.
+    burst_left: usize,
+}
+
+impl Controller for DaemonSetController {
+    fn name(&self) -> &'static str {
+        "daemonset-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(DAEMON_SETS, own_key),
+                Watch::new(PODS, to_daemon_sets),
+                Watch::new(CONTROLLER_REVISIONS, to_daemon_sets),
+                Watch::new(NODES, |view, _| view.keys(DAEMON_SETS)),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let Some(set) = view.get::<DaemonSet>(&key.namespace, &key.name)? else {
+            return Ok(Plan::default());
+        };
+        let Some(spec) = set.spec.clone() else {
+            return Ok(Plan::default());
+        };
+        let mut plan = Plan::default();
+        if selector::is_empty(&spec.selector) {
+            let message =
+                "This daemon set is selecting all pods. A non-empty selector is required.";
+            plan.warn(&set, "SelectingAll", message);
+            return Ok(plan);
+        }
+        if set.metadata.deletion_timestamp.is_some() {
+            return Ok(plan);
+        }
+        let stored = history::revisions(view, &set, &spec.selector, &mut plan)?;
+        let mut status = set.status.clone().unwrap_or_default();
+        let current =
+            revisions::choose(view, &set, &stored, &mut status.collision_count, &mut plan)?;
+        let claimed = claim::<_, Pod>(view, &set, &spec.selector, &mut plan)?;
+        if current.merge_duplicates(&claimed, view.now_ms, &mut plan) {
+            return Ok(plan);
+        }
+        let mut pods = NodePods::new(&claimed);
+        let (nodes, undecodable) = view.list_with_undecodable::<Node>(None);
+        // Pods on an undecodable node are left alone, because it is unknown whether the node should run one.
+        for node in undecodable {
+            pods.0.remove(&*node.key.name);
+        }
+        let desired = template::scheduling_pod(&spec.template);
+        let nodes = nodes.into_iter().map(|node| {
+            let fit = node_pods::fit(&desired, &node);
+            (node, fit)
+        });
+        let burst_left = burst(&set.object, BURST);
+        let mut work = Reconciler {
+            view,
+            generation: template::generation(&set),
+            set,
+            spec,
+            status,
+            hash: current.hash,
+            nodes: nodes.collect(),
+            pods,
+            plan,
+            burst_left,
+        };
+        if !work.manage() && work.is_rolling_update() {
+            work.rolling_update_step();
+        }
+        work.truncate_history(&current.old, &claimed);
+        work.write_status();
+        Ok(work.plan)
+    }
+}

@@ -1,0 +1,169 @@
+//! Decides which nodes should run a pod of a DaemonSet, and assigns the existing pods to their nodes.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kontiki_apimachinery::scheduling::{any_tolerates, node_affinity_admits};
+
+use super::template::NODE_FIELD;
+use crate::framework::nodes::taints_of;
+use crate::framework::pods::{is_bound, is_finished};
+use crate::framework::view::{Stored, created_ms};
+
+/// A node's eligibility for a DaemonSet's pod.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Fit {
+    /// Whether the node should get a pod.
+    pub run: bool,
+    /// Whether an existing pod may keep running, as it may despite a `NoSchedule` taint.
+    pub stay: bool,
+}
+
+/// Whether a node should run this pod.
+pub fn fit(pod: &Pod, node: &Node) -> Fit {
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let no = Fit::default();
+    let Some(spec) = &pod.spec else { return no };
+    let named = spec.node_name.as_deref().filter(|named| !named.is_empty());
+    let labels = node.metadata.labels.clone().unwrap_or_default();
+    if named.is_some_and(|named| named != name) || !node_affinity_admits(pod, &labels, name) {
+        return no;
+    }
+    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
+    let refused = |effects: &[&str]| {
+        taints_of(node).iter().any(|taint| {
+            effects.contains(&taint.effect.as_str()) && !any_tolerates(tolerations, taint)
+        })
+    };
+    Fit {
+        run: !refused(&["NoSchedule", "NoExecute"]),
+        stay: !refused(&["NoExecute"]),
+    }
+}
+
+/// The node that a pod is bound to, or that its node affinity pins it to.
+pub fn target(pod: &Pod) -> Option<&str> {
+    let spec = pod.spec.as_ref()?;
+    if let Some(node) = spec.node_name.as_deref().filter(|node| !node.is_empty()) {
+        return Some(node);
+    }
+    let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
+    let required = affinity
+        .required_during_scheduling_ignored_during_execution
+        .as_ref()?;
+    let terms = required.node_selector_terms.iter();
+    let mut fields = terms.flat_map(|term| term.match_fields.iter().flatten());
+    let named = fields.find(|field| field.key == NODE_FIELD && field.operator == "In")?;
+    let values = named.values.as_deref().unwrap_or_default();
+    values
+        .first()
+        .filter(|_| values.len() == 1)
+        .map(String::as_str)
+}
+
+/// The pods of a DaemonSet by node. On each node, bound pods come first, then older ones.
+#[derive(Debug, Default)]
+pub struct NodePods(pub BTreeMap<String, Vec<Stored<Pod>>>);
+
+impl NodePods {
+    /// Groups pods by node, skipping finished pods that are being deleted.
+    pub fn new(pods: &[Stored<Pod>]) -> Self {
+        let mut by_node: BTreeMap<String, Vec<Stored<Pod>>> = BTreeMap::new();
+        for pod in pods {
+            let going = pod.metadata.deletion_timestamp.is_some();
+            if going && is_finished(pod) {
+                continue;
+            }
+            if let Some(node) = target(pod) {
+                by_node
+                    .entry(node.to_owned())
+                    .or_default()
+                    .push(pod.clone());
+            }
+        }
+        for pods in by_node.values_mut() {
+            pods.sort_by_cached_key(|pod| {
+                let created = created_ms(&pod.metadata);
+                (!is_bound(pod), created, pod.name().to_owned())
+            });
+        }
+        Self(by_node)
+    }
+
+    pub fn on_node(&self, node: &str) -> &[Stored<Pod>] {
+        self.0.get(node).map_or(&[], Vec::as_slice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn node(taints: serde_json::Value) -> Node {
+        serde_json::from_value(json!({
+            "metadata": {"name": "n1", "labels": {"disk": "ssd"}}, "spec": {"taints": taints},
+        }))
+        .unwrap()
+    }
+
+    fn pod(spec: serde_json::Value) -> Pod {
+        let mut spec = spec;
+        spec["containers"] = json!([]);
+        serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+    }
+
+    #[test]
+    fn eligibility_depends_on_name_labels_and_taints() {
+        for (spec, taints, run, stay) in [
+            (json!({}), json!([]), true, true),
+            (json!({"nodeName": "n2"}), json!([]), false, false),
+            (
+                json!({"nodeSelector": {"disk": "hdd"}}),
+                json!([]),
+                false,
+                false,
+            ),
+            (
+                json!({"nodeSelector": {"disk": "ssd"}}),
+                json!([]),
+                true,
+                true,
+            ),
+            (
+                json!({}),
+                json!([{"key": "a", "effect": "NoSchedule"}]),
+                false,
+                true,
+            ),
+            (
+                json!({}),
+                json!([{"key": "a", "effect": "NoExecute"}]),
+                false,
+                false,
+            ),
+            (
+                json!({}),
+                json!([{"key": "a", "effect": "PreferNoSchedule"}]),
+                true,
+                true,
+            ),
+        ] {
+            let found = fit(&pod(spec.clone()), &node(taints.clone()));
+            assert_eq!(found, Fit { run, stay }, "{spec} {taints}");
+        }
+    }
+
+    #[test]
+    fn target_node_is_read_from_the_affinity() {
+        let affinity = json!({"affinity": {"nodeAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
+                {"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]},
+            ]},
+        }}});
+        assert_eq!(target(&pod(affinity)), Some("n1"));
+        assert_eq!(target(&pod(json!({"nodeName": "n2"}))), Some("n2"));
+        assert_eq!(target(&pod(json!({}))), None);
+    }
+}

@@ -1,0 +1,77 @@
+//! Removes the tracking finalizer from pods that no longer belong to a job (upstream's `syncOrphanPod`).
+
+use k8s_openapi::Resource;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_base::resources::{JOBS, PODS};
+use kontiki_state::Object;
+
+use super::count::tracked;
+use super::pods::release;
+use crate::PartialPod;
+use crate::framework::ownership::pod_to_jobs;
+use crate::framework::prelude::*;
+use crate::framework::view::controller_of;
+
+/// Its work keys are pods.
+pub struct JobOrphans;
+
+impl Controller for JobOrphans {
+    fn name(&self) -> &'static str {
+        "job-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(PODS, if_orphan),
+                Watch::new(JOBS, pods_of_deleted_job),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let mut plan = Plan::default();
+        if let Some(pod) = view.get::<Pod>(&key.namespace, &key.name)?
+            && is_orphan(view, &pod.object, &pod)?
+        {
+            release(&pod, &mut plan);
+        }
+        Ok(plan)
+    }
+}
+
+/// Whether a pod has the tracking finalizer, but its job does not exist and no other one is going to adopt it.
+fn is_orphan(view: &View<'_>, object: &Object, pod: &Pod) -> Result<bool, Error> {
+    if !tracked(pod) {
+        return Ok(false);
+    }
+    Ok(match controller_of(&pod.metadata) {
+        None => object.header.deleting || pod_to_jobs(view, object).is_empty(),
+        Some(owner) if owner.kind == Job::KIND && owner.api_version == Job::API_VERSION => {
+            let job = view.get::<Job>(&object.key.namespace, &owner.name)?;
+            job.is_none_or(|job| job.uid() != owner.uid)
+        }
+        // Other controllers use the same finalizer, and count their pods themselves.
+        Some(_) => false,
+    })
+}
+
+fn if_orphan(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let pod = object.typed::<PartialPod>();
+    let is_orphan = pod.is_ok_and(|pod| is_orphan(view, object, &pod).unwrap_or(false));
+    is_orphan
+        .then(|| WorkKey::for_object(object))
+        .into_iter()
+        .collect()
+}
+
+/// Maps a deleted Job to its pods.
+fn pods_of_deleted_job(view: &View<'_>, job: &Object) -> Vec<WorkKey> {
+    if !view.is_gone(job) {
+        return Vec::new();
+    }
+    let owned = view.snapshot.by_owner(&job.header.uid).into_iter();
+    let pods = owned.filter(|object| &*object.key.resource == PODS);
+    pods.map(|pod| WorkKey::for_object(&pod)).collect()
+}

@@ -1,0 +1,43 @@
+//! ReplicaSets. The work is done in `replicas`.
+
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use kontiki_base::resources::{PODS, REPLICA_SETS};
+
+use crate::framework::ownership::pod_to_replica_sets;
+use crate::framework::prelude::*;
+use crate::workloads::replicas;
+use crate::workloads::replicas::{ReplicaSpec, Replicated};
+
+pub struct ReplicaSetController;
+
+impl Replicated for ReplicaSet {
+    fn desired(&self) -> Option<ReplicaSpec> {
+        let spec = self.spec.as_ref()?;
+        Some(ReplicaSpec {
+            replicas: spec.replicas.unwrap_or(1),
+            min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
+            selector: spec.selector.clone(),
+            template: spec.template.clone(),
+            reports_terminating: true,
+        })
+    }
+}
+
+impl Controller for ReplicaSetController {
+    fn name(&self) -> &'static str {
+        "replicaset-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(REPLICA_SETS, own_key),
+                Watch::new(PODS, pod_to_replica_sets),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        replicas::reconcile::<ReplicaSet>(view, key)
+    }
+}

@@ -1,0 +1,193 @@
+//! Maintains a number of interchangeable pods, with adoption and release by selector. Shared by ReplicaSets and
+//! ReplicationControllers, which differ only in their types.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::ReplicaSetStatus;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::{Metadata, Resource};
+use serde::de::DeserializeOwned;
+
+use crate::PartialPod;
+use crate::commit::REPLICA_FAILURE;
+use crate::framework::ownership::claim;
+use crate::framework::plan::CreateReport;
+use crate::framework::pods::{
+    burst, controller_ref, deletion_rank, from_template, is_active, is_available, is_finished,
+    is_ready, name_prefix,
+};
+use crate::framework::prelude::*;
+use crate::framework::selector;
+use crate::framework::selector::selects;
+use crate::framework::view::controller_of;
+
+/// The maximum number of pods created or deleted in one reconcile (upstream's `BurstReplicas`).
+const BURST: usize = 500;
+
+/// The parts of the spec that both kinds share.
+pub struct ReplicaSpec {
+    pub replicas: i32,
+    pub min_ready_seconds: i32,
+    pub selector: LabelSelector,
+    pub template: Option<PodTemplateSpec>,
+    /// Whether the status contains the number of terminating pods.
+    pub reports_terminating: bool,
+}
+
+/// A kind that maintains interchangeable pods.
+pub trait Replicated:
+    Resource + Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static
+{
+    /// `None` if the object has no spec.
+    fn desired(&self) -> Option<ReplicaSpec>;
+}
+
+pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+    let mut plan = Plan::default();
+    let Some(set) = view.get::<T>(&key.namespace, &key.name)? else {
+        return Ok(plan);
+    };
+    let Some(desired) = set.desired() else {
+        return Ok(plan);
+    };
+    if selector::is_empty(&desired.selector) {
+        return Ok(plan);
+    }
+    let claimed = claim::<T, PartialPod>(view, &set, &desired.selector, &mut plan)?;
+    let terminating_pods = claimed
+        .iter()
+        .filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod));
+    let terminating = terminating_pods.count();
+    let mut active: Vec<Stored<PartialPod>> =
+        claimed.into_iter().filter(|pod| is_active(pod)).collect();
+    let count = usize::try_from(desired.replicas).unwrap_or(0);
+    if set.metadata().deletion_timestamp.is_none() {
+        if active.len() < count {
+            let missing = (count - active.len()).min(burst(&set.object, BURST));
+            create_pods(&set, &desired, missing, &mut plan);
+        } else if active.len() > count {
+            let excess = (active.len() - count).min(BURST);
+            active = delete_pods(view, &set, &active, excess, &mut plan)?;
+        }
+    }
+    let status = status(view, &set, &desired, &active, terminating, &mut plan);
+    plan.set_status(&set.object, &status);
+    Ok(plan)
+}
+
+fn create_pods<T: Replicated>(
+    set: &Stored<T>,
+    desired: &ReplicaSpec,
+    count: usize,
+    plan: &mut Plan,
+) {
+    let Some(template) = &desired.template else {
+        return;
+    };
+    let prefix = name_prefix(set.name());
+    let pod = from_template(template, set.namespace(), &prefix, controller_ref(set));
+    for _ in 0..count {
+        plan.create_for_owner(&pod, CreateReport::pod(set).set_condition_on_failure());
+    }
+}
+
+/// Deletes the lowest-ranked pods. Returns the remaining ones, so that the status does not count deleted pods.
+fn delete_pods<T: Replicated>(
+    view: &View<'_>,
+    set: &Stored<T>,
+    active: &[Stored<PartialPod>],
+    count: usize,
+    plan: &mut Plan,
+) -> Result<Vec<Stored<PartialPod>>, Error> {
+    let related = related_per_node(view, set, active)?;
+    let mut ranked: Vec<&Stored<PartialPod>> = active.iter().collect();
+    ranked.sort_by_cached_key(|pod| {
+        let rank = node_of(pod)
+            .and_then(|node| related.get(node))
+            .copied()
+            .unwrap_or(0);
+        deletion_rank(pod, rank, view.now_ms)
+    });
+    let remaining = ranked.split_off(count);
+    for pod in ranked {
+        plan.delete(&pod.object);
+        let message = format!("Deleted pod: {}", pod.name());
+        plan.event(set, "SuccessfulDelete", message);
+    }
+    Ok(remaining.into_iter().cloned().collect())
+}
+
+fn node_of(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref()
+}
+
+/// Counts the active pods of this set and its siblings by node. Pods on fuller nodes are deleted first.
+fn related_per_node<T: Replicated>(
+    view: &View<'_>,
+    set: &Stored<T>,
+    active: &[Stored<PartialPod>],
+) -> Result<BTreeMap<String, usize>, Error> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut count = |pods: &[Stored<PartialPod>]| {
+        for node in pods
+            .iter()
+            .filter(|pod| is_active(pod))
+            .filter_map(|pod| node_of(pod))
+        {
+            *counts.entry(node.to_owned()).or_default() += 1;
+        }
+    };
+    count(active);
+    if let Some(owner) = controller_of(set.metadata()) {
+        for sibling in view.controlled::<T>(&owner.uid)? {
+            if sibling.uid() != set.uid() {
+                count(&view.controlled::<PartialPod>(sibling.uid())?);
+            }
+        }
+    }
+    Ok(counts)
+}
+
+/// The new status, which has the same fields for both kinds. `commit` adds the condition for refused creations.
+fn status<T: Replicated>(
+    view: &View<'_>,
+    set: &Stored<T>,
+    desired: &ReplicaSpec,
+    active: &[Stored<PartialPod>],
+    terminating: usize,
+    plan: &mut Plan,
+) -> ReplicaSetStatus {
+    let template = desired.template.as_ref();
+    let template = LabelSelector {
+        match_labels: template
+            .and_then(|template| template.metadata.as_ref())
+            .and_then(|metadata| metadata.labels.clone()),
+        match_expressions: None,
+    };
+    let available = active
+        .iter()
+        .filter(|pod| is_available(pod, desired.min_ready_seconds, view.now_ms, plan))
+        .count();
+    let some = |count: usize| (count > 0).then_some(count as i32);
+    let labeled = active
+        .iter()
+        .filter(|pod| selects(&template, pod.metadata.labels.as_ref()));
+    let mut stored: ReplicaSetStatus =
+        serde_json::from_value(set.object.value()["status"].take()).unwrap_or_default();
+    if let Some(conditions) = &mut stored.conditions {
+        conditions.retain(|condition| condition.type_ != REPLICA_FAILURE);
+    }
+    ReplicaSetStatus {
+        replicas: active.len() as i32,
+        fully_labeled_replicas: some(labeled.count()),
+        ready_replicas: some(active.iter().filter(|pod| is_ready(pod)).count()),
+        available_replicas: some(available),
+        // Zero is reported too, because an absent field means unknown.
+        terminating_replicas: desired.reports_terminating.then_some(terminating as i32),
+        observed_generation: set.metadata().generation,
+        conditions: stored
+            .conditions
+            .filter(|conditions| !conditions.is_empty()),
+    }
+}

@@ -1,0 +1,143 @@
+//! StatefulSets: pods with stable names and their own claims, which are created, updated and deleted in order (upstream's
+//! `statefulset` controller).
+//!
+//! `identity` maps pods to ordinals, `revisions` selects the template of each, `claims` manages their storage, `steps` decides
+//! what is done next, and `status` counts. The name of a pod is its identity: a replacement is only created after the old pod
+//! is completely gone, so there is at most one pod for each identity.
+
+mod claims;
+mod identity;
+mod revisions;
+mod status;
+mod steps;
+
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_base::resources::{
+    CONTROLLER_REVISIONS, PERSISTENT_VOLUME_CLAIMS, PODS, STATEFUL_SETS,
+};
+use kontiki_state::Object;
+use revisions::Revision;
+
+use crate::framework::ownership::{claim_named, to_stateful_sets};
+use crate::framework::pods::burst;
+use crate::framework::prelude::*;
+use crate::framework::selector;
+use crate::workloads::history;
+
+/// The maximum number of pods created or deleted in one reconcile with the `Parallel` policy.
+const BURST: usize = 500;
+
+pub struct StatefulSetController;
+
+struct Reconciler<'a> {
+    view: &'a View<'a>,
+    set: Stored<StatefulSet>,
+    spec: StatefulSetSpec,
+    revisions: Vec<Stored<ControllerRevision>>,
+    /// The revision of the pods that are not updated yet.
+    current: Revision,
+    /// The revision of the current template.
+    update: Revision,
+    collisions: i32,
+    plan: Plan,
+    /// How many more pods this reconcile may create or delete.
+    burst_left: usize,
+}
+
+impl Reconciler<'_> {
+    fn replicas(&self) -> i32 {
+        self.spec.replicas.unwrap_or(1).max(0)
+    }
+
+    /// The first ordinal.
+    fn start(&self) -> i32 {
+        (self.spec.ordinals.as_ref())
+            .and_then(|it| it.start)
+            .unwrap_or(0)
+    }
+
+    /// Whether the pod management policy is `OrderedReady`.
+    fn ordered(&self) -> bool {
+        self.spec.pod_management_policy.as_deref() != Some("Parallel")
+    }
+
+    fn is_rolling_update(&self) -> bool {
+        let strategy = self.spec.update_strategy.as_ref();
+        strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete")
+    }
+}
+
+impl Controller for StatefulSetController {
+    fn name(&self) -> &'static str {
+        "statefulset-controller"
+    }
+
+    fn watches(&self) -> &'static [Watch] {
+        const {
+            &[
+                Watch::new(STATEFUL_SETS, own_key),
+                Watch::new(PODS, to_stateful_sets),
+                Watch::new(CONTROLLER_REVISIONS, to_stateful_sets),
+                Watch::new(PERSISTENT_VOLUME_CLAIMS, claim_to_stateful_sets),
+            ]
+        }
+    }
+
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
+        let Some(set) = view.get::<StatefulSet>(&key.namespace, &key.name)? else {
+            return Ok(Plan::default());
+        };
+        let Some(spec) = set.spec.clone() else {
+            return Ok(Plan::default());
+        };
+        if selector::is_empty(&spec.selector) {
+            return Ok(Plan::default());
+        }
+        let mut plan = Plan::default();
+        let member = |name: &str| identity::parse(name).is_some_and(|it| it.0 == set.name());
+        let pods: Vec<Stored<Pod>> =
+            claim_named::<_, Pod>(view, &set, &spec.selector, &member, &mut plan)?;
+        let revisions = history::revisions(view, &set, &spec.selector, &mut plan)?;
+        let selected = revisions::choose(view, &set, &revisions, &mut plan)?;
+        let burst_left = burst(&set.object, BURST);
+        let mut work = Reconciler {
+            view,
+            set,
+            spec,
+            revisions,
+            current: selected.current,
+            update: selected.update,
+            collisions: selected.collisions,
+            plan,
+            burst_left,
+        };
+        let mut status = work.count(&pods);
+        if work.set.metadata.deletion_timestamp.is_none() {
+            work.step(&pods, &mut status)?;
+        }
+        work.complete_update(&mut status);
+        work.truncate_history(&pods);
+        let object = work.set.object.clone();
+        work.plan.set_status(&object, &status);
+        Ok(work.plan)
+    }
+}
+
+/// Maps a claim to the StatefulSets that use it: a missing claim has to be recreated, and a deleted one may have blocked a pod.
+fn claim_to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let Some((rest, _)) = identity::parse(&object.key.name) else {
+        return Vec::new();
+    };
+    let sets = view.list_decodable::<StatefulSet>(Some(&object.key.namespace));
+    let uses = |set: &&Stored<StatefulSet>| {
+        let templates = (set.spec.iter()).flat_map(|spec| spec.volume_claim_templates.iter());
+        templates.flatten().any(|template| {
+            let name = template.metadata.name.as_deref().unwrap_or_default();
+            let prefix = rest.strip_suffix(set.name());
+            prefix.and_then(|prefix| prefix.strip_suffix('-')) == Some(name)
+        })
+    };
+    let using = sets.iter().filter(uses);
+    using.map(|set| WorkKey::for_object(&set.object)).collect()
+}

@@ -1,0 +1,104 @@
+//! The current and the updated revision of a StatefulSet, and which old ones are kept.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use kontiki_base::resources::STATEFUL_SETS;
+use serde_json::json;
+
+use super::Reconciler;
+use super::identity::revision_of;
+use crate::framework::prelude::*;
+use crate::workloads::history;
+use crate::workloads::history::RevisionName;
+
+/// Label of a revision with its hash.
+const HASH_LABEL: &str = "controller.kubernetes.io/hash";
+
+/// A ControllerRevision's name and its template.
+#[derive(Debug, Clone)]
+pub struct Revision {
+    pub name: String,
+    pub template: PodTemplateSpec,
+}
+
+/// The two revisions of a StatefulSet.
+pub struct Revisions {
+    /// The revision of the pods that are not updated yet.
+    pub current: Revision,
+    /// The revision of the current template.
+    pub update: Revision,
+    /// `status.collisionCount`.
+    pub collisions: i32,
+}
+
+/// Finds or creates the revision of the current template, and looks up `status.currentRevision`.
+pub fn choose(
+    view: &View<'_>,
+    set: &Stored<StatefulSet>,
+    revisions: &[Stored<ControllerRevision>],
+    plan: &mut Plan,
+) -> Result<Revisions, Error> {
+    let status = set.status.clone().unwrap_or_default();
+    let mut collisions = status.collision_count.unwrap_or(0);
+    let spec = set.spec.clone().unwrap_or_default();
+    let data = history::patch_for(&spec.template);
+    let same = |it: &Stored<ControllerRevision>| history::has_template(it, &data, STATEFUL_SETS);
+    let number = history::next_number(revisions);
+    let name = match revisions.iter().rposition(same) {
+        Some(idx) => {
+            let found = &revisions[idx];
+            if idx + 1 < revisions.len() {
+                // After a rollback, the old revision gets the highest number.
+                plan.edit(&found.object, |value| value["revision"] = json!(number));
+            }
+            found.name().to_owned()
+        }
+        None => match history::find_name(view, set, &data, &mut collisions)? {
+            RevisionName::Same(found) => found.name().to_owned(),
+            RevisionName::Free { name, hash } => {
+                let template = spec.template.metadata.as_ref();
+                let labels = template.and_then(|it| it.labels.clone());
+                let mut labels = labels.unwrap_or_default();
+                labels.insert(HASH_LABEL.into(), hash);
+                plan.create(&history::new_revision(set, &name, number, data, labels));
+                name
+            }
+        },
+    };
+    let update = Revision {
+        name,
+        template: spec.template,
+    };
+    let current = status.current_revision.as_deref().unwrap_or_default();
+    let current = match revisions.iter().find(|it| it.name() == current) {
+        Some(found) if found.name() != update.name => Revision {
+            name: found.name().to_owned(),
+            template: history::template_of(found)?,
+        },
+        _ => update.clone(),
+    };
+    Ok(Revisions {
+        current,
+        update,
+        collisions,
+    })
+}
+
+impl Reconciler<'_> {
+    /// Deletes the oldest unused revisions beyond `revisionHistoryLimit`.
+    pub fn truncate_history(&mut self, pods: &[Stored<Pod>]) {
+        let Ok(limit) = usize::try_from(self.spec.revision_history_limit.unwrap_or(10)) else {
+            return; // negative: all are kept
+        };
+        let mut live: BTreeSet<&str> = pods.iter().map(|pod| revision_of(pod)).collect();
+        live.extend([self.current.name.as_str(), self.update.name.as_str()]);
+        let past = self.revisions.iter().filter(|it| !live.contains(it.name()));
+        let past: Vec<_> = past.collect();
+        let excess = past.len().saturating_sub(limit);
+        for revision in past.into_iter().take(excess) {
+            self.plan.delete(&revision.object);
+        }
+    }
+}
