@@ -1,8 +1,8 @@
 //! Lists all objects of a set of resources, one slice at a time.
 //!
-//! A new leader has to look at every object, which takes many seconds in a large cluster. Between two slices, a loop can process
-//! new events, do its work, or be stopped. Each slice is read from the newest snapshot; what changes behind the sweep arrives as an
-//! event of the feed.
+//! A new leader has to read every object, which takes many seconds in a large cluster. Between two slices, a loop can process
+//! new events, do its work, or be stopped. Each slice is read from the newest snapshot; changes behind the sweep's position
+//! arrive as events of the feed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -6,3 +6,4 @@ pub(crate) mod cluster_dns;
 pub(crate) mod custom_resource_definitions;
 pub(crate) mod flow_control;
 pub(crate) mod kubernetes_service;
+pub(crate) mod system_namespaces;

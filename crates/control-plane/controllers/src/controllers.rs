@@ -6,7 +6,7 @@ use crate::{Controller, View, WorkKey};
 
 /// The controllers that the manager runs.
 pub static CONTROLLERS: &[&dyn Controller] = &[
-    &crate::gc::namespace::SystemNamespaces,
+    &crate::bootstrap::system_namespaces::SystemNamespaces,
     &crate::gc::namespace::NamespaceController,
     &crate::bootstrap::built_in_classes::BuiltInClasses,
     &crate::bootstrap::flow_control::FlowControl,
@@ -15,7 +15,7 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
     &crate::auth::service_account::ServiceAccountController,
     &crate::auth::service_account_tokens::ServiceAccountTokens,
     &crate::auth::token_cleaner::TokenCleaner,
-    &crate::auth::ca_publisher::Authorities,
+    &crate::auth::ca_publisher::CaPublisher,
     &crate::auth::admission_policy_status::AdmissionPolicyStatus,
     &crate::bootstrap::api_services::ApiServices,
     &crate::auth::certificates::Certificates,

@@ -6,16 +6,16 @@
 //! Not here: tokio, a clock, or randomness (the write path generates names and UIDs). Controllers never call each other's
 //! `reconcile` and only interact through objects, although related ones share helper functions.
 
-pub(crate) mod auth;
-pub(crate) mod bootstrap;
+mod auth;
+mod bootstrap;
 pub mod commit;
 mod controllers;
-pub(crate) mod framework;
-pub(crate) mod gc;
-pub(crate) mod network;
-pub(crate) mod node;
-pub(crate) mod storage;
-pub(crate) mod workloads;
+mod framework;
+mod gc;
+mod network;
+mod node;
+mod storage;
+mod workloads;
 
 use std::sync::Arc;
 
@@ -69,11 +69,13 @@ pub struct Watch {
     pub map: fn(&View<'_>, &Object) -> Vec<WorkKey>,
 }
 
-impl Watch {
-    pub const fn new(resource: &'static str, map: fn(&View<'_>, &Object) -> Vec<WorkKey>) -> Self {
-        Self { resource, map }
-    }
+/// The list of a controller's watches, each written as `resource => map`.
+macro_rules! watches {
+    ($($resource:expr => $map:expr),* $(,)?) => {
+        &[$($crate::Watch { resource: $resource, map: $map }),*]
+    };
 }
+pub(crate) use watches;
 
 /// Whether the previous state of an object cannot affect any further keys. Most changes of a pod concern its node, phase and
 /// address, and a pod never leaves its node or runs again after it has ended.

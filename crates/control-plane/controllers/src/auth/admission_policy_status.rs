@@ -15,7 +15,7 @@ impl Controller for AdmissionPolicyStatus {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(VALIDATING_ADMISSION_POLICIES, own_key)] }
+        watches![VALIDATING_ADMISSION_POLICIES => own_key]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

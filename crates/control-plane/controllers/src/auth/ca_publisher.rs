@@ -6,15 +6,13 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_base::resources::{CONFIG_MAPS, NAMESPACES};
-use kontiki_state::Object;
 use kontiki_state::command::CONFIGURATION;
 use serde_json::json;
 
 use crate::framework::prelude::*;
 use crate::framework::view::Settings;
-use crate::{namespace_is_active, namespace_key};
+use crate::namespace_key;
 
 const ROOT_CA: &str = "kube-root-ca.crt";
 const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when \
@@ -27,22 +25,20 @@ const EXTENSIONS_NAMESPACE: &str = "kube-system";
 /// The common name of the client certificate that this server presents to aggregated API servers.
 pub const FRONT_PROXY_NAME: &str = "front-proxy-client";
 
-pub struct Authorities;
+pub struct CaPublisher;
 
-impl Controller for Authorities {
+impl Controller for CaPublisher {
     fn name(&self) -> &'static str {
         "root-ca-certificate-publisher-controller"
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(NAMESPACES, own_key),
-                Watch::new(CONFIG_MAPS, if_published),
-                // Changes with each step of a CA rotation.
-                Watch::new(CONFIGURATION, |view, _| view.keys(NAMESPACES)),
-            ]
-        }
+        watches![
+            NAMESPACES => own_key,
+            CONFIG_MAPS => if_published,
+            // Changes with each step of a CA rotation.
+            CONFIGURATION => |view, _| view.keys(NAMESPACES),
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -10,7 +10,6 @@ mod sign;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use kontiki_base::resources::{CERTIFICATE_SIGNING_REQUESTS, CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 pub use self::sign::{Certificate, CertificateSigner};
@@ -29,14 +28,12 @@ impl Controller for Certificates {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(CERTIFICATE_SIGNING_REQUESTS, own_key),
-                // An RBAC change may allow a pending request to be approved.
-                Watch::new(CLUSTER_ROLE_BINDINGS, pending_requests),
-                Watch::new(CLUSTER_ROLES, pending_requests),
-            ]
-        }
+        watches![
+            CERTIFICATE_SIGNING_REQUESTS => own_key,
+            // An RBAC change may allow a pending request to be approved.
+            CLUSTER_ROLE_BINDINGS => pending_requests,
+            CLUSTER_ROLES => pending_requests,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

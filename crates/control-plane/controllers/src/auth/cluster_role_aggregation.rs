@@ -3,11 +3,8 @@
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::CLUSTER_ROLES;
-use kontiki_state::Object;
 
-use crate::framework::plan::to_value;
 use crate::framework::prelude::*;
-use crate::framework::view::typed;
 
 pub struct ClusterRoleAggregation;
 
@@ -17,7 +14,7 @@ impl Controller for ClusterRoleAggregation {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(CLUSTER_ROLES, aggregated_roles)] }
+        watches![CLUSTER_ROLES => aggregated_roles]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

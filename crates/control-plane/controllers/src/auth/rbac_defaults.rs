@@ -13,11 +13,9 @@ use std::sync::Arc;
 use k8s_openapi::api::rbac::v1::{PolicyRule, Subject};
 use kontiki_base::resources::NAMESPACES;
 use kontiki_policy::rbac::{GROUP, missing};
-use kontiki_state::Object;
 use policy::{DefaultRole, defaults};
 use serde_json::{Value, json};
 
-use crate::framework::plan::to_value;
 use crate::framework::prelude::*;
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
@@ -34,7 +32,7 @@ impl Controller for RbacDefaults {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(NAMESPACES, reserved_namespace)] }
+        watches![NAMESPACES => reserved_namespace]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

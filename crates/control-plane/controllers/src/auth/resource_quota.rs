@@ -15,7 +15,6 @@ use kontiki_apimachinery::quantity::Quantity;
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_QUOTAS, SERVICES};
 use kontiki_policy::quota;
 use kontiki_policy::quota::Subject;
-use kontiki_state::Object;
 
 use crate::framework::pods::header_phase;
 use crate::framework::prelude::*;
@@ -35,12 +34,7 @@ impl Controller for ResourceQuotaController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(RESOURCE_QUOTAS, unless_settled),
-                Watch::new("", affected_quotas),
-            ]
-        }
+        watches![RESOURCE_QUOTAS => unless_settled, "" => affected_quotas]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

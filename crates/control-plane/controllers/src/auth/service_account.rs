@@ -1,11 +1,10 @@
 //! The ServiceAccount `default` of every namespace.
 
 use k8s_openapi::api::core::v1::ServiceAccount;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_base::resources::{NAMESPACES, SERVICE_ACCOUNTS};
 
 use crate::framework::prelude::*;
-use crate::{namespace_is_active, namespace_key};
+use crate::namespace_key;
 
 pub struct ServiceAccountController;
 
@@ -15,12 +14,7 @@ impl Controller for ServiceAccountController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(NAMESPACES, own_key),
-                Watch::new(SERVICE_ACCOUNTS, namespace_key),
-            ]
-        }
+        watches![NAMESPACES => own_key, SERVICE_ACCOUNTS => namespace_key]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

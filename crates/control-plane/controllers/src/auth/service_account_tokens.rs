@@ -6,7 +6,6 @@ use kontiki_base::resources::{SECRETS, SERVICE_ACCOUNTS};
 use kontiki_kinds::core::secret::{
     SERVICE_ACCOUNT_NAME, SERVICE_ACCOUNT_TOKEN, SERVICE_ACCOUNT_UID,
 };
-use kontiki_state::Object;
 
 use crate::framework::prelude::*;
 
@@ -19,18 +18,7 @@ impl Controller for ServiceAccountTokens {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(SECRETS, |_, secret| {
-                    let is_token = secret.header.field("type") == Some(SERVICE_ACCOUNT_TOKEN);
-                    is_token
-                        .then(|| WorkKey::for_object(secret))
-                        .into_iter()
-                        .collect()
-                }),
-                Watch::new(SERVICE_ACCOUNTS, tokens_of),
-            ]
-        }
+        watches![SECRETS => if_token, SERVICE_ACCOUNTS => tokens_of]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -54,12 +42,16 @@ impl Controller for ServiceAccountTokens {
     }
 }
 
+fn if_token(_: &View<'_>, secret: &Object) -> Vec<WorkKey> {
+    let is_token = secret.header.field("type") == Some(SERVICE_ACCOUNT_TOKEN);
+    let key = is_token.then(|| WorkKey::for_object(secret));
+    key.into_iter().collect()
+}
+
 /// Maps a ServiceAccount to the token Secrets of its namespace. They are few, and ServiceAccounts rarely change.
 fn tokens_of(view: &View<'_>, account: &Object) -> Vec<WorkKey> {
     let secrets = view
         .snapshot
         .list(SECRETS, Some(&account.key.namespace), None);
-    let tokens =
-        secrets.filter(|secret| secret.header.field("type") == Some(SERVICE_ACCOUNT_TOKEN));
-    tokens.map(|secret| WorkKey::for_object(&secret)).collect()
+    secrets.flat_map(|secret| if_token(view, &secret)).collect()
 }

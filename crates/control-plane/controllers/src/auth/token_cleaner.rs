@@ -20,16 +20,7 @@ impl Controller for TokenCleaner {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[Watch::new(SECRETS, |_, secret| {
-                let is_token = &*secret.key.namespace == NAMESPACE
-                    && secret.header.field("type") == Some(TYPE);
-                is_token
-                    .then(|| WorkKey::for_object(secret))
-                    .into_iter()
-                    .collect()
-            })]
-        }
+        watches![SECRETS => if_token]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -47,6 +38,12 @@ impl Controller for TokenCleaner {
         }
         Ok(plan)
     }
+}
+
+fn if_token(_: &View<'_>, secret: &Object) -> Vec<WorkKey> {
+    let is_token = &*secret.key.namespace == NAMESPACE && secret.header.field("type") == Some(TYPE);
+    let key = is_token.then(|| WorkKey::for_object(secret));
+    key.into_iter().collect()
 }
 
 /// Parses an expiration time. A token with an invalid one counts as expired.

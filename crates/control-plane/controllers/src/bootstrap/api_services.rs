@@ -10,7 +10,6 @@ use kontiki_apimachinery::meta::Meta;
 use kontiki_kinds::Kinds;
 use kontiki_kinds::discovery::group_versions;
 use kontiki_kinds::extensions::api_service::{RESOURCE, available};
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use crate::framework::prelude::*;
@@ -31,7 +30,7 @@ impl Controller for ApiServices {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(RESOURCE, singleton_key)] }
+        watches![RESOURCE => singleton_key]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

@@ -2,7 +2,6 @@
 //! PriorityClasses. A missing class is recreated, but users' changes to an existing one are kept.
 
 use k8s_openapi::api::scheduling::v1::PriorityClass;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
 use kontiki_base::resources::{INGRESS_CLASSES, STORAGE_CLASSES};
 use kontiki_kinds::cluster::priority_class;
@@ -21,13 +20,11 @@ impl Controller for BuiltInClasses {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(priority_class::RESOURCE, singleton_key),
-                Watch::new(INGRESS_CLASSES, singleton_key),
-                Watch::new(STORAGE_CLASSES, singleton_key),
-            ]
-        }
+        watches![
+            priority_class::RESOURCE => singleton_key,
+            INGRESS_CLASSES => singleton_key,
+            STORAGE_CLASSES => singleton_key,
+        ]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

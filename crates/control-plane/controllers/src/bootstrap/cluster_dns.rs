@@ -5,13 +5,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_base::resources::{NAMESPACES, SERVICES};
-use kontiki_state::Object;
 
 use crate::framework::prelude::*;
-use crate::namespace_is_active;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
@@ -24,12 +21,7 @@ impl Controller for ClusterDns {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(NAMESPACES, if_kube_dns),
-                Watch::new(SERVICES, if_kube_dns),
-            ]
-        }
+        watches![NAMESPACES => if_kube_dns, SERVICES => if_kube_dns]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

@@ -7,7 +7,6 @@
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_apimachinery::time;
 use kontiki_scheme::custom::{CLEANUP_FINALIZER, DEFINITIONS, conditions_of, set_terminating};
-use kontiki_state::Object;
 use serde_json::Value;
 
 use crate::framework::prelude::*;
@@ -28,7 +27,7 @@ impl Controller for CrdNaming {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(DEFINITIONS, group)] }
+        watches![DEFINITIONS => group]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -98,12 +97,7 @@ impl Controller for CrdFinalizer {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(DEFINITIONS, own_key),
-                Watch::new("", terminating_crd),
-            ]
-        }
+        watches![DEFINITIONS => own_key, "" => terminating_crd]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

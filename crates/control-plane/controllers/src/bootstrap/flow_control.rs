@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, FlowSchemaStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{FLOW_SCHEMAS, PRIORITY_LEVEL_CONFIGURATIONS};
 use kontiki_kinds::flow_control::bootstrap::{
@@ -27,12 +26,7 @@ impl Controller for FlowControl {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(FLOW_SCHEMAS, singleton_key),
-                Watch::new(PRIORITY_LEVEL_CONFIGURATIONS, singleton_key),
-            ]
-        }
+        watches![FLOW_SCHEMAS => singleton_key, PRIORITY_LEVEL_CONFIGURATIONS => singleton_key]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

@@ -8,16 +8,12 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointPort as SlicePort, EndpointSlice,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::meta::AUTHORITIES;
 use kontiki_base::resources::{ENDPOINT_SLICES, ENDPOINTS, NAMESPACES, SERVICES};
-use kontiki_state::Object;
 use kontiki_state::command::CONFIGURATION;
 
-use crate::framework::plan::to_value;
 use crate::framework::prelude::*;
-use crate::namespace_is_active;
 
 const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
@@ -37,16 +33,14 @@ impl Controller for KubernetesService {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(NAMESPACES, if_kubernetes_service),
-                Watch::new(SERVICES, if_kubernetes_service),
-                Watch::new(ENDPOINTS, if_kubernetes_service),
-                Watch::new(ENDPOINT_SLICES, if_kubernetes_service),
-                // Changes with each step of a CA rotation.
-                Watch::new(CONFIGURATION, singleton_key),
-            ]
-        }
+        watches![
+            NAMESPACES => if_kubernetes_service,
+            SERVICES => if_kubernetes_service,
+            ENDPOINTS => if_kubernetes_service,
+            ENDPOINT_SLICES => if_kubernetes_service,
+            // Changes with each step of a CA rotation.
+            CONFIGURATION => singleton_key,
+        ]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

@@ -2,12 +2,10 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kontiki_base::resources::EVENTS;
-use kontiki_state::Object;
 use serde::Deserialize;
 
 use crate::framework::plan::Propagation;
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 /// `--event-ttl`.
 const TTL_MS: u64 = 3_600_000;

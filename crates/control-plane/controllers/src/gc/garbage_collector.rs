@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kontiki_apimachinery::meta::{FOREGROUND, ORPHAN, remove_finalizer};
 use kontiki_base::resources::NAMESPACES;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{Key, Object};
+use kontiki_state::Key;
 use serde_json::Value;
 
 use crate::framework::ownership::remove_owner;
@@ -33,7 +33,7 @@ impl Controller for GarbageCollector {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new("", affected_keys)] }
+        watches!["" => affected_keys]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

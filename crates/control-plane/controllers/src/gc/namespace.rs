@@ -1,20 +1,16 @@
-//! Namespaces: creates the four that always exist, and deletes the content of those that are being deleted.
+//! Deletes the content of terminating namespaces, and reports what remains in their status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{JOBS, NAMESPACES, PODS};
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use crate::framework::conditions::set_condition;
 use crate::framework::prelude::*;
 
-/// Namespaces that a cluster starts with.
-const SYSTEM: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 /// The maximum number of objects deleted in one reconcile.
 const BURST: usize = 1000;
 /// Deleted first, so that NetworkPolicies and the like protect pods until the last one is gone. Jobs are included because they
@@ -22,46 +18,6 @@ const BURST: usize = 1000;
 const DELETED_FIRST: [&str; 2] = [PODS, JOBS];
 /// The entry of `spec.finalizers` that keeps a namespace until it is empty.
 const FINALIZER: &str = "kubernetes";
-
-/// Creates the system namespaces.
-pub struct SystemNamespaces;
-
-impl Controller for SystemNamespaces {
-    fn name(&self) -> &'static str {
-        "system-namespaces-controller"
-    }
-
-    fn field_manager(&self) -> &'static str {
-        "kube-apiserver"
-    }
-
-    fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(NAMESPACES, singleton_key)] }
-    }
-
-    fn initial_keys(&self) -> Vec<WorkKey> {
-        vec![WorkKey::singleton()]
-    }
-
-    fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
-        let mut plan = Plan::default();
-        for name in SYSTEM {
-            if view.snapshot.find(NAMESPACES, "", name).is_none() {
-                let labels =
-                    BTreeMap::from([("kubernetes.io/metadata.name".into(), name.to_owned())]);
-                plan.create(&Namespace {
-                    metadata: ObjectMeta {
-                        name: Some(name.into()),
-                        labels: Some(labels),
-                        ..ObjectMeta::default()
-                    },
-                    ..Namespace::default()
-                });
-            }
-        }
-        Ok(plan)
-    }
-}
 
 /// Deletes the content of terminating namespaces, then removes their finalizer.
 pub struct NamespaceController;
@@ -72,12 +28,7 @@ impl Controller for NamespaceController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(NAMESPACES, own_key),
-                Watch::new("", terminating_namespace),
-            ]
-        }
+        watches![NAMESPACES => own_key, "" => terminating_namespace]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -165,45 +116,40 @@ fn remaining_finalizers(content: &[Arc<Object>]) -> Option<String> {
 }
 
 fn set_conditions(view: &View<'_>, namespace: &mut Value, content: &[Arc<Object>]) {
-    for (type_, ok_reason, ok_message, failure_reason, failure) in [
+    for (type_, ok_reason, ok_message, failure) in [
         (
             "NamespaceDeletionDiscoveryFailure",
             "ResourcesDiscovered",
             "All resources successfully discovered",
-            "",
             None,
         ),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
             "ParsedGroupVersions",
             "All legacy kube types successfully parsed",
-            "",
             None,
         ),
         (
             "NamespaceDeletionContentFailure",
             "ContentDeleted",
             "All content successfully deleted, may be waiting on finalization",
-            "",
             None,
         ),
         (
             "NamespaceContentRemaining",
             "ContentRemoved",
             "All content successfully removed",
-            "SomeResourcesRemain",
-            remaining_resources(content),
+            remaining_resources(content).map(|message| ("SomeResourcesRemain", message)),
         ),
         (
             "NamespaceFinalizersRemaining",
             "ContentHasNoFinalizers",
             "All content-preserving finalizers finished",
-            "SomeFinalizersRemain",
-            remaining_finalizers(content),
+            remaining_finalizers(content).map(|message| ("SomeFinalizersRemain", message)),
         ),
     ] {
         let (status, reason, message) = match failure {
-            Some(failure) => ("True", failure_reason, failure),
+            Some((reason, message)) => ("True", reason, message),
             None => ("False", ok_reason, ok_message.to_owned()),
         };
         set_condition(view, namespace, type_, status, reason, &message);

@@ -3,14 +3,12 @@
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use kontiki_base::resources::{NODES, PODS};
-use kontiki_state::Object;
 use serde_json::json;
 
 use crate::framework::nodes::is_out_of_service;
 use crate::framework::plan::Propagation;
 use crate::framework::pods::{condition, header_phase, is_finished, mark_disrupted};
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 /// How long a deleted node may take to come back before its pods are deleted (upstream's `quarantineTime`).
 const QUARANTINE_MS: u64 = 40_000;
@@ -29,12 +27,7 @@ impl Controller for PodGc {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(NODES, pods_of_lost_node),
-                Watch::new(PODS, if_collectable),
-            ]
-        }
+        watches![NODES => pods_of_lost_node, PODS => if_collectable]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

@@ -6,11 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
-use kontiki_state::Object;
 
-use crate::framework::plan::to_value;
 use crate::framework::pods::{controller_ref, is_ready};
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::{
@@ -34,13 +31,11 @@ impl Controller for EndpointSliceController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(SERVICES, own_key),
-                Watch::new(PODS, pod_to_services),
-                Watch::new(ENDPOINT_SLICES, slice_to_service),
-            ]
-        }
+        watches![
+            SERVICES => own_key,
+            PODS => pod_to_services,
+            ENDPOINT_SLICES => slice_to_service,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

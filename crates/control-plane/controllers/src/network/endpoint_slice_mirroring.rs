@@ -5,15 +5,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::resources::{ENDPOINT_SLICES, ENDPOINTS, SERVICES};
-use kontiki_state::Object;
 
-use crate::framework::plan::to_value;
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::view::typed;
 use crate::network::service_endpoints::{MANAGED_BY, Port, SERVICE_NAME};
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -36,13 +32,11 @@ impl Controller for EndpointSliceMirroring {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(ENDPOINTS, own_key),
-                Watch::new(SERVICES, own_key),
-                Watch::new(ENDPOINT_SLICES, slice_to_endpoints),
-            ]
-        }
+        watches![
+            ENDPOINTS => own_key,
+            SERVICES => own_key,
+            ENDPOINT_SLICES => slice_to_endpoints,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

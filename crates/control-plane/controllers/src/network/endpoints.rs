@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{
     EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::resources::{ENDPOINTS, PODS, SERVICES};
 use serde_json::Value;
 
-use crate::framework::plan::to_value;
 use crate::framework::pods::is_ready;
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::{
@@ -32,13 +30,11 @@ impl Controller for EndpointsController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(SERVICES, own_key),
-                Watch::new(PODS, pod_to_services),
-                Watch::new(ENDPOINTS, own_key),
-            ]
-        }
+        watches![
+            SERVICES => own_key,
+            PODS => pod_to_services,
+            ENDPOINTS => own_key,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

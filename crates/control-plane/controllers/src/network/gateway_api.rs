@@ -7,12 +7,11 @@ mod resolver;
 mod status;
 
 pub use definitions::Definitions;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub use resolver::Around;
 use serde_json::{Value, json};
 pub use status::{ClassStatus, GatewayStatus, RouteStatus};
 
-use crate::framework::view::View;
+use crate::framework::prelude::*;
 
 /// The type, status, reason and message of a condition.
 type Condition<'a> = (&'a str, bool, &'a str, &'a str);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressClassSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NODES};
 use kontiki_routes::ingress::{CLASS, CONTROLLER, class_of, is_ours};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
@@ -12,7 +11,6 @@ use serde_json::json;
 
 use crate::framework::nodes::{has_condition, is_ready};
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 /// The maximum number of addresses in a status, which is the limit of the Gateway API.
 const MAX_ADDRESSES: usize = 16;
@@ -44,13 +42,11 @@ impl Controller for IngressAddresses {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(INGRESSES, own_key),
-                Watch::new(INGRESS_CLASSES, |view, _| view.keys(INGRESSES)),
-                Watch::new(NODES, |view, _| view.keys(INGRESSES)),
-            ]
-        }
+        watches![
+            INGRESSES => own_key,
+            INGRESS_CLASSES => |view, _| view.keys(INGRESSES),
+            NODES => |view, _| view.keys(INGRESSES),
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -13,7 +13,6 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_base::resources::{ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, NODES, SERVICES};
 use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway};
 use kontiki_routes::ingress;
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use crate::Around;
@@ -43,20 +42,15 @@ impl Controller for LoadBalancer {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const fn all(resource: &'static str) -> Watch {
-            Watch::new(resource, crate::singleton_key)
-        }
-        const {
-            &[
-                Watch::new(SERVICES, if_load_balancer),
-                Watch::new(ENDPOINT_SLICES, if_local_service),
-                all(NODES),
-                all(INGRESSES),
-                all(INGRESS_CLASSES),
-                all(GATEWAYS),
-                all(CLASSES),
-            ]
-        }
+        watches![
+            SERVICES => if_load_balancer,
+            ENDPOINT_SLICES => if_local_service,
+            NODES => singleton_key,
+            INGRESSES => singleton_key,
+            INGRESS_CLASSES => singleton_key,
+            GATEWAYS => singleton_key,
+            CLASSES => singleton_key,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {

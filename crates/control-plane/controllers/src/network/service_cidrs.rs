@@ -6,11 +6,9 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{ServiceCIDR, ServiceCIDRSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::ip::Cidr;
 use kontiki_apimachinery::meta::{Meta, metadata_mut, remove_finalizer};
 use kontiki_base::resources::{SERVICE_CIDRS, SERVICES};
-use kontiki_state::Object;
 use serde_json::json;
 
 use crate::framework::conditions::set_condition;
@@ -29,12 +27,10 @@ impl Controller for ServiceCidrs {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(SERVICE_CIDRS, with_terminating_cidrs),
-                Watch::new(SERVICES, |view, _| terminating_cidrs(view)),
-            ]
-        }
+        watches![
+            SERVICE_CIDRS => with_terminating_cidrs,
+            SERVICES => |view, _| terminating_cidrs(view),
+        ]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

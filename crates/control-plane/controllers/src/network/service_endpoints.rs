@@ -7,7 +7,6 @@ use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::pod::sidecars::lasting_ports;
 use kontiki_base::resources::PODS;
-use kontiki_state::Object;
 
 use crate::framework::pods::is_finished;
 use crate::framework::prelude::*;

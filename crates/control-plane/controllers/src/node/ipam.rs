@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_base::resources::NODES;
-use kontiki_state::Object;
 use serde_json::json;
 
 use crate::framework::prelude::*;
@@ -26,7 +25,7 @@ impl Controller for NodeIpam {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(NODES, if_unassigned_or_deleted)] }
+        watches![NODES => if_unassigned_or_deleted]
     }
 
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {

@@ -11,12 +11,9 @@ mod zones;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
 use kontiki_base::resources::{NODES, PODS};
-use kontiki_state::Object;
 use serde_json::json;
 
-use crate::framework::plan::to_value;
 use crate::framework::prelude::*;
-use crate::framework::view::created_ms;
 
 /// How long a node may miss heartbeats before it is marked `Unknown` (`--node-monitor-grace-period`).
 const GRACE_MS: u64 = 40_000;
@@ -33,7 +30,7 @@ impl Controller for NodeLifecycle {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(NODES, node_and_zone)] }
+        watches![NODES => node_and_zone]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

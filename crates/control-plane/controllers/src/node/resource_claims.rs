@@ -3,18 +3,14 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_base::resources::{PODS, RESOURCE_CLAIM_TEMPLATES};
 use kontiki_kinds::resource::devices::{Behind, CLAIMS, FINALIZER, POD_CLAIM, behind, entries};
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
-use crate::PartialPod;
 use crate::framework::ownership::controller_keys;
 use crate::framework::pods::{controller_ref, is_finished};
 use crate::framework::prelude::*;
-use crate::framework::view::controller_of;
 
 /// The maximum length of a claim's `generateName`.
 const MAX_PREFIX_LEN: usize = 57;
@@ -31,13 +27,11 @@ impl Controller for PodClaims {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PODS, if_templated),
-                Watch::new(CLAIMS, |_, claim| controller_keys::<Pod>(claim)),
-                Watch::new(RESOURCE_CLAIM_TEMPLATES, waiting_pods),
-            ]
-        }
+        watches![
+            PODS => if_templated,
+            CLAIMS => |_, claim| controller_keys::<Pod>(claim),
+            RESOURCE_CLAIM_TEMPLATES => waiting_pods,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -163,12 +157,7 @@ impl Controller for ClaimConsumers {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(CLAIMS, own_key),
-                Watch::new(PODS, claims_of_finished_pod),
-            ]
-        }
+        watches![CLAIMS => own_key, PODS => claims_of_finished_pod]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

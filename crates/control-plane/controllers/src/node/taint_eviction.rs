@@ -3,12 +3,10 @@
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use kontiki_apimachinery::scheduling::tolerates;
 use kontiki_base::resources::{NODES, PODS};
-use kontiki_state::Object;
 
 use crate::framework::nodes::taints_of;
 use crate::framework::pods::{condition, is_finished};
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 /// How long pods tolerate a not-ready or unreachable node by default (admission's `DefaultTolerationSeconds`).
 const DEFAULT_SECONDS: i64 = 300;
@@ -21,7 +19,7 @@ impl Controller for TaintEviction {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(NODES, pods_of), Watch::new(PODS, if_tainted)] }
+        watches![NODES => pods_of, PODS => if_tainted]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -20,13 +20,11 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSINodeDriver, VolumeAttachment};
 use kontiki_apimachinery::volumes::{LOCAL_PATH, NodeRef, driver_access_mode, is_reachable};
 use kontiki_base::resources::{NODES, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS};
-use kontiki_state::Object;
 use serde_json::{Map, Value, json};
 
 use crate::Question;
 use crate::framework::nodes::is_ready;
 use crate::framework::prelude::*;
-use crate::framework::view::typed;
 
 /// The annotation of a CSIDriver that has no sidecars. Its value must be `true`.
 const NO_SIDECARS_ANNOTATION: &str = "storage.kontiki.io/controller";

@@ -2,16 +2,11 @@
 //! deleted together (upstream's `ephemeral-volume` controller).
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};
-use kontiki_state::Object;
 
-use crate::PartialPod;
 use crate::framework::ownership::controller_keys;
-use crate::framework::plan::CreateReport;
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::view::controller_of;
 
 /// Its work keys are pods.
 pub struct EphemeralVolumes;
@@ -22,14 +17,10 @@ impl Controller for EphemeralVolumes {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PODS, if_has_ephemeral_volumes),
-                Watch::new(PERSISTENT_VOLUME_CLAIMS, |_, claim| {
-                    controller_keys::<Pod>(claim)
-                }),
-            ]
-        }
+        watches![
+            PODS => if_has_ephemeral_volumes,
+            PERSISTENT_VOLUME_CLAIMS => |_, claim| controller_keys::<Pod>(claim),
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

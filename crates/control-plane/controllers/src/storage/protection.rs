@@ -9,7 +9,6 @@ mod volumes;
 pub use attributes_classes::AttributesClassProtection;
 pub use claims::ClaimProtection;
 use kontiki_apimachinery::meta::{Meta, add_finalizer, remove_finalizer};
-use kontiki_state::Object;
 pub use volumes::VolumeProtection;
 
 use crate::framework::prelude::*;

@@ -5,7 +5,6 @@ mod latest;
 use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::fmt::strtime;
 use kontiki_apimachinery::time;
 use kontiki_base::resources::{CRON_JOBS, JOBS};
@@ -15,10 +14,9 @@ use kontiki_kinds::batch::cron_job::RESCHEDULED;
 use latest::latest;
 
 use crate::framework::ownership::job_to_cron_jobs;
-use crate::framework::plan::CreateReport;
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::view::{created_ms, to_ms, to_time};
+use crate::framework::view::to_time;
 
 /// Missing more start times than this causes a warning, as upstream.
 const MAX_MISSED: u64 = 100;
@@ -36,12 +34,7 @@ impl Controller for CronJobController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(CRON_JOBS, own_key),
-                Watch::new(JOBS, job_to_cron_jobs),
-            ]
-        }
+        watches![CRON_JOBS => own_key, JOBS => job_to_cron_jobs]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

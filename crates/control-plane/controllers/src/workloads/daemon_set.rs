@@ -50,14 +50,12 @@ impl Controller for DaemonSetController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(DAEMON_SETS, own_key),
-                Watch::new(PODS, to_daemon_sets),
-                Watch::new(CONTROLLER_REVISIONS, to_daemon_sets),
-                Watch::new(NODES, |view, _| view.keys(DAEMON_SETS)),
-            ]
-        }
+        watches![
+            DAEMON_SETS => own_key,
+            PODS => to_daemon_sets,
+            CONTROLLER_REVISIONS => to_daemon_sets,
+            NODES => |view, _| view.keys(DAEMON_SETS),
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

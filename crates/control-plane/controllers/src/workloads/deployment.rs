@@ -16,7 +16,6 @@ use replica_sets::WorkingSet;
 use serde_json::json;
 
 use crate::framework::ownership::{claim, pod_to_deployments, replica_set_to_deployments};
-use crate::framework::plan::to_value;
 use crate::framework::pods::header_phase;
 use crate::framework::prelude::*;
 use crate::framework::selector;
@@ -108,13 +107,11 @@ impl Controller for DeploymentController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(DEPLOYMENTS, own_key),
-                Watch::new(REPLICA_SETS, replica_set_to_deployments),
-                Watch::new(PODS, if_pod_finished),
-            ]
-        }
+        watches![
+            DEPLOYMENTS => own_key,
+            REPLICA_SETS => replica_set_to_deployments,
+            PODS => if_pod_finished,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -15,15 +15,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::resources::{POD_DISRUPTION_BUDGETS, PODS};
 use kontiki_kinds::cluster::pod_disruption_budget::{set_condition, update_condition};
-use kontiki_state::Object;
 use serde_json::json;
 
 pub use self::stale::StaleTargets;
-use crate::framework::plan::to_value;
 use crate::framework::pods::is_ready;
 use crate::framework::prelude::*;
 use crate::framework::selector::selects;
-use crate::framework::view::to_ms;
 
 /// How long an evicted pod that has not been deleted yet counts as disrupted.
 const DELETION_TIMEOUT_MS: u64 = 120_000;
@@ -36,12 +33,7 @@ impl Controller for DisruptionController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(POD_DISRUPTION_BUDGETS, own_key),
-                Watch::new(PODS, budgets_of),
-            ]
-        }
+        watches![POD_DISRUPTION_BUDGETS => own_key, PODS => budgets_of]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -7,18 +7,16 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use k8s_openapi::{Metadata, Resource};
 use kontiki_base::resources::CONTROLLER_REVISIONS;
 use serde_json::{Value, json};
 
 use crate::framework::ownership::{adopt, is_orphan};
-use crate::framework::plan::to_value;
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
 use crate::framework::selector::selects;
-use crate::framework::view::{created_ms, typed};
 use crate::workloads::hash::template_hash;
 
 /// The maximum length of the owner's name within a revision's name, which leaves room for the hash.

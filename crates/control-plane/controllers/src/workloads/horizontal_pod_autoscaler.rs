@@ -26,9 +26,7 @@ use self::history::History;
 use self::metrics::Evaluator;
 use self::target::Target;
 use crate::Question;
-use crate::framework::plan::to_value;
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 /// `--horizontal-pod-autoscaler-sync-period`.
 const PERIOD_MS: u64 = 15_000;
@@ -41,7 +39,7 @@ impl Controller for HorizontalPodAutoscalers {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(HORIZONTAL_POD_AUTOSCALERS, own_key)] }
+        watches![HORIZONTAL_POD_AUTOSCALERS => own_key]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -136,7 +134,7 @@ fn recommend(
     }
     let evaluator = Evaluator::new(view, hpa.namespace(), spec, target)?;
     let proposal = evaluator.propose(&metrics);
-    let requests = evaluator.into_questions();
+    let requests = evaluator.into_requests();
     if !requests.is_empty() {
         return Ok(Recommendation::NeedsMetrics(requests));
     }

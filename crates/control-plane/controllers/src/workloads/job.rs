@@ -50,7 +50,7 @@ impl Controller for JobController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(JOBS, own_key), Watch::new(PODS, pod_to_jobs)] }
+        watches![JOBS => own_key, PODS => pod_to_jobs]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -5,7 +5,6 @@ use kontiki_base::resources::JOBS;
 
 use crate::framework::plan::Propagation;
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 pub struct JobTtl;
 
@@ -15,7 +14,7 @@ impl Controller for JobTtl {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(JOBS, own_key)] }
+        watches![JOBS => own_key]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -29,12 +29,7 @@ impl Controller for ReplicaSetController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(REPLICA_SETS, own_key),
-                Watch::new(PODS, pod_to_replica_sets),
-            ]
-        }
+        watches![REPLICA_SETS => own_key, PODS => pod_to_replica_sets]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

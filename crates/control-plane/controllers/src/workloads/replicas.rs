@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::{Metadata, Resource};
 use serde::de::DeserializeOwned;
 
-use crate::PartialPod;
 use crate::commit::REPLICA_FAILURE;
 use crate::framework::ownership::claim;
-use crate::framework::plan::CreateReport;
 use crate::framework::pods::{
     burst, controller_ref, deletion_rank, from_template, is_active, is_available, is_finished,
     is_ready, name_prefix,
@@ -20,7 +18,6 @@ use crate::framework::pods::{
 use crate::framework::prelude::*;
 use crate::framework::selector;
 use crate::framework::selector::selects;
-use crate::framework::view::controller_of;
 
 /// The maximum number of pods created or deleted in one reconcile (upstream's `BurstReplicas`).
 const BURST: usize = 500;

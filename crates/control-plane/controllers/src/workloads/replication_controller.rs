@@ -33,12 +33,7 @@ impl Controller for ReplicationControllers {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(REPLICATION_CONTROLLERS, own_key),
-                Watch::new(PODS, pod_to_replication_controllers),
-            ]
-        }
+        watches![REPLICATION_CONTROLLERS => own_key, PODS => pod_to_replication_controllers]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

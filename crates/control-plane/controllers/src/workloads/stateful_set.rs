@@ -16,7 +16,6 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::resources::{
     CONTROLLER_REVISIONS, PERSISTENT_VOLUME_CLAIMS, PODS, STATEFUL_SETS,
 };
-use kontiki_state::Object;
 use revisions::Revision;
 
 use crate::framework::ownership::{claim_named, to_stateful_sets};
@@ -74,14 +73,12 @@ impl Controller for StatefulSetController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(STATEFUL_SETS, own_key),
-                Watch::new(PODS, to_stateful_sets),
-                Watch::new(CONTROLLER_REVISIONS, to_stateful_sets),
-                Watch::new(PERSISTENT_VOLUME_CLAIMS, claim_to_stateful_sets),
-            ]
-        }
+        watches![
+            STATEFUL_SETS => own_key,
+            PODS => to_stateful_sets,
+            CONTROLLER_REVISIONS => to_stateful_sets,
+            PERSISTENT_VOLUME_CLAIMS => claim_to_stateful_sets,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -17,12 +17,7 @@ impl Controller for Definitions {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(DEFINITIONS, singleton_key),
-                Watch::new(CLASSES, singleton_key),
-            ]
-        }
+        watches![DEFINITIONS => singleton_key, CLASSES => singleton_key]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {

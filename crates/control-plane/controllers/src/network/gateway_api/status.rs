@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 
 use super::{Around, Condition, conditions};
 use crate::framework::prelude::*;
-use crate::framework::view::typed;
 use crate::network::ingress::addresses;
 
 const RESOLVED_REFS: Condition<'_> = (
@@ -31,7 +30,7 @@ impl Controller for ClassStatus {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(CLASSES, own_key)] }
+        watches![CLASSES => own_key]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -64,20 +63,15 @@ impl Controller for GatewayStatus {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const fn all(resource: &'static str) -> Watch {
-            Watch::new(resource, |view, _| view.keys(GATEWAYS))
-        }
-        const {
-            &[
-                all(GATEWAYS),
-                all(CLASSES),
-                all(HTTP_ROUTES),
-                all(GRANTS),
-                all(NAMESPACES),
-                all(NODES),
-                all(SECRETS),
-            ]
-        }
+        watches![
+            GATEWAYS => |view, _| view.keys(GATEWAYS),
+            CLASSES => |view, _| view.keys(GATEWAYS),
+            HTTP_ROUTES => |view, _| view.keys(GATEWAYS),
+            GRANTS => |view, _| view.keys(GATEWAYS),
+            NAMESPACES => |view, _| view.keys(GATEWAYS),
+            NODES => |view, _| view.keys(GATEWAYS),
+            SECRETS => |view, _| view.keys(GATEWAYS),
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -205,19 +199,14 @@ impl Controller for RouteStatus {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const fn all(resource: &'static str) -> Watch {
-            Watch::new(resource, |view, _| view.keys(HTTP_ROUTES))
-        }
-        const {
-            &[
-                Watch::new(HTTP_ROUTES, own_key),
-                all(GATEWAYS),
-                all(CLASSES),
-                all(GRANTS),
-                all(NAMESPACES),
-                all(SERVICES),
-            ]
-        }
+        watches![
+            HTTP_ROUTES => own_key,
+            GATEWAYS => |view, _| view.keys(HTTP_ROUTES),
+            CLASSES => |view, _| view.keys(HTTP_ROUTES),
+            GRANTS => |view, _| view.keys(HTTP_ROUTES),
+            NAMESPACES => |view, _| view.keys(HTTP_ROUTES),
+            SERVICES => |view, _| view.keys(HTTP_ROUTES),
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -6,7 +6,6 @@ use serde_json::Value;
 
 use super::status_of;
 use crate::framework::nodes::taints_of;
-use crate::framework::plan::to_value;
 use crate::framework::prelude::*;
 
 /// The taint of a node that reports `Ready=False`.

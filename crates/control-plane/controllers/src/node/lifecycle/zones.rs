@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_state::Object;
 
 use super::{status_of, taints};
 use crate::framework::nodes::taints_of;
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 /// The interval between tainting two nodes of a zone (`--node-eviction-rate` 0.1/s).
 const NORMAL_MS: u64 = 10_000;

@@ -8,21 +8,17 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{
     CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::volumes::{
     attachment_name, claims_of, is_attachment_name, is_for, used_volume_name, volume_of,
 };
 use kontiki_base::resources::{
     CSI_DRIVERS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, VOLUME_ATTACHMENTS,
 };
-use kontiki_state::Object;
 
 use super::{attachments_of, driver_of, volume_of_attachment, volumes_of_driver};
-use crate::PartialPod;
 use crate::framework::nodes::is_out_of_service;
 use crate::framework::pods::is_finished;
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 /// After a node has been unreachable for this long, its volumes are considered unused (upstream's `maxWaitForUnmountDuration`).
 const MAX_UNMOUNT_WAIT_MS: u64 = 360_000;
@@ -36,16 +32,14 @@ impl Controller for AttachDetach {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PODS, volumes_of_pod),
-                Watch::new(PERSISTENT_VOLUME_CLAIMS, volume_of_claim),
-                Watch::new(PERSISTENT_VOLUMES, own_key),
-                Watch::new(VOLUME_ATTACHMENTS, volume_of_attachment),
-                Watch::new(NODES, volumes_of_node),
-                Watch::new(CSI_DRIVERS, volumes_of_driver),
-            ]
-        }
+        watches![
+            PODS => volumes_of_pod,
+            PERSISTENT_VOLUME_CLAIMS => volume_of_claim,
+            PERSISTENT_VOLUMES => own_key,
+            VOLUME_ATTACHMENTS => volume_of_attachment,
+            NODES => volumes_of_node,
+            CSI_DRIVERS => volumes_of_driver,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

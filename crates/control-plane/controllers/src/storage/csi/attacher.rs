@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kontiki_apimachinery::meta::{add_finalizer, remove_finalizer};
 use kontiki_base::resources::{CSI_DRIVERS, VOLUME_ATTACHMENTS};
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use super::{Call, Driver, NO_READY_NODE, capability, secrets};
@@ -42,12 +41,7 @@ impl Controller for Attacher {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(VOLUME_ATTACHMENTS, own_key),
-                Watch::new(CSI_DRIVERS, attachments_of_driver),
-            ]
-        }
+        watches![VOLUME_ATTACHMENTS => own_key, CSI_DRIVERS => attachments_of_driver]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

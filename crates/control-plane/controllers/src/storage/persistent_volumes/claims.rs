@@ -11,12 +11,10 @@ use kontiki_apimachinery::volumes::{
 use kontiki_base::resources::{
     CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES,
 };
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use super::{BY_CONTROLLER, COMPLETED, annotate, annotation, csi, local_path, refusals};
 use crate::framework::prelude::*;
-use crate::framework::view::typed;
 use crate::storage::csi::Driver;
 
 /// The provisioner of StorageClasses whose volumes are created manually.
@@ -41,14 +39,12 @@ impl Controller for ClaimBinder {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PERSISTENT_VOLUME_CLAIMS, own_key),
-                Watch::new(PERSISTENT_VOLUMES, claims_of_volume),
-                Watch::new(STORAGE_CLASSES, unbound_claims),
-                Watch::new(CSI_DRIVERS, unbound_claims),
-            ]
-        }
+        watches![
+            PERSISTENT_VOLUME_CLAIMS => own_key,
+            PERSISTENT_VOLUMES => claims_of_volume,
+            STORAGE_CLASSES => unbound_claims,
+            CSI_DRIVERS => unbound_claims,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -12,7 +12,6 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub use kontiki_apimachinery::volumes::LOCAL_PATH as PROVISIONER;
 use kontiki_apimachinery::volumes::{NODE_ATTRIBUTE, capacity, class_of, requested};
 use serde_json::{Value, json};

@@ -5,7 +5,6 @@ use kontiki_apimachinery::volumes::volume_of;
 use kontiki_base::resources::{
     CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS,
 };
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use super::{BY_CONTROLLER, PROVISIONED_BY, annotation, csi, local_path};
@@ -20,15 +19,13 @@ impl Controller for VolumePhases {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PERSISTENT_VOLUMES, own_key),
-                Watch::new(PERSISTENT_VOLUME_CLAIMS, volume_of_claim),
-                // A volume can only be deleted after it has been detached.
-                Watch::new(VOLUME_ATTACHMENTS, volume_of_attachment),
-                Watch::new(CSI_DRIVERS, volumes_of_driver),
-            ]
-        }
+        watches![
+            PERSISTENT_VOLUMES => own_key,
+            PERSISTENT_VOLUME_CLAIMS => volume_of_claim,
+            // A volume can only be deleted after it has been detached.
+            VOLUME_ATTACHMENTS => volume_of_attachment,
+            CSI_DRIVERS => volumes_of_driver,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -5,7 +5,6 @@ use kontiki_apimachinery::volumes::ATTRIBUTES_CLASS_IN_USE;
 use kontiki_base::resources::{
     PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTRIBUTES_CLASSES,
 };
-use kontiki_state::Object;
 
 use super::protect;
 use crate::framework::prelude::*;
@@ -18,13 +17,11 @@ impl Controller for AttributesClassProtection {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(VOLUME_ATTRIBUTES_CLASSES, own_key),
-                Watch::new(PERSISTENT_VOLUMES, terminating_classes),
-                Watch::new(PERSISTENT_VOLUME_CLAIMS, terminating_classes),
-            ]
-        }
+        watches![
+            VOLUME_ATTRIBUTES_CLASSES => own_key,
+            PERSISTENT_VOLUMES => terminating_classes,
+            PERSISTENT_VOLUME_CLAIMS => terminating_classes,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -4,10 +4,8 @@
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::volumes::{CLAIM_IN_USE, claims_of};
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};
-use kontiki_state::Object;
 
 use super::protect;
-use crate::PartialPod;
 use crate::framework::prelude::*;
 
 pub struct ClaimProtection;
@@ -18,12 +16,7 @@ impl Controller for ClaimProtection {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PERSISTENT_VOLUME_CLAIMS, own_key),
-                Watch::new(PODS, terminating_claims),
-            ]
-        }
+        watches![PERSISTENT_VOLUME_CLAIMS => own_key, PODS => terminating_claims]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

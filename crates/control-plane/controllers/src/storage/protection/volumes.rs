@@ -1,5 +1,5 @@
-//! A volume is in use while it is bound to a claim, attached to a node, or has to be deleted by its driver. Without its object,
-//! nobody would know of the storage that is left.
+//! A volume is in use while it is bound to a claim, attached to a node, or has to be deleted by its driver. Removing it earlier
+//! would leak the storage.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::VOLUME_IN_USE;
@@ -18,13 +18,11 @@ impl Controller for VolumeProtection {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PERSISTENT_VOLUMES, own_key),
-                Watch::new(VOLUME_ATTACHMENTS, volume_of_attachment),
-                Watch::new(CSI_DRIVERS, volumes_of_driver),
-            ]
-        }
+        watches![
+            PERSISTENT_VOLUMES => own_key,
+            VOLUME_ATTACHMENTS => volume_of_attachment,
+            CSI_DRIVERS => volumes_of_driver,
+        ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

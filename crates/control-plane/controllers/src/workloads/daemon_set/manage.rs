@@ -7,9 +7,8 @@ use kontiki_apimachinery::pod::{HasPhase, PodPhase};
 
 use super::Reconciler;
 use super::template::failures_before;
-use crate::framework::plan::CreateReport;
 use crate::framework::pods::{is_available, is_bound, is_deleting, is_ready};
-use crate::framework::view::{Stored, created_ms};
+use crate::framework::prelude::*;
 use crate::workloads::int_or_percent::scaled;
 
 /// The minimum age at which the replacement of a failed pod is replaced when it fails too. The delay doubles up to the cap, so

@@ -10,7 +10,6 @@ use serde_json::json;
 use super::Reconciler;
 use super::template::HASH_LABEL;
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 use crate::workloads::history;
 use crate::workloads::history::RevisionName;
 

@@ -5,16 +5,13 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_base::resources::REPLICA_SETS;
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use super::{REVISION, Reconciler};
-use crate::framework::plan::{CreateReport, to_value};
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 use crate::workloads::hash::template_hash;
 use crate::workloads::history::defaulted;
 

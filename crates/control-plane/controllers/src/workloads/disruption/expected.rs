@@ -12,7 +12,6 @@ use kontiki_scheme::kind::Subresource;
 
 use super::Budget;
 use crate::framework::prelude::*;
-use crate::framework::view::controller_of;
 
 /// The expected and the required number of pods of a budget.
 #[derive(Debug, Default, PartialEq, Eq)]

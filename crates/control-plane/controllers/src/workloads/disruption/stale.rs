@@ -3,13 +3,10 @@
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::resources::PODS;
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
-use crate::PartialPod;
 use crate::framework::pods::{condition, is_finished};
 use crate::framework::prelude::*;
-use crate::framework::view::to_ms;
 
 const CONDITION: &str = "DisruptionTarget";
 const TIMEOUT_MS: u64 = 120_000;
@@ -24,7 +21,7 @@ impl Controller for StaleTargets {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const { &[Watch::new(PODS, if_target)] }
+        watches![PODS => if_target]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -130,7 +130,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// The requests that must be answered before the proposal is valid.
-    pub fn into_questions(self) -> Vec<Question> {
+    pub fn into_requests(self) -> Vec<Question> {
         self.client.requests.into_inner()
     }
 

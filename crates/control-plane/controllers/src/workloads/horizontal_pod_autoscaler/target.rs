@@ -7,11 +7,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::PODS;
 use kontiki_scheme::kind::{Kind, Subresource};
-use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use crate::framework::prelude::*;
-use crate::framework::view::typed;
 
 /// The scaled object and its scale subresource.
 pub struct Target {

@@ -4,14 +4,11 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::resources::{JOBS, PODS};
-use kontiki_state::Object;
 
 use super::count::tracked;
 use super::pods::release;
-use crate::PartialPod;
 use crate::framework::ownership::pod_to_jobs;
 use crate::framework::prelude::*;
-use crate::framework::view::controller_of;
 
 /// Its work keys are pods.
 pub struct JobOrphans;
@@ -22,12 +19,7 @@ impl Controller for JobOrphans {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        const {
-            &[
-                Watch::new(PODS, if_orphan),
-                Watch::new(JOBS, pods_of_deleted_job),
-            ]
-        }
+        watches![PODS => if_orphan, JOBS => pods_of_deleted_job]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -11,7 +11,6 @@ use super::failure_policy::Action;
 use super::indexes::{INDEX, Indexes, index_of, parse};
 use super::per_index::Failures;
 use super::{FINALIZER, Reconciler};
-use crate::framework::plan::CreateReport;
 use crate::framework::pods::{
     burst, controller_ref, deletion_rank, finished_ms, from_template, is_active, is_finished,
     name_prefix, name_prefix_with,

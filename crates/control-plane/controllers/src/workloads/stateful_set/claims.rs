@@ -16,10 +16,8 @@ use serde_json::json;
 
 use super::Reconciler;
 use super::identity::ordinal;
-use crate::framework::plan::CreateReport;
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::view::controller_of;
 
 /// The desired owners of a claim.
 struct Owners {

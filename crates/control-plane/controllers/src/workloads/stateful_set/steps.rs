@@ -12,7 +12,6 @@ use kontiki_apimachinery::pod::{HasPhase, PodPhase};
 
 use super::identity::{self, ordinal, revision_of};
 use super::{BURST, Reconciler};
-use crate::framework::plan::CreateReport;
 use crate::framework::pods::{is_deleting, is_finished};
 use crate::framework::prelude::*;
 use crate::workloads::int_or_percent::scaled;
