@@ -17,8 +17,7 @@ const STATUSES: &[&str] = &["False", "True", "Unknown"];
 pub fn validate(errors: &mut Errors, path: &Path<'_>, object: &Value, pointer: &str) {
     let conditions = list(object, pointer);
     let mut seen = BTreeSet::new();
-    for (i, value) in conditions.iter().enumerate() {
-        let path = path.index(i);
+    for (path, value) in path.items(conditions) {
         let kind = text(value, "/type");
         if !seen.insert(kind) {
             errors.duplicate(path.child("type"), kind);

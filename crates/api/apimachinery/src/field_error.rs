@@ -165,6 +165,11 @@ impl FieldError {
             .collect()
     }
 
+    /// One `Invalid` for each message that `rule` returns for `value`.
+    pub fn check(field: &str, value: &str, rule: fn(&str) -> Vec<String>) -> Vec<Self> {
+        Self::invalid_each(field, value, rule(value))
+    }
+
     /// Whether the offending value was too large to be shown.
     pub(crate) fn omits_value(&self) -> bool {
         self.bad_value

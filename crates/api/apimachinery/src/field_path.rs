@@ -52,6 +52,11 @@ impl<'a> Path<'a> {
         }
     }
 
+    /// Pairs each item of the list at this path with its own path.
+    pub fn items<'b, T>(&'a self, list: &'b [T]) -> impl Iterator<Item = (Self, &'b T)> {
+        (0..).map(|index| self.index(index)).zip(list)
+    }
+
     pub const fn key(&'a self, key: &'a str) -> Self {
         Self {
             parent: Some(self),
@@ -104,18 +109,14 @@ impl Errors {
     }
 
     pub fn required(&mut self, path: Path<'_>, detail: impl Into<String>) {
-        self.push(FieldError::required(path.to_string(), detail.into()));
+        self.push(FieldError::required(path.to_string(), detail));
     }
 
     pub fn invalid(&mut self, path: Path<'_>, value: impl Into<Value>, detail: impl Into<String>) {
         if self.is_full() {
             return;
         }
-        self.push(FieldError::invalid(
-            path.to_string(),
-            value.into(),
-            detail.into(),
-        ));
+        self.push(FieldError::invalid(path.to_string(), value.into(), detail));
     }
 
     /// Reports an invalid field without showing its value.
@@ -126,7 +127,7 @@ impl Errors {
     }
 
     pub fn forbidden(&mut self, path: Path<'_>, detail: impl Into<String>) {
-        self.push(FieldError::forbidden(path.to_string(), detail.into()));
+        self.push(FieldError::forbidden(path.to_string(), detail));
     }
 
     pub fn duplicate(&mut self, path: Path<'_>, value: impl Into<Value>) {
@@ -156,6 +157,32 @@ impl Errors {
     pub fn invalid_each(&mut self, path: Path<'_>, value: &str, messages: Vec<String>) {
         for message in messages {
             self.push(FieldError::invalid(path.to_string(), value, message));
+        }
+    }
+
+    /// Reports each message that `rule` returns for `value`.
+    pub fn check(&mut self, path: Path<'_>, value: &str, rule: fn(&str) -> Vec<String>) {
+        self.invalid_each(path, value, rule(value));
+    }
+
+    /// Like [`Errors::check`], but accepts an empty value.
+    pub fn check_if_set(&mut self, path: Path<'_>, value: &str, rule: fn(&str) -> Vec<String>) {
+        if !value.is_empty() {
+            self.check(path, value, rule);
+        }
+    }
+
+    /// Like [`Errors::check`], but reports an empty value as missing.
+    pub fn check_required(&mut self, path: Path<'_>, value: &str, rule: fn(&str) -> Vec<String>) {
+        match value {
+            "" => self.required(path, ""),
+            value => self.check(path, value, rule),
+        }
+    }
+
+    pub fn port_number(&mut self, path: Path<'_>, port: i32) {
+        for message in crate::names::port_number(port) {
+            self.invalid(path, port, message);
         }
     }
 

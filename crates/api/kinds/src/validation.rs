@@ -5,9 +5,8 @@
 //! though.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{decode, find, same};
-use kontiki_scheme::kind::{Column, Kind};
-use kontiki_scheme::table;
+use kontiki_apimachinery::json::{Fields, decode, find, same};
+use kontiki_scheme::kind::Kind;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -73,21 +72,25 @@ pub fn validate_immutable(errors: &mut Errors, path: Path<'_>, new: &Value, old:
     }
 }
 
-/// The table row of an object that does not decode: its name, its age, and `<invalid>` in all other columns.
-pub fn invalid_row(kind: &Kind, object: &Value, now_unix_ms: u64) -> Vec<Value> {
+/// Reports a field of the spec if an update changes it.
+pub fn validate_immutable_in_spec(errors: &mut Errors, new: &Value, old: &Value, field: &str) {
+    let (new, old) = (&new["spec"][field], &old["spec"][field]);
+    validate_immutable(errors, SPEC.child(field), new, old);
+}
+
+/// Whether the list at `key` is absent or empty.
+pub fn is_empty_list(fields: &Fields, key: &str) -> bool {
+    let list = fields.get(key).and_then(Value::as_array);
+    list.is_none_or(Vec::is_empty)
+}
+
+/// The result of a `row` hook for an object that does not decode: `<invalid>` in each of its columns.
+pub fn invalid_row(kind: &Kind) -> Vec<Value> {
     let Kind::BuiltIn(kind) = kind else {
-        return vec![table::name(object)];
+        return Vec::new();
     };
-    let cell = |column: &Column| {
-        if column.name == Column::NAME.name {
-            table::name(object)
-        } else if column.name == Column::AGE.name {
-            table::age(object, now_unix_ms)
-        } else {
-            "<invalid>".into()
-        }
-    };
-    kind.columns.iter().map(cell).collect()
+    let columns = kind.columns.iter().filter(|column| column.cell.is_none());
+    columns.map(|_| "<invalid>".into()).collect()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::schema::Schema;
+use kontiki_apimachinery::schema::{self, Schema};
 use kontiki_apimachinery::size::{Budget, TooLarge};
 use serde_json::{Value, json};
 
@@ -96,12 +96,12 @@ impl CustomKind {
     }
 
     /// Prunes the fields that the schema does not specify, and returns their paths. Fails if metadata does not decode.
-    pub(crate) fn prune(&self, object: &mut Value) -> Result<Vec<String>, String> {
+    pub(crate) fn prune(&self, object: &mut Value) -> Result<Vec<String>, schema::Error> {
         self.prune_with(prune::prune, object)
     }
 
     /// The same for an applied configuration.
-    pub(crate) fn prune_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
+    pub(crate) fn prune_applied(&self, object: &mut Value) -> Result<Vec<String>, schema::Error> {
         self.prune_with(prune::prune_applied, object)
     }
 
@@ -109,7 +109,7 @@ impl CustomKind {
         &self,
         prune: fn(&Structural, &mut Value) -> Vec<String>,
         object: &mut Value,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, schema::Error> {
         let mut unknown = embedded::check_metadata(&self.definition.kind, object)?;
         unknown.extend(embedded::check(&self.structural, object)?);
         unknown.extend(prune(&self.structural, object));
@@ -223,11 +223,9 @@ impl CustomKind {
         prune::prune(&self.structural, object);
     }
 
-    pub(crate) fn scale_of(&self, object: &Value) -> Result<Value, String> {
-        match &self.scale {
-            Some(scale) => scale.to_scale(object),
-            None => Err("the resource has no scale subresource".to_owned()),
-        }
+    pub(crate) fn scale_of(&self, object: &Value) -> Result<Value, scale::Error> {
+        let paths = self.scale.as_ref().ok_or(scale::Error::NoSubresource)?;
+        paths.to_scale(object)
     }
 
     pub(crate) fn apply_scale(

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
-use kontiki_apimachinery::schema::Checked;
 use kontiki_apimachinery::{meta, pattern, schema};
 use kontiki_base::status::Status;
 use serde_json::{Value, json};
@@ -166,7 +165,7 @@ pub enum Review {
 }
 
 /// A column of `kubectl get`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub struct Column {
     pub name: &'static str,
     /// `string`, `integer`, ...
@@ -176,52 +175,48 @@ pub struct Column {
     pub description: &'static str,
     /// 0, or 1 for `-o wide` only.
     pub priority: i32,
+    /// Computes the cell: `(object, now in unix ms)`. If `None`, the cell comes from the kind's `row` hook.
+    pub cell: Option<fn(&Value, u64) -> Value>,
 }
 
 impl Column {
     /// The object's name, the first column of every kind.
     pub const NAME: Self = Self {
-        name: "Name",
-        kind: "string",
         format: "name",
-        description: meta::NAME_DESCRIPTION,
-        priority: 0,
+        cell: Some(|object, _| crate::table::name(object)),
+        ..Self::text("Name", meta::NAME_DESCRIPTION)
     };
     /// The object's age, usually the last column without `-o wide`.
     pub const AGE: Self = Self {
-        name: "Age",
-        kind: "string",
-        format: "",
-        description: meta::AGE_DESCRIPTION,
-        priority: 0,
+        cell: Some(crate::table::age),
+        ..Self::text("Age", meta::AGE_DESCRIPTION)
     };
 
     /// The entry in a Table's `columnDefinitions`.
     pub fn definition(&self) -> Value {
-        let Self {
-            name,
-            kind,
-            format,
-            description,
-            priority,
-        } = self;
         json!({
-            "name": name, "type": kind, "format": format, "description": description,
-            "priority": priority,
+            "name": self.name, "type": self.kind, "format": self.format, "description": self.description,
+            "priority": self.priority,
         })
     }
 
     pub const fn text(name: &'static str, description: &'static str) -> Self {
-        Self {
-            name,
-            kind: "string",
-            format: "",
-            description,
-            priority: 0,
-        }
+        Self::typed(name, "string", description)
     }
 
-    /// A column of another type, such as `integer`.
+    pub const fn wide_text(name: &'static str, description: &'static str) -> Self {
+        Self::text(name, description).wide()
+    }
+
+    pub const fn integer(name: &'static str, description: &'static str) -> Self {
+        Self::typed(name, "integer", description)
+    }
+
+    pub const fn boolean(name: &'static str, description: &'static str) -> Self {
+        Self::typed(name, "boolean", description)
+    }
+
+    /// A column of another type, such as `date`.
     pub const fn typed(name: &'static str, kind: &'static str, description: &'static str) -> Self {
         Self {
             name,
@@ -229,6 +224,7 @@ impl Column {
             format: "",
             description,
             priority: 0,
+            cell: None,
         }
     }
 
@@ -264,18 +260,22 @@ impl Kind {
     #[deprecated = "check=>prune later 85260128"]
     pub fn check(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
-            Self::BuiltIn(_) => checked(schema::check(self.schema(), object)),
+            Self::BuiltIn(_) => schema::check(self.schema(), object).map(|checked| checked.unknown),
             Self::Custom(kind) => kind.prune(object),
         }
+        .map_err(|error| error.to_string())
     }
 
     /// Like `prune`, but for an applied configuration: zero values are kept, because they reset existing values.
     #[deprecated = "check_applied=>prune_applied later 85260129"]
     pub fn check_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
-            Self::BuiltIn(_) => checked(schema::check_applied(self.schema(), object)),
+            Self::BuiltIn(_) => {
+                schema::check_applied(self.schema(), object).map(|checked| checked.unknown)
+            }
             Self::Custom(kind) => kind.prune_applied(object),
         }
+        .map_err(|error| error.to_string())
     }
 
     /// Normalizes an object like one that a client has sent: without zero values, and with canonical quantities. Controllers and
@@ -466,13 +466,25 @@ impl Kind {
         let cells = if let Self::Custom(kind) = self {
             kind.row(object, now_unix_ms)
         } else if self.is_stored() {
-            (self.hooks().row)(object, now_unix_ms)
+            self.built_in_row(object, now_unix_ms)
         } else {
             let mut stored = object.clone();
             self.to_stored(&mut stored);
-            (self.stored().hooks().row)(&stored, now_unix_ms)
+            self.stored().built_in_row(&stored, now_unix_ms)
         };
         debug_assert_eq!(cells.len(), self.n_columns(), "{self:?} columns");
+        cells
+    }
+
+    /// The cells of the `row` hook, merged with those that the columns compute themselves.
+    fn built_in_row(&self, object: &Value, now_unix_ms: u64) -> Vec<Value> {
+        let mut cells = (self.hooks().row)(object, now_unix_ms);
+        let columns = self.built_in().map_or(&[][..], |kind| kind.columns);
+        for (i, column) in columns.iter().enumerate() {
+            if let Some(cell) = column.cell {
+                cells.insert(i, cell(object, now_unix_ms));
+            }
+        }
         cells
     }
 
@@ -489,7 +501,7 @@ impl Kind {
     pub fn scale_of(&self, object: &Value) -> Result<Value, String> {
         match self {
             Self::BuiltIn(_) => Ok(crate::scale::scale_of(object)),
-            Self::Custom(kind) => kind.scale_of(object),
+            Self::Custom(kind) => kind.scale_of(object).map_err(|error| error.to_string()),
         }
     }
 
@@ -548,12 +560,6 @@ impl PartialEq for Kind {
 }
 
 impl Eq for Kind {}
-
-fn checked(result: Result<Checked, schema::Error>) -> Result<Vec<String>, String> {
-    result
-        .map(|checked| checked.unknown)
-        .map_err(|error| error.to_string())
-}
 
 /// Copies a top-level field from `old` to `new`, or removes it if `old` lacks it.
 pub fn copy_field(new: &mut Value, old: &Value, field: &str) {

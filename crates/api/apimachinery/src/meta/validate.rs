@@ -29,10 +29,8 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
         ));
     }
     if meta.name().is_empty() {
-        errors.push(FieldError::required(
-            "metadata.name",
-            "name or generateName is required",
-        ));
+        let detail = "name or generateName is required";
+        errors.push(FieldError::required("metadata.name", detail));
     } else {
         let messages = name_rule(meta.name(), false);
         errors.extend(FieldError::invalid_each(
@@ -53,10 +51,8 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
             ));
         }
         (false, false) => {
-            errors.push(FieldError::forbidden(
-                "metadata.namespace",
-                "not allowed on this type",
-            ));
+            let detail = "not allowed on this type";
+            errors.push(FieldError::forbidden("metadata.namespace", detail));
         }
         (false, true) => {}
     }
@@ -135,16 +131,8 @@ pub fn validate_labels<'a>(
         if errors.len() >= MAX_ERRORS {
             break;
         }
-        errors.extend(FieldError::invalid_each(
-            path,
-            key,
-            names::qualified_name(key),
-        ));
-        errors.extend(FieldError::invalid_each(
-            path,
-            value,
-            names::label_value(value),
-        ));
+        errors.extend(FieldError::check(path, key, names::qualified_name));
+        errors.extend(FieldError::check(path, value, names::label_value));
     }
     errors
 }
@@ -235,11 +223,7 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
         if errors.len() >= MAX_ERRORS {
             break;
         }
-        errors.extend(FieldError::invalid_each(
-            PATH,
-            finalizer,
-            names::qualified_name(finalizer),
-        ));
+        errors.extend(FieldError::check(PATH, finalizer, names::qualified_name));
     }
     if finalizers.contains(&ORPHAN) && finalizers.contains(&FOREGROUND) {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";

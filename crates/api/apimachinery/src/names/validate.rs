@@ -12,7 +12,7 @@ use crate::meta;
 
 #[deprecated = "label_name=>validate_label_key later 85260034"]
 pub fn label_name(errors: &mut Errors, path: Path<'_>, key: &str) {
-    errors.invalid_each(path, key, qualified_name(key));
+    errors.check(path, key, qualified_name);
 }
 
 #[deprecated = "labels=>validate_label_map later 85260035"]
@@ -59,7 +59,7 @@ pub fn domain_prefixed_path(errors: &mut Errors, path: Path<'_>, text: &str) {
             return errors.invalid(path, text, detail);
         }
     };
-    errors.invalid_each(path, domain, dns1123_subdomain(domain));
+    errors.check(path, domain, dns1123_subdomain);
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
     if !value.bytes().all(allowed) {
         let regex = "[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+";

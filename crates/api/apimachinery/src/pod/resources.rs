@@ -121,11 +121,8 @@ pub fn container_name(errors: &mut Errors, path: Path<'_>, name: &str) {
 pub fn amount(errors: &mut Errors, path: Path<'_>, name: &str, amount: &RawQuantity) {
     let Some(value) = parse(amount) else { return };
     if value.sign() < 0 {
-        errors.invalid(
-            path,
-            value.to_string(),
-            "must be greater than or equal to 0",
-        );
+        let detail = "must be greater than or equal to 0";
+        errors.invalid(path, value.to_string(), detail);
     }
     if (is_counted(name) || is_extended(name)) && !value.is_integer() {
         errors.invalid(path, value.to_string(), "must be an integer");
@@ -159,10 +156,8 @@ fn validate_request_within_limit(
     let overcommit = may_overcommit(name);
     let Some(limit) = limit else {
         if !overcommit {
-            errors.required(
-                limits_path,
-                "Limit must be set for non overcommitable resources",
-            );
+            let detail = "Limit must be set for non overcommitable resources";
+            errors.required(limits_path, detail);
         }
         return;
     };
@@ -187,20 +182,13 @@ fn validate_claims(
     pod_claims: &BTreeSet<&str>,
 ) {
     let mut seen = BTreeSet::new();
-    for (i, claim) in claims.iter().enumerate() {
-        let path = path.index(i);
+    for (path, claim) in path.items(claims) {
         if claim.name.is_empty() {
             errors.required(path, "");
             continue;
         }
         let request = claim.request.given();
-        if !request.is_empty() {
-            errors.invalid_each(
-                path.child("request"),
-                request,
-                names::dns1123_label(request),
-            );
-        }
+        errors.check_if_set(path.child("request"), request, names::dns1123_label);
         // An entry without a request covers all requests of the claim.
         let has_whole = seen.contains(&(claim.name.as_str(), ""));
         let mut parts = seen.range((claim.name.as_str(), "")..);

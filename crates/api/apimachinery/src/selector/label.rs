@@ -370,22 +370,17 @@ pub fn validate(selector: &types::LabelSelector, path: &str) -> Vec<FieldError> 
                 "not a valid selector operator",
             )),
         }
-        let messages = names::qualified_name(&expression.key);
-        errors.extend(FieldError::invalid_each(
+        errors.extend(FieldError::check(
             &format!("{path}.key"),
             &expression.key,
-            messages,
+            names::qualified_name,
         ));
         for (idx, value) in values.iter().enumerate() {
             if errors.len() >= MAX_ERRORS {
                 break;
             }
             let path = format!("{path}.values[{idx}]");
-            errors.extend(FieldError::invalid_each(
-                &path,
-                value,
-                names::label_value(value),
-            ));
+            errors.extend(FieldError::check(&path, value, names::label_value));
         }
     }
     errors

@@ -32,20 +32,15 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 /// Shared with ValidatingWebhookConfiguration, as is `row`.
 pub(crate) const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::typed(
+    Column::integer(
         "Webhooks",
-        "integer",
         "Webhooks indicates the number of webhooks registered in this configuration",
     ),
     Column::AGE,
 ];
 
-pub(crate) fn row(configuration: &Value, now_unix_ms: u64) -> Vec<Value> {
-    vec![
-        table::name(configuration),
-        table::count(configuration, "/webhooks").into(),
-        table::age(configuration, now_unix_ms),
-    ]
+pub(crate) fn row(configuration: &Value, _: u64) -> Vec<Value> {
+    vec![table::count(configuration, "/webhooks").into()]
 }
 
 #[cfg(test)]
@@ -79,47 +74,43 @@ mod tests {
         }
         assert_eq!(webhook["clientConfig"]["service"]["port"], 443);
         assert_eq!(webhook["rules"][0]["scope"], "*");
-        assert_eq!(row(&configuration, 0)[1], 1);
+        assert_eq!(KIND.row(&configuration, 0)[1], 1);
     }
 
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
-        check_creates(
-            &KIND,
-            &configuration(),
-            &[
-                ("/webhooks/0/name", json!(""), "webhooks[0].name: Required value"),
-                ("/webhooks/0/name", json!("example.com"),
-                 "webhooks[0].name: Invalid value: \"example.com\": should be a domain with at least three segments \
-                  separated by dots"),
-                ("/webhooks/0/rules/0/operations", json!([]), "webhooks[0].rules[0].operations: Required value"),
-                ("/webhooks/0/failurePolicy", json!("Shrug"),
-                 "webhooks[0].failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\""),
-                ("/webhooks/0/sideEffects", Value::Null,
-                 "webhooks[0].sideEffects: Required value: must specify one of None, NoneOnDryRun"),
-                ("/webhooks/0/sideEffects", json!("Some"),
-                 "webhooks[0].sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\""),
-                ("/webhooks/0/timeoutSeconds", json!(31),
-                 "webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds"),
-                ("/webhooks/0/reinvocationPolicy", json!("Twice"),
-                 "webhooks[0].reinvocationPolicy: Unsupported value: \"Twice\": supported values: \"IfNeeded\", \
-                  \"Never\""),
-                ("/webhooks/0/matchConditions", json!([{"name": "a", "expression": " "}]),
-                 "webhooks[0].matchConditions[0].expression: Required value"),
-                ("/webhooks/0/admissionReviewVersions", json!([]),
-                 "webhooks[0].admissionReviewVersions: Required value: must specify one of v1, v1beta1"),
-                ("/webhooks/0/admissionReviewVersions", json!(["v2"]),
-                 "webhooks[0].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, \
-                  v1beta1"),
-                ("/webhooks",
-                 json!([
-                     configuration()["webhooks"][0],
-                     configuration()["webhooks"][0]
-                 ]),
-                 "webhooks[1].name: Duplicate value: \"pods.hooks.example.com\""),
-            ],
-        );
+        check_creates(&KIND, &configuration(), &[
+            ("/webhooks/0/name", json!(""), "webhooks[0].name: Required value"),
+            ("/webhooks/0/name", json!("example.com"),
+             "webhooks[0].name: Invalid value: \"example.com\": should be a domain with at least three segments \
+              separated by dots"),
+            ("/webhooks/0/rules/0/operations", json!([]), "webhooks[0].rules[0].operations: Required value"),
+            ("/webhooks/0/failurePolicy", json!("Shrug"),
+             "webhooks[0].failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\""),
+            ("/webhooks/0/sideEffects", Value::Null,
+             "webhooks[0].sideEffects: Required value: must specify one of None, NoneOnDryRun"),
+            ("/webhooks/0/sideEffects", json!("Some"),
+             "webhooks[0].sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\""),
+            ("/webhooks/0/timeoutSeconds", json!(31),
+             "webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds"),
+            ("/webhooks/0/reinvocationPolicy", json!("Twice"),
+             "webhooks[0].reinvocationPolicy: Unsupported value: \"Twice\": supported values: \"IfNeeded\", \
+              \"Never\""),
+            ("/webhooks/0/matchConditions", json!([{"name": "a", "expression": " "}]),
+             "webhooks[0].matchConditions[0].expression: Required value"),
+            ("/webhooks/0/admissionReviewVersions", json!([]),
+             "webhooks[0].admissionReviewVersions: Required value: must specify one of v1, v1beta1"),
+            ("/webhooks/0/admissionReviewVersions", json!(["v2"]),
+             "webhooks[0].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, \
+              v1beta1"),
+            ("/webhooks",
+             json!([
+                 configuration()["webhooks"][0],
+                 configuration()["webhooks"][0]
+             ]),
+             "webhooks[1].name: Duplicate value: \"pods.hooks.example.com\""),
+        ]);
     }
 
     #[test]

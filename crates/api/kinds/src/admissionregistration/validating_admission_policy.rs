@@ -22,9 +22,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     status_metadata: StatusMetadata::Kept,
     columns: &[
         Column::NAME,
-        Column::typed(
+        Column::integer(
             "Validations",
-            "integer",
             "Validations indicates the number of validation rules defined in this configuration",
         ),
         Column::text(
@@ -49,15 +48,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<ValidatingAdmissionPolicy>()
 });
 
-fn row(policy: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(policy: &Value, _: u64) -> Vec<Value> {
     let param = match policy.pointer("/spec/paramKind") {
         None | Some(Value::Null) => "<unset>".to_owned(),
         Some(param) => format!("{}/{}", text(param, "/apiVersion"), text(param, "/kind")),
     };
     vec![
-        table::name(policy),
         table::count(policy, "/spec/validations").into(),
         param.into(),
-        table::age(policy, now_unix_ms),
     ]
 }

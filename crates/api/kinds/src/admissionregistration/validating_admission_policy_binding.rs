@@ -10,7 +10,6 @@ use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::{child, decode, into_object, text};
 use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::admissionregistration::common::{defaults, resources};
@@ -57,11 +56,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return errors.0;
     };
     let (policy, policy_path) = (spec.policy_name.given(), SPEC.child("policyName"));
-    if policy.is_empty() {
-        errors.required(policy_path, "");
-    } else {
-        errors.invalid_each(policy_path, policy, names::dns1123_subdomain(policy));
-    }
+    errors.check_required(policy_path, policy, names::dns1123_subdomain);
     if let Some(value) = &spec.param_ref {
         validate_param_ref(&mut errors, &SPEC.child("paramRef"), value);
     }
@@ -88,11 +83,9 @@ fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef) {
     if !has_name && !has_selector {
         errors.required(*path, "one of name or selector must be specified");
     }
-    errors.one_of(
-        path.child("parameterNotFoundAction"),
-        param.parameter_not_found_action.given(),
-        &["Deny", "Allow"],
-    );
+    let path = path.child("parameterNotFoundAction");
+    let supported = &["Deny", "Allow"];
+    errors.one_of(path, param.parameter_not_found_action.given(), supported);
 }
 
 fn validate_actions(errors: &mut Errors, actions: &[String]) {
@@ -115,9 +108,9 @@ fn validate_actions(errors: &mut Errors, actions: &[String]) {
     }
 }
 
-fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(binding: &Value, _: u64) -> Vec<Value> {
     let Ok(param) = decode::<Option<ParamRef>>(binding.pointer("/spec/paramRef")) else {
-        return invalid_row(&KIND, binding, now_unix_ms);
+        return invalid_row(&KIND);
     };
     let shown = param.map_or_else(
         || "<unset>".to_owned(),
@@ -131,12 +124,7 @@ fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
             (namespace, name) => format!("{namespace}/{name}"),
         },
     );
-    vec![
-        table::name(binding),
-        text(binding, "/spec/policyName").into(),
-        shown.into(),
-        table::age(binding, now_unix_ms),
-    ]
+    vec![text(binding, "/spec/policyName").into(), shown.into()]
 }
 
 #[cfg(test)]
@@ -153,24 +141,20 @@ mod tests {
             "policyName": "replicas", "validationActions": ["Deny"],
             "paramRef": {"name": "limits", "parameterNotFoundAction": "Deny"},
         }});
-        check_creates(
-            &KIND,
-            &binding,
-            &[
-                ("/spec/policyName", json!(""), "spec.policyName: Required value"),
-                ("/spec/paramRef/selector", json!({}), "spec.paramRef.name: Forbidden: name and selector are mutually exclusive"),
-                ("/spec/paramRef/name", json!(""), "spec.paramRef: Required value: one of name or selector must be specified"),
-                ("/spec/paramRef/parameterNotFoundAction", Value::Null, "spec.paramRef.parameterNotFoundAction: Required value"),
-                ("/spec/validationActions", json!([]),
-                 "spec.validationActions: Required value: at least one validation action is required"),
-                ("/spec/validationActions", json!(["Deny", "Deny"]), "spec.validationActions[1]: Duplicate value: \"Deny\""),
-                ("/spec/validationActions", json!(["Deny", "Warn"]),
-                 "spec.validationActions: Invalid value: [\"Deny\",\"Warn\"]: must not contain both Deny and Warn \
-                  (repeating the same validation failure information in the API response and headers serves no \
-                  purpose)"),
-            ],
-        );
+        check_creates(&KIND, &binding, &[
+            ("/spec/policyName", json!(""), "spec.policyName: Required value"),
+            ("/spec/paramRef/selector", json!({}), "spec.paramRef.name: Forbidden: name and selector are mutually exclusive"),
+            ("/spec/paramRef/name", json!(""), "spec.paramRef: Required value: one of name or selector must be specified"),
+            ("/spec/paramRef/parameterNotFoundAction", Value::Null, "spec.paramRef.parameterNotFoundAction: Required value"),
+            ("/spec/validationActions", json!([]),
+             "spec.validationActions: Required value: at least one validation action is required"),
+            ("/spec/validationActions", json!(["Deny", "Deny"]), "spec.validationActions[1]: Duplicate value: \"Deny\""),
+            ("/spec/validationActions", json!(["Deny", "Warn"]),
+             "spec.validationActions: Invalid value: [\"Deny\",\"Warn\"]: must not contain both Deny and Warn \
+              (repeating the same validation failure information in the API response and headers serves no \
+              purpose)"),
+        ]);
         let binding = created(&KIND, &binding);
-        assert_eq!(row(&binding, 0)[1..3], ["replicas", "*/limits"]);
+        assert_eq!(KIND.row(&binding, 0)[1..3], ["replicas", "*/limits"]);
     }
 }

@@ -7,7 +7,6 @@ use kontiki_apimachinery::json::int;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::{meta, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::validate_immutable;
@@ -48,7 +47,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let owners = Meta::of(object).owners();
     let controller = owners
         .iter()
@@ -61,12 +60,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
             let kind = kontiki_base::status::qualified(group, text("kind"));
             format!("{}/{}", kind.to_lowercase(), text("name"))
         });
-    vec![
-        table::name(object),
-        controller.into(),
-        int(object, "/revision").into(),
-        table::age(object, now_unix_ms),
-    ]
+    vec![controller.into(), int(object, "/revision").into()]
 }
 
 #[cfg(test)]
@@ -112,9 +106,9 @@ mod tests {
     #[test]
     fn rows_name_the_controller() {
         assert_eq!(
-            row(&revision(), 0)[1..3],
+            KIND.row(&revision(), 0)[1..3],
             [json!("statefulset.apps/web"), json!(1)]
         );
-        assert_eq!(row(&json!({}), 0)[1], "<none>");
+        assert_eq!(KIND.row(&json!({}), 0)[1], "<none>");
     }
 }

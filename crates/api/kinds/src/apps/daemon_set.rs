@@ -10,14 +10,13 @@ use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer, same}
 use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::pod_spec::workload::{
     is_zero, validate_always_running, validate_at_most_100_percent, validate_int_or_percent,
 };
 use crate::pod_spec::{defaults, print, validate as pod_validation, warnings, workload};
-use crate::validation::{SPEC, decode_new};
+use crate::validation::{SPEC, decode_new, validate_immutable_in_spec};
 
 /// Counts changes of the template. Replaces `spec.templateGeneration` of `extensions/v1beta1`.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -47,36 +46,28 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::typed(
+    Column::integer(
         "Desired",
-        "integer",
         "The number of nodes that should run the daemon pod.",
     ),
-    Column::typed(
+    Column::integer(
         "Current",
-        "integer",
         "The number of nodes that run at least one daemon pod and should.",
     ),
-    Column::typed(
-        "Ready",
-        "integer",
-        "The number of nodes whose daemon pod is ready.",
-    ),
-    Column::typed(
+    Column::integer("Ready", "The number of nodes whose daemon pod is ready."),
+    Column::integer(
         "Up-to-date",
-        "integer",
         "The number of nodes whose daemon pod runs the current template.",
     ),
-    Column::typed(
+    Column::integer(
         "Available",
-        "integer",
         "The number of nodes whose daemon pod has been ready for minReadySeconds.",
     ),
     Column::text("Node Selector", "The labels of the nodes that run the pod."),
     Column::AGE,
     print::CONTAINERS,
     print::IMAGES,
-    Column::text("Selector", "Label selector for pods.").wide(),
+    Column::wide_text("Selector", "Label selector for pods."),
 ];
 
 fn default(object: &mut Value) {
@@ -135,12 +126,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let empty = DaemonSetUpdateStrategy::default();
     let strategy = spec.update_strategy.as_ref().unwrap_or(&empty);
     validate_update_strategy(&mut errors, &SPEC.child("updateStrategy"), strategy);
-    errors.nonnegative_if(
-        SPEC.child("revisionHistoryLimit"),
-        spec.revision_history_limit,
-    );
+    let path = SPEC.child("revisionHistoryLimit");
+    errors.nonnegative_if(path, spec.revision_history_limit);
     if let Some(old) = old {
-        workload::validate_selector_unchanged(&mut errors, new, old);
+        validate_immutable_in_spec(&mut errors, new, old, "selector");
     }
     errors.0
 }
@@ -198,19 +187,17 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let count = |field: &str| int(object, &format!("/status/{field}")).into();
     let [names, images] = print::container_cells(object, "/spec/template");
     let nodes = object.pointer("/spec/template/spec/nodeSelector");
     vec![
-        table::name(object),
         count("desiredNumberScheduled"),
         count("currentNumberScheduled"),
         count("numberReady"),
         count("updatedNumberScheduled"),
         count("numberAvailable"),
         print::labels(nodes).into(),
-        table::age(object, now_unix_ms),
         names,
         images,
         label_selector::cell_at(object, "/spec/selector").into(),
@@ -304,7 +291,7 @@ mod tests {
              immutable"
         );
         new["status"] = json!({"desiredNumberScheduled": 3, "numberReady": 2});
-        let cells = row(&new, 0);
+        let cells = KIND.row(&new, 0);
         assert_eq!(cells[1..4], [json!(3), json!(0), json!(2)]);
         assert_eq!(cells[6], "disk=ssd");
     }

@@ -8,12 +8,11 @@ use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer};
 use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::{Meta, StatusMetadata, metadata_mut};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::pod_spec::workload::{is_zero, validate_at_most_100_percent, validate_int_or_percent};
 use crate::pod_spec::{defaults, print, warnings, workload};
-use crate::validation::{SPEC, decode_new};
+use crate::validation::{SPEC, decode_new, validate_immutable_in_spec};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "deployment",
@@ -50,7 +49,7 @@ const COLUMNS: &[Column] = &[
     Column::AGE,
     print::CONTAINERS,
     print::IMAGES,
-    Column::text("Selector", "Label selector for pods.").wide(),
+    Column::wide_text("Selector", "Label selector for pods."),
 ];
 
 fn default(object: &mut Value) {
@@ -94,10 +93,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     workload::validate_template(&mut errors, Some(&spec.template), selector.as_ref());
     validate_strategy(&mut errors, &SPEC.child("strategy"), &spec);
     errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
-    errors.nonnegative_if(
-        SPEC.child("revisionHistoryLimit"),
-        spec.revision_history_limit,
-    );
+    let path = SPEC.child("revisionHistoryLimit");
+    errors.nonnegative_if(path, spec.revision_history_limit);
     if let Some(seconds) = spec.progress_deadline_seconds {
         let path = SPEC.child("progressDeadlineSeconds");
         errors.nonnegative(path, seconds);
@@ -106,7 +103,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     if let Some(old) = old {
-        workload::validate_selector_unchanged(&mut errors, new, old);
+        validate_immutable_in_spec(&mut errors, new, old, "selector");
     }
     errors.0
 }
@@ -161,11 +158,10 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let count = |pointer: &str| int(object, pointer);
     let [names, images] = print::container_cells(object, "/spec/template");
     vec![
-        table::name(object),
         format!(
             "{}/{}",
             count("/status/readyReplicas"),
@@ -174,7 +170,6 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         .into(),
         count("/status/updatedReplicas").into(),
         count("/status/availableReplicas").into(),
-        table::age(object, now_unix_ms),
         names,
         images,
         label_selector::cell_at(object, "/spec/selector").into(),

@@ -5,18 +5,18 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
 use kontiki_apimachinery::json::{ensure, into_object, or_pointer};
 use kontiki_apimachinery::label_selector;
-use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
+use kontiki_scheme::kind::{BuiltIn, Hooks, Kind, Subresource};
 use serde_json::Value;
 
 use crate::pod_spec::{defaults, warnings, workload};
-use crate::validation::{SPEC, decode_new};
+use crate::validation::{SPEC, decode_new, validate_immutable_in_spec};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "replicaset",
     short_names: &["rs"],
     categories: &["all"],
     subresources: &[Subresource::Scale, Subresource::Status],
-    columns: COLUMNS,
+    columns: workload::COLUMNS,
     selectable: &["status.replicas"],
     counts_generation: true,
     hooks: Hooks {
@@ -30,8 +30,6 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     },
     ..BuiltIn::of::<ReplicaSet>()
 });
-
-const COLUMNS: &[Column] = &workload::columns("Label selector for pods.");
 
 fn default(object: &mut Value) {
     or_pointer(ensure(into_object(object), "spec"), "replicas", 1);
@@ -48,7 +46,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let selector = workload::validate_selector(&mut errors, new);
     workload::validate_template(&mut errors, spec.template.as_ref(), selector.as_ref());
     if let Some(old) = old {
-        workload::validate_selector_unchanged(&mut errors, new, old);
+        validate_immutable_in_spec(&mut errors, new, old, "selector");
     }
     errors.0
 }
@@ -57,12 +55,8 @@ fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     workload::validate_status(new, &["observedGeneration", "terminatingReplicas"])
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    workload::row(
-        object,
-        now_unix_ms,
-        label_selector::cell_at(object, "/spec/selector"),
-    )
+fn row(object: &Value, _: u64) -> Vec<Value> {
+    workload::row(object, label_selector::cell_at(object, "/spec/selector"))
 }
 
 #[cfg(test)]
@@ -76,9 +70,8 @@ mod tests {
     fn status_counts_must_be_consistent() {
         let object =
             json!({"status": {"replicas": 1, "readyReplicas": 2, "availableReplicas": -1}});
-        let errors = texts(&validate_status(&object, &object));
         assert_eq!(
-            errors,
+            texts(&validate_status(&object, &object)),
             [
                 "status.availableReplicas: Invalid value: -1: must be greater than or equal to 0",
                 "status.readyReplicas: Invalid value: 2: cannot be greater than status.replicas",

@@ -10,7 +10,6 @@ use kontiki_apimachinery::json::{
 };
 use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::core::persistent_volume_claim as claim;
@@ -93,8 +92,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let old_spec: Option<StatefulSetSpec> = old.and_then(|old| decode_old(old, "/spec"));
     if old.is_none() && !spec.service_name.given().is_empty() {
         let name = spec.service_name.given();
-        let messages = names::dns1123_label(name);
-        errors.invalid_each(SPEC.child("serviceName"), name, messages);
+        errors.check(SPEC.child("serviceName"), name, names::dns1123_label);
     }
     validate_spec_without_template(&mut errors, &spec);
     // An update may keep a template that was already invalid.
@@ -117,8 +115,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// Rejects invalid claim templates up front, because the client would not see the controller fail to create the claims.
 fn validate_claim_templates(errors: &mut Errors, spec: &StatefulSetSpec) {
     let list_path = SPEC.child("volumeClaimTemplates");
-    for (i, template) in spec.volume_claim_templates.given().iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, template) in list_path.items(spec.volume_claim_templates.given()) {
         let spec = template.spec.clone().unwrap_or_default();
         claim::validate_spec(errors, &path.child("spec"), &spec);
     }
@@ -276,20 +273,14 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     message
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let [names, images] = print::container_cells(object, "/spec/template");
     let ready = format!(
         "{}/{}",
         int(object, "/status/readyReplicas"),
         int(object, "/spec/replicas")
     );
-    vec![
-        table::name(object),
-        ready.into(),
-        table::age(object, now_unix_ms),
-        names,
-        images,
-    ]
+    vec![ready.into(), names, images]
 }
 
 #[cfg(test)]
@@ -419,9 +410,8 @@ mod tests {
         let old = json!({"status": {"collisionCount": 2}});
         let new = json!({"status": {"replicas": 1, "readyReplicas": 1, "availableReplicas": 2,
             "currentReplicas": -1, "collisionCount": 1}});
-        let errors = texts(&validate_status(&new, &old));
         assert_eq!(
-            errors,
+            texts(&validate_status(&new, &old)),
             [
                 "status.currentReplicas: Invalid value: -1: must be greater than or equal to 0",
                 "status.availableReplicas: Invalid value: 2: cannot be greater than status.replicas",
@@ -436,8 +426,8 @@ mod tests {
     fn row_shows_ready_replicas() {
         let mut object = web();
         object["status"] = json!({"readyReplicas": 1});
-        let cells = row(&object, 0);
+        let cells = KIND.row(&object, 0);
         assert_eq!(cells[1], "1/1");
-        assert_eq!(cells[3..], [json!("web"), json!("nginx:1")]);
+        assert_eq!(cells[3..], ["web", "nginx:1"]);
     }
 }

@@ -194,7 +194,7 @@ fn prepare_approval(new: &mut Value, old: &Value) {
     };
 }
 
-fn row(request: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(request: &Value, _: u64) -> Vec<Value> {
     let duration = request
         .pointer("/spec/expirationSeconds")
         .and_then(Value::as_i64)
@@ -203,8 +203,6 @@ fn row(request: &Value, now_unix_ms: u64) -> Vec<Value> {
             |seconds| time::human_duration_ms(seconds.saturating_mul(1000)),
         );
     vec![
-        table::name(request),
-        table::age(request, now_unix_ms),
         table::text(request, "/spec/signerName", "<none>"),
         text(request, "/spec/username").into(),
         duration.into(),
@@ -273,13 +271,8 @@ pub(crate) mod tests {
         assert_eq!(spec["extra"], json!({"from": ["token"]}));
         let new = created(&KIND, &new);
         assert_eq!(
-            row(&new, 0)[2..],
-            [
-                json!("kubernetes.io/kubelet-serving"),
-                json!("jane"),
-                json!("60m"),
-                json!("Pending"),
-            ]
+            KIND.row(&new, 0)[2..],
+            ["kubernetes.io/kubelet-serving", "jane", "60m", "Pending",]
         );
     }
 

@@ -7,7 +7,6 @@ mod validate;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kontiki_apimachinery::json::{Fields, child, ensure, int, into_object, or_pointer, text};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::{Value, json};
 
 /// HorizontalPodAutoscaler, `autoscaling/v2`.
@@ -75,7 +74,7 @@ fn default_metric() -> Value {
     }}})
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let reference = format!(
         "{}/{}",
         text(object, "/spec/scaleTargetRef/kind"),
@@ -83,14 +82,12 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     );
     let min = object.pointer("/spec/minReplicas").and_then(Value::as_i64);
     vec![
-        table::name(object),
         reference.into(),
         cell::targets(object).into(),
         min.map_or("<unset>".to_owned(), |min| min.to_string())
             .into(),
         int(object, "/spec/maxReplicas").into(),
         int(object, "/status/currentReplicas").into(),
-        table::age(object, now_unix_ms),
     ]
 }
 
@@ -145,7 +142,7 @@ mod tests {
                 {"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 7}}},
             ]},
         });
-        let cells = row(&object, 0);
+        let cells = KIND.row(&object, 0);
         assert_eq!(
             cells[1..6],
             [

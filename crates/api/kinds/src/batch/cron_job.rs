@@ -47,12 +47,8 @@ const COLUMNS: &[Column] = &[
         "The schedule in Cron format, see https://en.wikipedia.org/wiki/Cron.",
     ),
     Column::text("Timezone", "The time zone name for the given schedule."),
-    Column::typed(
-        "Suspend",
-        "boolean",
-        "Whether subsequent executions are suspended.",
-    ),
-    Column::typed("Active", "integer", "How many jobs are running."),
+    Column::boolean("Suspend", "Whether subsequent executions are suspended."),
+    Column::integer("Active", "How many jobs are running."),
     Column::text(
         "Last Schedule",
         "When the job was last successfully scheduled.",
@@ -60,11 +56,10 @@ const COLUMNS: &[Column] = &[
     Column::AGE,
     print::CONTAINERS,
     print::IMAGES,
-    Column::text(
+    Column::wide_text(
         "Selector",
         "Label query over pods that should match the pod count.",
-    )
-    .wide(),
+    ),
 ];
 
 fn default(object: &mut Value) {
@@ -108,10 +103,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     let zone_path = SPEC.child("timeZone");
     validate_schedule(&mut errors, SPEC.child("schedule"), &spec.schedule);
-    errors.nonnegative_if(
-        SPEC.child("startingDeadlineSeconds"),
-        spec.starting_deadline_seconds,
-    );
+    let path = SPEC.child("startingDeadlineSeconds");
+    errors.nonnegative_if(path, spec.starting_deadline_seconds);
     let old_zone = old
         .and_then(|old| old.pointer("/spec/timeZone"))
         .and_then(Value::as_str);
@@ -120,11 +113,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     {
         validate_time_zone(&mut errors, zone_path, zone);
     }
-    errors.one_of(
-        SPEC.child("concurrencyPolicy"),
-        spec.concurrency_policy.given(),
-        &["Allow", "Forbid", "Replace"],
-    );
+    let path = SPEC.child("concurrencyPolicy");
+    let supported = &["Allow", "Forbid", "Replace"];
+    errors.one_of(path, spec.concurrency_policy.given(), supported);
     let job_spec = spec.job_template.spec.unwrap_or_default();
     job::validate_template_spec(&mut errors, &SPEC.child("jobTemplate"), &job_spec);
     for (field, limit) in [
@@ -181,13 +172,11 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         Some(false) => "False",
     };
     vec![
-        table::name(object),
         text(object, "/spec/schedule").into(),
         table::text(object, "/spec/timeZone", "<none>"),
         suspend.into(),
         list(object, "/status/active").len().into(),
         last.into(),
-        table::age(object, now_unix_ms),
         names,
         images,
         label_selector::cell_at(object, "/spec/jobTemplate/spec/selector").into(),

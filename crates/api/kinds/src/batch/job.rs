@@ -11,7 +11,6 @@ use kontiki_apimachinery::json::{
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::{label_selector, time};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::{Value, json};
 
 pub(crate) use self::validate::validate_template_spec;
@@ -71,11 +70,10 @@ const COLUMNS: &[Column] = &[
     Column::AGE,
     print::CONTAINERS,
     print::IMAGES,
-    Column::text(
+    Column::wide_text(
         "Selector",
         "Label query over pods that should match the pod count.",
-    )
-    .wide(),
+    ),
 ];
 
 fn default(job: &mut Value) {
@@ -176,7 +174,7 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 
 fn row(job: &Value, now_unix_ms: u64) -> Vec<Value> {
     let Ok(status) = decode::<JobStatus>(job.get("status")) else {
-        return invalid_row(&KIND, job, now_unix_ms);
+        return invalid_row(&KIND);
     };
     let [names, images] = print::container_cells(job, "/spec/template");
     let succeeded = status.succeeded.unwrap_or_default();
@@ -194,11 +192,9 @@ fn row(job: &Value, now_unix_ms: u64) -> Vec<Value> {
         .map_or(now_unix_ms, time::unix_ms);
     let duration = start.map_or_else(String::new, |start| time::human_since(start, end));
     vec![
-        table::name(job),
         state(job, &status).into(),
         completions.into(),
         duration.into(),
-        table::age(job, now_unix_ms),
         names,
         images,
         label_selector::cell_at(job, "/spec/selector").into(),
@@ -289,7 +285,7 @@ mod tests {
             "succeeded": 1, "startTime": "2026-01-01T00:00:00Z",
             "conditions": [{"type": "Suspended", "status": "False"}],
         });
-        let cells = row(&job, time::parse("2026-01-01T00:01:40Z").unwrap());
-        assert_eq!(cells[1..4], [json!("Running"), json!("1/3"), json!("100s")]);
+        let cells = KIND.row(&job, time::parse("2026-01-01T00:01:40Z").unwrap());
+        assert_eq!(cells[1..4], ["Running", "1/3", "100s"]);
     }
 }

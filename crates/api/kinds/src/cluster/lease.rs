@@ -67,12 +67,8 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    vec![
-        table::name(object),
-        table::text(object, "/spec/holderIdentity", ""),
-        table::age(object, now_unix_ms),
-    ]
+fn row(object: &Value, _: u64) -> Vec<Value> {
+    vec![table::text(object, "/spec/holderIdentity", "")]
 }
 
 #[cfg(test)]
@@ -96,9 +92,8 @@ mod tests {
     #[test]
     fn out_of_range_numbers_are_rejected() {
         let lease = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1}});
-        let errors = texts(&validate(&lease, None));
         assert_eq!(
-            errors,
+            texts(&validate(&lease, None)),
             [
                 "spec.leaseDurationSeconds: Invalid value: 0: must be greater than 0",
                 "spec.leaseTransitions: Invalid value: -1: must be greater than or equal to 0",

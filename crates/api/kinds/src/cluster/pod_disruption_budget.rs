@@ -9,7 +9,6 @@ use kontiki_apimachinery::field_path::{Errors, Path, to_value};
 use kontiki_apimachinery::json::{decode, int, list};
 use kontiki_apimachinery::{conditions, label_selector};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::{Value, json};
 
 use crate::pod_spec::workload::{validate_at_most_100_percent, validate_int_or_percent};
@@ -29,9 +28,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "Max Unavailable",
             "The number of pods that may be unavailable.",
         ),
-        Column::typed(
+        Column::integer(
             "Allowed Disruptions",
-            "integer",
             "The number of pods that may be evicted now.",
         ),
         Column::AGE,
@@ -134,9 +132,9 @@ pub fn set_condition(budget: &mut Value, status: &str, reason: &str, message: &s
     budget["status"]["conditions"] = conditions.into();
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let Ok(spec) = decode::<PodDisruptionBudgetSpec>(object.get("spec")) else {
-        return invalid_row(&KIND, object, now_unix_ms);
+        return invalid_row(&KIND);
     };
     let threshold = |threshold: &Option<IntOrString>| match threshold {
         None => "N/A".to_owned(),
@@ -144,11 +142,9 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         Some(IntOrString::String(text)) => text.clone(),
     };
     vec![
-        table::name(object),
         threshold(&spec.min_available).into(),
         threshold(&spec.max_unavailable).into(),
         int(object, "/status/disruptionsAllowed").into(),
-        table::age(object, now_unix_ms),
     ]
 }
 
@@ -183,7 +179,7 @@ mod tests {
         let errors = validate_status(&budget, &budget);
         assert_eq!(errors.len(), 4, "{errors:?}");
         assert_eq!(
-            row(&budget, 0)[1..4],
+            KIND.row(&budget, 0)[1..4],
             [json!("N/A"), json!("30%"), json!(-1)]
         );
     }

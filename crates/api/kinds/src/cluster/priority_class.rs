@@ -10,7 +10,6 @@ use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::resources::PRIORITY_CLASSES;
 use kontiki_scheme::admission::{Admission, Denied, Objects};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::validate_immutable;
@@ -41,15 +40,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     columns: &[
         Column::NAME,
-        Column::typed(
+        Column::integer(
             "Value",
-            "integer",
             "value represents the integer value of this priority class. This is the actual priority that pods receive \
              when they have the name of this class in their pod spec.",
         ),
-        Column::typed(
+        Column::boolean(
             "Global-Default",
-            "boolean",
             "globalDefault specifies whether this PriorityClass should be considered as the default priority for pods \
              that do not have any priority class.",
         ),
@@ -81,6 +78,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::of::<PriorityClass>()
 });
 
+/// The value of the system class with this name.
+fn system_priority(name: &str) -> Option<i32> {
+    let class = SYSTEM_CLASSES.iter().find(|class| class.0 == name);
+    class.map(|(_, value, _)| *value)
+}
+
 fn is_default(class: &Value) -> bool {
     class["globalDefault"] == true
 }
@@ -97,9 +100,7 @@ pub(crate) fn default_class(objects: &dyn Objects) -> Option<Arc<Value>> {
 /// Looks up a class by name. The system classes are found even before they are stored.
 pub(crate) fn get_class(objects: &dyn Objects, name: &str) -> Option<Arc<Value>> {
     objects.get(PRIORITY_CLASSES, "", name).or_else(|| {
-        let (_, value, _) = SYSTEM_CLASSES
-            .iter()
-            .find(|(system_name, ..)| *system_name == name)?;
+        let value = system_priority(name)?;
         let class = serde_json::json!({
             "metadata": {"name": name}, "value": value, "preemptionPolicy": "PreemptLowerPriority",
         });
@@ -123,17 +124,11 @@ fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Res
 }
 
 fn admit_delete(class: &Value) -> Result<(), Denied> {
-    let name = Meta::of(class).name();
-    if SYSTEM_CLASSES
-        .iter()
-        .any(|(system_name, ..)| *system_name == name)
-    {
-        Err(Denied(
-            "this is a system priority class and cannot be deleted".to_owned(),
-        ))
-    } else {
-        Ok(())
+    if system_priority(Meta::of(class).name()).is_some() {
+        let message = "this is a system priority class and cannot be deleted";
+        return Err(Denied(message.to_owned()));
     }
+    Ok(())
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -168,13 +163,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn check_system_class(class: &Value) -> Result<(), String> {
     let name = Meta::of(class).name();
-    let Some((_, value, _)) = SYSTEM_CLASSES
-        .iter()
-        .find(|(system_name, ..)| *system_name == name)
-    else {
+    let Some(value) = system_priority(name) else {
         return Err(format!("{name} is not a known system priority class"));
     };
-    if int(class, "/value") != i64::from(*value) {
+    if int(class, "/value") != i64::from(value) {
         return Err(format!("value of {name} PriorityClass must be {value}"));
     }
     if is_default(class) {
@@ -186,12 +178,10 @@ fn check_system_class(class: &Value) -> Result<(), String> {
     }
 }
 
-fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(class: &Value, _: u64) -> Vec<Value> {
     vec![
-        table::name(class),
         int(class, "/value").into(),
         is_default(class).into(),
-        table::age(class, now_unix_ms),
         text(class, "/preemptionPolicy").into(),
     ]
 }
@@ -207,32 +197,24 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let class = json!({"value": 1000});
-        check_creates(
-            &KIND,
-            &class,
-            &[
-                ("/value", json!(1_000_000_001),
-                 "value: Forbidden: maximum allowed value of a user defined priority is 1000000000"),
-                ("/metadata", json!({"name": "system-mine"}),
-                 "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
-                  only. error: system-mine is not a known system priority class"),
-                ("/metadata", json!({"name": "system-node-critical"}),
-                 "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
-                  only. error: value of system-node-critical PriorityClass must be 2000001000"),
-                ("/preemptionPolicy", json!("Maybe"),
-                 "preemptionPolicy: Unsupported value: \"Maybe\": supported values: \"PreemptLowerPriority\", \
-                  \"Never\""),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &class,
-            &[
-                ("/value", json!(1), "value: Forbidden: may not be changed in an update."),
-                ("/preemptionPolicy", json!("Never"), "preemptionPolicy: Invalid value: \"Never\": field is immutable"),
-                ("/description", json!("x"), ""),
-            ],
-        );
+        check_creates(&KIND, &class, &[
+            ("/value", json!(1_000_000_001),
+             "value: Forbidden: maximum allowed value of a user defined priority is 1000000000"),
+            ("/metadata", json!({"name": "system-mine"}),
+             "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
+              only. error: system-mine is not a known system priority class"),
+            ("/metadata", json!({"name": "system-node-critical"}),
+             "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use \
+              only. error: value of system-node-critical PriorityClass must be 2000001000"),
+            ("/preemptionPolicy", json!("Maybe"),
+             "preemptionPolicy: Unsupported value: \"Maybe\": supported values: \"PreemptLowerPriority\", \
+              \"Never\""),
+        ]);
+        check_updates(&KIND, &class, &[
+            ("/value", json!(1), "value: Forbidden: may not be changed in an update."),
+            ("/preemptionPolicy", json!("Never"), "preemptionPolicy: Invalid value: \"Never\": field is immutable"),
+            ("/description", json!("x"), ""),
+        ]);
     }
 
     #[test]
@@ -254,7 +236,7 @@ mod tests {
     fn new_class_has_generation_and_row() {
         let class = created(&KIND, &json!({"value": 7}));
         assert_eq!(class["metadata"]["generation"], 1);
-        let cells = row(&class, 0);
+        let cells = KIND.row(&class, 0);
         assert_eq!(cells[1..3], [json!(7), json!(false)]);
         assert_eq!(cells[4], "PreemptLowerPriority");
     }

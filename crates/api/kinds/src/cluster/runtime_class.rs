@@ -11,7 +11,6 @@ use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::labels;
 use kontiki_apimachinery::pod::resources;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::deprecated_labels;
@@ -46,7 +45,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return errors.0;
     };
     let path = Path::root("handler");
-    errors.invalid_each(path, &class.handler, names::dns1123_label(&class.handler));
+    errors.check(path, &class.handler, names::dns1123_label);
     if let Some(overhead) = class.overhead {
         let requirements = ResourceRequirements {
             limits: overhead.pod_fixed,
@@ -88,12 +87,8 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
         .collect()
 }
 
-fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
-    vec![
-        table::name(class),
-        text(class, "/handler").into(),
-        table::age(class, now_unix_ms),
-    ]
+fn row(class: &Value, _: u64) -> Vec<Value> {
+    vec![text(class, "/handler").into()]
 }
 
 #[cfg(test)]
@@ -107,31 +102,23 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let class = json!({"handler": "runsc", "overhead": {"podFixed": {"cpu": "10m"}}});
-        check_creates(
-            &KIND,
-            &class,
-            &[
-                ("/handler", json!("a.b"), "handler: Invalid value: \"a.b\": must not contain dots"),
-                ("/overhead/podFixed/cpu", json!("-1"),
-                 "overhead.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"),
-                ("/scheduling", json!({"nodeSelector": {"a b": "c"}}),
-                 "scheduling.nodeSelector: Invalid value: \"a b\": name part must consist of alphanumeric \
-                  characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
-                  'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
-                  '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"),
-                ("/scheduling", json!({"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}]}),
-                 "scheduling.tolerations[0].operator: Invalid value: \"b\": value must be empty when `operator` is \
-                  'Exists'"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &class,
-            &[
-                ("/handler", json!("kata"), "handler: Invalid value: \"kata\": field is immutable"),
-                ("/overhead/podFixed/cpu", json!("20m"), ""),
-            ],
-        );
-        assert_eq!(row(&created(&KIND, &class), 0)[1], "runsc");
+        check_creates(&KIND, &class, &[
+            ("/handler", json!("a.b"), "handler: Invalid value: \"a.b\": must not contain dots"),
+            ("/overhead/podFixed/cpu", json!("-1"),
+             "overhead.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"),
+            ("/scheduling", json!({"nodeSelector": {"a b": "c"}}),
+             "scheduling.nodeSelector: Invalid value: \"a b\": name part must consist of alphanumeric \
+              characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
+              'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
+              '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"),
+            ("/scheduling", json!({"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}]}),
+             "scheduling.tolerations[0].operator: Invalid value: \"b\": value must be empty when `operator` is \
+              'Exists'"),
+        ]);
+        check_updates(&KIND, &class, &[
+            ("/handler", json!("kata"), "handler: Invalid value: \"kata\": field is immutable"),
+            ("/overhead/podFixed/cpu", json!("20m"), ""),
+        ]);
+        assert_eq!(KIND.row(&created(&KIND, &class), 0)[1], "runsc");
     }
 }

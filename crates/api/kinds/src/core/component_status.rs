@@ -3,7 +3,6 @@
 
 use k8s_openapi::api::core::v1::ComponentStatus;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::{Value, json};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -51,12 +50,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         Some(_) if text("status") == "True" => "Healthy",
         Some(_) => "Unhealthy",
     };
-    vec![
-        table::name(object),
-        status.into(),
-        text("message").into(),
-        text("error").into(),
-    ]
+    vec![status.into(), text("message").into(), text("error").into()]
 }
 
 #[cfg(test)]

@@ -39,11 +39,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
                 break;
             }
             let path = format!("{field}[{key}]");
-            errors.extend(FieldError::invalid_each(
-                &path,
-                key,
-                names::config_map_key(key),
-            ));
+            errors.extend(FieldError::check(&path, key, names::config_map_key));
             if new.get(other).is_some_and(|other| other.get(key).is_some()) {
                 let detail = format!("duplicate of key present in {other}");
                 errors.push(FieldError::invalid(path, key, detail));
@@ -70,13 +66,9 @@ pub(crate) fn decoded_len(base64: &str) -> usize {
     (base64.len() / 4 * 3).saturating_sub(padding)
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let key_count = table::count(object, "/data") + table::count(object, "/binaryData");
-    vec![
-        table::name(object),
-        key_count.into(),
-        table::age(object, now_unix_ms),
-    ]
+    vec![key_count.into()]
 }
 
 #[cfg(test)]
@@ -111,9 +103,8 @@ mod tests {
     fn immutable_config_map_rejects_changes() {
         let old = json!({"immutable": true, "data": {"a": "1"}});
         let new = json!({"data": {"a": "2"}});
-        let errors = texts(&validate(&new, Some(&old)));
         assert_eq!(
-            errors,
+            texts(&validate(&new, Some(&old))),
             [
                 "immutable: Forbidden: field is immutable when `immutable` is set",
                 "data: Forbidden: field is immutable when `immutable` is set",

@@ -9,7 +9,6 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::object_mut;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
@@ -79,11 +78,10 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
             let path = format!("{path}.ports[{idx}]");
             let name = text(port, "name");
             if !name.is_empty() {
-                let messages = names::dns1123_label(name);
-                errors.extend(FieldError::invalid_each(
+                errors.extend(FieldError::check(
                     &format!("{path}.name"),
                     name,
-                    messages,
+                    names::dns1123_label,
                 ));
             } else if ports.len() > 1 {
                 errors.push(FieldError::required(format!("{path}.name"), ""));
@@ -105,20 +103,12 @@ fn validate_address(address: &Value, path: &str) -> Vec<FieldError> {
     let host = text(address, "hostname");
     if !host.is_empty() {
         let path = format!("{path}.hostname");
-        errors.extend(FieldError::invalid_each(
-            &path,
-            host,
-            names::dns1123_label(host),
-        ));
+        errors.extend(FieldError::check(&path, host, names::dns1123_label));
     }
     let node = text(address, "nodeName");
     if !node.is_empty() {
         let path = format!("{path}.nodeName");
-        errors.extend(FieldError::invalid_each(
-            &path,
-            node,
-            names::dns1123_subdomain(node),
-        ));
+        errors.extend(FieldError::check(&path, node, names::dns1123_subdomain));
     }
     errors
 }
@@ -171,20 +161,13 @@ pub(crate) fn validate_protocol(port: &Value, path: &str) -> Vec<FieldError> {
     if protocol.is_empty() {
         errors.push(FieldError::required(format!("{path}.protocol"), ""));
     } else if !PROTOCOLS.contains(&protocol) {
-        errors.push(FieldError::not_supported(
-            format!("{path}.protocol"),
-            protocol,
-            PROTOCOLS,
-        ));
+        let field = format!("{path}.protocol");
+        errors.push(FieldError::not_supported(field, protocol, PROTOCOLS));
     }
     let app = text(port, "appProtocol");
     if !app.is_empty() {
         let path = format!("{path}.appProtocol");
-        errors.extend(FieldError::invalid_each(
-            &path,
-            app,
-            names::qualified_name(app),
-        ));
+        errors.extend(FieldError::check(&path, app, names::qualified_name));
     }
     errors
 }
@@ -199,7 +182,7 @@ pub(crate) fn truncated_list(items: &[String], otherwise: &str) -> String {
     }
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let mut endpoints = Vec::new();
     for subset in items(object, "subsets") {
         let addresses = || {
@@ -222,11 +205,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
             }));
         }
     }
-    vec![
-        table::name(object),
-        truncated_list(&endpoints, "<none>").into(),
-        table::age(object, now_unix_ms),
-    ]
+    vec![truncated_list(&endpoints, "<none>").into()]
 }
 
 #[cfg(test)]
@@ -243,10 +222,10 @@ mod tests {
             .collect();
         let object = json!({"subsets": [{"addresses": addresses, "ports": [{"port": 80}]}]});
         assert_eq!(
-            row(&object, 0)[1],
+            KIND.row(&object, 0)[1],
             "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more..."
         );
-        assert_eq!(row(&json!({}), 0)[1], "<none>");
+        assert_eq!(KIND.row(&json!({}), 0)[1], "<none>");
     }
 
     #[test]
@@ -254,9 +233,8 @@ mod tests {
         let mut object = json!({"subsets": [{}, {"addresses": [{"ip": "127.0.0.1"}, {"ip": "x"}],
             "ports": [{"port": 0}, {"name": "a", "port": 80, "protocol": "X"}]}]});
         default(&mut object);
-        let errors = texts(&validate(&object, None));
         assert_eq!(
-            errors,
+            texts(&validate(&object, None)),
             [
                 "subsets[0]: Required value: must specify `addresses` or `notReadyAddresses`",
                 "subsets[1].addresses[0].ip: Invalid value: \"127.0.0.1\": may not be in the loopback \

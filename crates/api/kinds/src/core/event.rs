@@ -8,7 +8,6 @@ use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::{names, time};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 const MAX_REPORTER_BYTES: usize = 128;
@@ -59,19 +58,17 @@ const COLUMNS: &[Column] = &[
         "The reason for the transition into the object's current status.",
     ),
     Column::text("Object", "The object that this event is about."),
-    Column::text(
+    Column::wide_text(
         "Subobject",
         "The part of the object that this event is about.",
-    )
-    .wide(),
-    Column::text("Source", "The component reporting this event.").wide(),
+    ),
+    Column::wide_text("Source", "The component reporting this event."),
     Column::text("Message", "A human-readable description of the status."),
-    Column::text(
+    Column::wide_text(
         "First Seen",
         "The time at which the event was first recorded.",
-    )
-    .wide(),
-    Column::text("Count", "The number of times this event has occurred.").wide(),
+    ),
+    Column::wide_text("Count", "The number of times this event has occurred."),
     Column::NAME.wide(),
 ];
 
@@ -98,8 +95,11 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     if has_time {
         errors.extend(validate_new_style(new));
     }
-    let messages = names::dns1123_subdomain(namespace);
-    errors.extend(FieldError::invalid_each("namespace", namespace, messages));
+    errors.extend(FieldError::check(
+        "namespace",
+        namespace,
+        names::dns1123_subdomain,
+    ));
     errors
 }
 
@@ -111,11 +111,10 @@ fn validate_new_style(event: &Value) -> Vec<FieldError> {
     if reporter.is_empty() {
         errors.push(FieldError::required("reportingController", ""));
     }
-    let messages = names::qualified_name(reporter);
-    errors.extend(FieldError::invalid_each(
+    errors.extend(FieldError::check(
         "reportingController",
         reporter,
-        messages,
+        names::qualified_name,
     ));
     for (field, max_bytes) in [
         ("reportingInstance", MAX_REPORTER_BYTES),
@@ -172,7 +171,6 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         text(object, "/message").trim().into(),
         age(&first).into(),
         count.into(),
-        table::name(object),
     ]
 }
 
@@ -219,7 +217,7 @@ mod tests {
             "firstTimestamp": "1970-01-01T00:00:00Z", "source": {"component": "a", "host": "h"},
             "involvedObject": {"kind": "Pod", "name": "p", "fieldPath": "f"}});
         assert_eq!(
-            row(&old, 60_000),
+            KIND.row(&old, 60_000),
             [
                 json!("30s"),
                 json!("Normal"),
@@ -235,7 +233,7 @@ mod tests {
         );
         let new = json!({"eventTime": "1970-01-01T00:00:10.000000Z",
             "series": {"count": 7, "lastObservedTime": "1970-01-01T00:00:50.000000Z"}});
-        let cells = row(&new, 60_000);
+        let cells = KIND.row(&new, 60_000);
         assert_eq!(
             (&cells[0], &cells[7], &cells[8]),
             (&json!("10s"), &json!("50s"), &json!(7))

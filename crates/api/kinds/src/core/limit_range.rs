@@ -15,7 +15,6 @@ use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new};
@@ -70,10 +69,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<LimitRangeSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    let list_path = SPEC.child("limits");
     let mut seen = BTreeSet::new();
-    for (i, item) in spec.limits.iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, item) in SPEC.child("limits").items(&spec.limits) {
         validate_limit_type(&mut errors, path.child("type"), &item.type_);
         if !seen.insert(item.type_.as_str()) {
             errors.duplicate(path.child("type"), item.type_.as_str());
@@ -142,7 +139,7 @@ struct Bounds {
     max: Option<Quantity>,
     limit: Option<Quantity>,
     request: Option<Quantity>,
-    validate_ratio: Option<Quantity>,
+    max_ratio: Option<Quantity>,
 }
 
 fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem) {
@@ -166,7 +163,7 @@ fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem)
             max: get(&item.max),
             limit: get(&item.default).filter(|_| !is_pod),
             request: get(&item.default_request).filter(|_| !is_pod),
-            validate_ratio: get(&item.max_limit_request_ratio),
+            max_ratio: get(&item.max_limit_request_ratio),
         };
         validate_order(errors, path, name, &bounds);
         validate_ratio(errors, path, name, &bounds);
@@ -185,42 +182,16 @@ fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem)
 
 /// Requires `min <= defaultRequest <= default <= max`.
 fn validate_order(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bounds) {
-    let Bounds {
-        min,
-        max,
-        limit,
-        request,
-        ..
-    } = bounds;
-    // Each row also has the field to report, and whether the error shows the lower or the higher value.
-    for (low, high, shows_low, field, low_name, high_name) in [
-        (min, max, true, "min", "min", "max"),
-        (
-            min,
-            request,
-            false,
-            "defaultRequest",
-            "min",
-            "default request",
-        ),
-        (
-            request,
-            max,
-            true,
-            "defaultRequest",
-            "default request",
-            "max",
-        ),
-        (
-            request,
-            limit,
-            true,
-            "defaultRequest",
-            "default request",
-            "default limit",
-        ),
-        (min, limit, true, "default", "min", "default"),
-        (limit, max, false, "default", "default", "max"),
+    let (min, max, limit) = (("min", bounds.min), ("max", bounds.max), bounds.limit);
+    let request = ("default request", bounds.request);
+    // Each row also has whether the error shows the lower or the higher value, and the field to report.
+    for ((low_name, low), (high_name, high), shows_low, field) in [
+        (min, max, true, "min"),
+        (min, request, false, "defaultRequest"),
+        (request, max, true, "defaultRequest"),
+        (request, ("default limit", limit), true, "defaultRequest"),
+        (min, ("default", limit), true, "default"),
+        (("default", limit), max, false, "default"),
     ] {
         let (Some(low), Some(high)) = (low, high) else {
             continue;
@@ -234,7 +205,7 @@ fn validate_order(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bou
 }
 
 fn validate_ratio(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bounds) {
-    let Some(ratio) = &bounds.validate_ratio else {
+    let Some(ratio) = &bounds.max_ratio else {
         return;
     };
     let path = path.child("maxLimitRequestRatio");
@@ -258,7 +229,7 @@ fn to_f64(amount: Quantity) -> f64 {
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let created = Meta::of(object).creation_timestamp();
-    vec![table::name(object), created.into()]
+    vec![created.into()]
 }
 
 #[cfg(test)]
@@ -329,6 +300,6 @@ mod tests {
     fn row_shows_creation_time() {
         let object =
             json!({"metadata": {"name": "l", "creationTimestamp": "2026-01-01T00:00:00Z"}});
-        assert_eq!(row(&object, 0), [json!("l"), json!("2026-01-01T00:00:00Z")]);
+        assert_eq!(KIND.row(&object, 0), ["l", "2026-01-01T00:00:00Z"]);
     }
 }

@@ -92,8 +92,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn finalizer_errors(finalizer: &str) -> Vec<FieldError> {
-    let messages = names::qualified_name(finalizer);
-    let mut errors = FieldError::invalid_each("spec.finalizers", finalizer, messages);
+    let mut errors = FieldError::check("spec.finalizers", finalizer, names::qualified_name);
     if !finalizer.contains('/') && !names::is_standard_finalizer(finalizer) {
         let detail = "name is neither a standard finalizer name nor is it fully qualified";
         errors.push(FieldError::invalid("spec.finalizers", finalizer, detail));
@@ -120,12 +119,8 @@ fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     vec![FieldError::invalid("status.Phase", phase, detail)]
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    vec![
-        table::name(object),
-        table::text(object, "/status/phase", ""),
-        table::age(object, now_unix_ms),
-    ]
+fn row(object: &Value, _: u64) -> Vec<Value> {
+    vec![table::text(object, "/status/phase", "")]
 }
 
 fn fields(object: &Value) -> Vec<(&'static str, String)> {

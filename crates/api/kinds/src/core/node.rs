@@ -38,15 +38,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::text("Roles", "The roles of the node"),
         Column::AGE,
         Column::text("Version", "Kubelet Version reported by the node."),
-        Column::text("Internal-IP", "List of addresses reachable to the node.").wide(),
-        Column::text("External-IP", "List of addresses reachable to the node.").wide(),
-        Column::text("OS-Image", "OS Image reported by the node.").wide(),
-        Column::text("Kernel-Version", "Kernel Version reported by the node.").wide(),
-        Column::text(
+        Column::wide_text("Internal-IP", "List of addresses reachable to the node."),
+        Column::wide_text("External-IP", "List of addresses reachable to the node."),
+        Column::wide_text("OS-Image", "OS Image reported by the node."),
+        Column::wide_text("Kernel-Version", "Kernel Version reported by the node."),
+        Column::wide_text(
             "Container-Runtime",
             "ContainerRuntime Version reported by the node.",
-        )
-        .wide(),
+        ),
     ],
     selectable: &["spec.unschedulable"],
     status_on_create: true,
@@ -122,10 +121,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     if text(new, "/spec/externalID") != text(old, "/spec/externalID") {
-        errors.push(FieldError::forbidden(
-            "spec.externalID",
-            "may not be updated",
-        ));
+        let detail = "may not be updated";
+        errors.push(FieldError::forbidden("spec.externalID", detail));
     }
     errors
 }
@@ -145,11 +142,10 @@ fn validate_status(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             resources::amount(&mut errors, path.child(name), name, amount);
         }
     }
-    let path = STATUS.child("addresses");
     let mut seen = HashSet::new();
-    for (i, address) in status.addresses.given().iter().enumerate() {
+    for (path, address) in STATUS.child("addresses").items(status.addresses.given()) {
         if old.is_some() && !seen.insert((&address.type_, &address.address)) {
-            errors.duplicate(path.index(i), to_value(address));
+            errors.duplicate(path, to_value(address));
         }
     }
     errors.0
@@ -164,28 +160,21 @@ fn validate_taints(node: &Value) -> Vec<FieldError> {
         let path = format!("metadata.taints[{idx}]");
         let text = |field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default();
         let (key, value, effect) = (text("key"), text("value"), text("effect"));
-        let messages = names::qualified_name(key);
-        errors.extend(FieldError::invalid_each(
+        errors.extend(FieldError::check(
             &format!("{path}.key"),
             key,
-            messages,
+            names::qualified_name,
         ));
         let messages = names::label_value(value);
         if !messages.is_empty() {
-            errors.push(FieldError::invalid(
-                format!("{path}.value"),
-                value,
-                messages.join(";"),
-            ));
+            let field = format!("{path}.value");
+            errors.push(FieldError::invalid(field, value, messages.join(";")));
         }
         if effect.is_empty() {
             errors.push(FieldError::required(format!("{path}.effect"), ""));
         } else if !EFFECTS.contains(&effect) {
-            errors.push(FieldError::not_supported(
-                format!("{path}.effect"),
-                effect,
-                EFFECTS,
-            ));
+            let field = format!("{path}.effect");
+            errors.push(FieldError::not_supported(field, effect, EFFECTS));
         }
         if !seen.insert((key, effect)) {
             let mut error = FieldError::duplicate(path, taint);
@@ -205,11 +194,8 @@ fn validate_pod_cidrs(node: &Value) -> Vec<FieldError> {
     for (idx, cidr) in cidrs.iter().enumerate() {
         if !is_cidr(cidr) {
             let detail = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-            errors.push(FieldError::invalid(
-                format!("spec.podCIDRs[{idx}]"),
-                cidr,
-                detail,
-            ));
+            let field = format!("spec.podCIDRs[{idx}]");
+            errors.push(FieldError::invalid(field, cidr, detail));
         }
     }
     let families: Vec<bool> = cidrs.iter().map(|cidr| cidr.contains(':')).collect();
@@ -233,15 +219,13 @@ fn is_cidr(text: &str) -> bool {
         .is_ok_and(|length| length <= max_length)
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let info = |field: &str, otherwise: &str| {
         table::text(object, &format!("/status/nodeInfo/{field}"), otherwise)
     };
     vec![
-        table::name(object),
         status(object).into(),
         roles(object).into(),
-        table::age(object, now_unix_ms),
         info("kubeletVersion", ""),
         address(object, "InternalIP").into(),
         address(object, "ExternalIP").into(),
@@ -313,23 +297,22 @@ mod tests {
             "spec": {"unschedulable": true},
             "status": {"conditions": [{"type": "Ready", "status": "Unknown"}],
                 "addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]}});
-        let cells = row(&node, 0);
+        let cells = KIND.row(&node, 0);
         assert_eq!(cells[1], "NotReady,SchedulingDisabled");
         assert_eq!(cells[2], "edge,worker");
         assert_eq!(
             (&cells[5], &cells[6]),
             (&json!("10.0.0.1"), &json!("<none>"))
         );
-        assert_eq!(row(&json!({}), 0)[1], "Unknown");
+        assert_eq!(KIND.row(&json!({}), 0)[1], "Unknown");
     }
 
     #[test]
     fn invalid_taints_are_rejected() {
         let node = json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"},
             {"key": "a", "effect": "NoSchedule"}, {"key": "b", "effect": "Never"}]}});
-        let errors = texts(&validate(&node, None));
         assert_eq!(
-            errors,
+            texts(&validate(&node, None)),
             [
                 "metadata.taints[1]: Duplicate value: {\"effect\":\"NoSchedule\",\"key\":\"a\"}: taints \
              must be unique by key and effect pair",

@@ -52,11 +52,10 @@ const COLUMNS: &[Column] = &[
     ),
     Column::text("Reason", "Why the volume is in its phase."),
     Column::AGE,
-    Column::text(
+    Column::wide_text(
         "VolumeMode",
         "Whether the volume is a file system or a device.",
-    )
-    .wide(),
+    ),
 ];
 
 /// The deprecated predecessor of `spec.mountOptions`.
@@ -113,7 +112,7 @@ fn fields(volume: &Value) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let claim = match object.pointer("/spec/claimRef") {
         Some(claim @ Value::Object(_)) => {
             format!("{}/{}", text(claim, "/namespace"), text(claim, "/name"))
@@ -121,7 +120,6 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         _ => String::new(),
     };
     vec![
-        table::name(object),
         capacity_cell(object, "/spec/capacity/storage").into(),
         modes_cell(list(object, "/spec/accessModes")).into(),
         table::text(object, "/spec/persistentVolumeReclaimPolicy", ""),
@@ -130,7 +128,6 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         class_cell(object),
         table::text(object, "/spec/volumeAttributesClassName", "<unset>"),
         table::text(object, "/status/reason", ""),
-        table::age(object, now_unix_ms),
         table::text(object, "/spec/volumeMode", "<unset>"),
     ]
 }
@@ -175,15 +172,15 @@ mod tests {
             "status": {"phase": "Bound"},
         });
         assert_eq!(
-            row(&volume, 0)[1..8],
+            KIND.row(&volume, 0)[1..8],
             [
-                json!("5Gi"),
-                json!("ROX"),
-                json!("Delete"),
-                json!("Terminating"),
-                json!("default/data"),
-                json!(""),
-                json!("<unset>"),
+                "5Gi",
+                "ROX",
+                "Delete",
+                "Terminating",
+                "default/data",
+                "",
+                "<unset>",
             ]
         );
     }

@@ -52,11 +52,10 @@ const COLUMNS: &[Column] = &[
         "The requested VolumeAttributesClass.",
     ),
     Column::AGE,
-    Column::text(
+    Column::wide_text(
         "VolumeMode",
         "Whether the volume is a file system or a device.",
-    )
-    .wide(),
+    ),
 ];
 
 /// Sets the defaults of a claim, or of a StatefulSet's claim template.
@@ -181,7 +180,7 @@ pub(crate) fn class_warning(object: &Value) -> Option<String> {
     ))
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let volume = text(object, "/spec/volumeName");
     let (mut capacity, mut modes) = (String::new(), String::new());
     if !volume.is_empty() {
@@ -189,14 +188,12 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         modes = modes_cell(list(object, "/status/accessModes"));
     }
     vec![
-        table::name(object),
         phase_cell(object),
         volume.into(),
         capacity.into(),
         modes.into(),
         class_cell(object),
         table::text(object, "/spec/volumeAttributesClassName", "<unset>"),
-        table::age(object, now_unix_ms),
         table::text(object, "/spec/volumeMode", "<unset>"),
     ]
 }
@@ -303,21 +300,11 @@ mod tests {
                 "capacity": {"storage": "5Gi"}},
         });
         assert_eq!(
-            row(&claim, 0)[1..7],
-            [
-                json!("Pending"),
-                json!(""),
-                json!(""),
-                json!(""),
-                json!("fast"),
-                json!("<unset>")
-            ]
+            KIND.row(&claim, 0)[1..7],
+            ["Pending", "", "", "", "fast", "<unset>"]
         );
         claim["spec"]["volumeName"] = json!("pv1");
-        assert_eq!(
-            row(&claim, 0)[2..5],
-            [json!("pv1"), json!("5Gi"), json!("RWO,RWX")]
-        );
+        assert_eq!(KIND.row(&claim, 0)[2..5], ["pv1", "5Gi", "RWO,RWX"]);
     }
 
     #[test]

@@ -93,26 +93,22 @@ const COLUMNS: &[Column] = &[
          container in this pod has restarted.",
     ),
     Column::AGE,
-    Column::text(
+    Column::wide_text(
         "IP",
         "podIP address allocated to the pod. Empty if not yet allocated.",
-    )
-    .wide(),
-    Column::text(
+    ),
+    Column::wide_text(
         "Node",
         "The node on which this pod runs. Empty before it is scheduled.",
-    )
-    .wide(),
-    Column::text(
+    ),
+    Column::wide_text(
         "Nominated Node",
         "The node on which preemption makes room for this pod. Empty when none.",
-    )
-    .wide(),
-    Column::text(
+    ),
+    Column::wide_text(
         "Readiness Gates",
         "The number of the pod's readiness gates that are satisfied.",
-    )
-    .wide(),
+    ),
 ];
 
 fn admit(pod: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {

@@ -5,7 +5,6 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{ensure, into_object};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::pod_spec::{defaults, print, validate as pod_validation, warnings};
@@ -46,7 +45,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let [names, images] = print::container_cells(object, "/template");
     let labels = print::labels(object.pointer("/template/metadata/labels"));
-    vec![table::name(object), names, images, labels.into()]
+    vec![names, images, labels.into()]
 }
 
 #[cfg(test)]
@@ -64,10 +63,7 @@ mod tests {
         KIND.default(&mut object);
         assert_eq!(object["template"]["spec"]["restartPolicy"], "Always");
         assert_eq!(validate(&object, None), []);
-        assert_eq!(
-            row(&object, 0),
-            [json!("t"), json!("c"), json!("nginx:1"), json!("a=b")]
-        );
+        assert_eq!(KIND.row(&object, 0), ["t", "c", "nginx:1", "a=b"]);
         object["template"]["spec"]["containers"] = json!([]);
         assert_eq!(
             validate(&object, None)[0].to_string(),

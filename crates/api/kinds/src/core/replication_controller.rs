@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
 use kontiki_apimachinery::json::{child, ensure, into_object, or_pointer};
-use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
+use kontiki_scheme::kind::{BuiltIn, Hooks, Kind, Subresource};
 use serde_json::Value;
 
 use crate::pod_spec::workload::validate_always_running;
@@ -17,7 +17,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["rc"],
     categories: &["all"],
     subresources: &[Subresource::Scale, Subresource::Status],
-    columns: COLUMNS,
+    columns: workload::COLUMNS,
     selectable: &["status.replicas"],
     counts_generation: true,
     // Upstream's default, which predates `propagationPolicy`.
@@ -33,8 +33,6 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     },
     ..BuiltIn::of::<ReplicationController>()
 });
-
-const COLUMNS: &[Column] = &workload::columns("Label selector for pods.");
 
 fn default(object: &mut Value) {
     let labels = object.pointer("/spec/template/metadata/labels").cloned();
@@ -91,12 +89,8 @@ fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     workload::validate_status(new, &["observedGeneration"])
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    workload::row(
-        object,
-        now_unix_ms,
-        print::labels(object.pointer("/spec/selector")),
-    )
+fn row(object: &Value, _: u64) -> Vec<Value> {
+    workload::row(object, print::labels(object.pointer("/spec/selector")))
 }
 
 #[cfg(test)]
@@ -123,7 +117,7 @@ mod tests {
         assert_eq!(object["metadata"]["labels"], json!({"app": "x"}));
         assert_eq!(object["spec"]["selector"], json!({"app": "x"}));
         assert_eq!(validate(&object, None), []);
-        assert_eq!(row(&object, 0)[7], "app=x");
+        assert_eq!(KIND.row(&object, 0)[7], "app=x");
     }
 
     #[test]

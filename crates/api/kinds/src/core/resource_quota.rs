@@ -12,7 +12,6 @@ use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new, decode_old, invalid_row};
@@ -88,11 +87,8 @@ fn validate_amounts(
     for (name, amount) in amounts.into_iter().flatten() {
         let path = path.key(name);
         if resources::name(errors, path, name) && !name.contains('/') && !is_standard(name) {
-            errors.invalid(
-                path,
-                name.as_str(),
-                "must be a standard resource for quotas",
-            );
+            let detail = "must be a standard resource for quotas";
+            errors.invalid(path, name.as_str(), detail);
         }
         resources::amount(errors, path, name, amount);
     }
@@ -244,9 +240,9 @@ fn validate_scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
     }
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let Ok(status) = decode::<ResourceQuotaStatus>(object.get("status")) else {
-        return invalid_row(&KIND, object, now_unix_ms);
+        return invalid_row(&KIND);
     };
     let used = status.used.unwrap_or_default();
     let (mut requests, mut limits) = (Vec::new(), Vec::new());
@@ -263,12 +259,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
             requests.push(cell)
         }
     }
-    vec![
-        table::name(object),
-        requests.join(", ").into(),
-        limits.join(", ").into(),
-        table::age(object, now_unix_ms),
-    ]
+    vec![requests.join(", ").into(), limits.join(", ").into()]
 }
 
 #[cfg(test)]
@@ -329,11 +320,8 @@ mod tests {
             "used": {"pods": "3", "limits.cpu": "500m"},
         }});
         assert_eq!(
-            row(&quota, 0)[1..3],
-            [
-                json!("pods: 3/5, requests.cpu: 0/1"),
-                json!("limits.cpu: 500m/2")
-            ]
+            KIND.row(&quota, 0)[1..3],
+            ["pods: 3/5, requests.cpu: 0/1", "limits.cpu: 500m/2"]
         );
     }
 }

@@ -83,11 +83,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             break;
         }
         let path = format!("data[{key}]");
-        errors.extend(FieldError::invalid_each(
-            &path,
-            key,
-            names::config_map_key(key),
-        ));
+        errors.extend(FieldError::check(&path, key, names::config_map_key));
         size_bytes += decoded_len(value);
     }
     if size_bytes > MAX_DATA_BYTES {
@@ -191,12 +187,10 @@ pub(crate) fn entries<'a>(
         .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     vec![
-        table::name(object),
         text(object, "type").into(),
         table::count(object, "/data").into(),
-        table::age(object, now_unix_ms),
     ]
 }
 
@@ -264,8 +258,7 @@ mod tests {
             (json!({"type": "kubernetes.io/service-account-token"}),
              vec!["metadata.annotations[kubernetes.io/service-account.name]: Required value"]),
         ] {
-            let errors = texts(&validate(&secret, None));
-            assert_eq!(errors, expected);
+            assert_eq!(texts(&validate(&secret, None)), expected);
         }
         let errors = validate(&json!({"type": "a"}), Some(&json!({"type": "b"})));
         assert_eq!(

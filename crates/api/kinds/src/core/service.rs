@@ -15,7 +15,6 @@ use kontiki_apimachinery::field_path::Given;
 use kontiki_apimachinery::json::{decode, list, text};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 pub use self::strategy::{other_family, set_cluster_ip};
@@ -67,11 +66,10 @@ const COLUMNS: &[Column] = &[
     ),
     Column::text("Port(s)", "The ports that are exposed by this service."),
     Column::AGE,
-    Column::text(
+    Column::wide_text(
         "Selector",
         "Route service traffic to pods with these labels.",
-    )
-    .wide(),
+    ),
 ];
 
 /// Whether a Service has a `clusterIP`, which is `None` if it is headless. All types but ExternalName do.
@@ -119,9 +117,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let Ok(spec) = decode::<ServiceSpec>(object.get("spec")) else {
-        return invalid_row(&KIND, object, now_unix_ms);
+        return invalid_row(&KIND);
     };
     let cluster_ip = spec
         .cluster_ips
@@ -129,12 +127,10 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         .first()
         .map_or("<none>", String::as_str);
     vec![
-        table::name(object),
         spec.type_.given().into(),
         cluster_ip.into(),
         external_ip(object, &spec).into(),
         ports(spec.ports.given()).into(),
-        table::age(object, now_unix_ms),
         print::labels(object.pointer("/spec/selector")).into(),
     ]
 }
@@ -207,7 +203,7 @@ mod tests {
              ["ExternalName", "<none>", "a.example", "<none>"]),
         ] {
             let service = json!({"metadata": {"name": "s"}, "spec": spec, "status": status});
-            let cells = row(&service, 0);
+            let cells = KIND.row(&service, 0);
             assert_eq!(cells[1..5], expected.map(Value::from));
         }
     }

@@ -54,12 +54,8 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     )]
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    vec![
-        table::name(object),
-        table::count(object, "/secrets").into(),
-        table::age(object, now_unix_ms),
-    ]
+fn row(object: &Value, _: u64) -> Vec<Value> {
+    vec![table::count(object, "/secrets").into()]
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::port_number;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new};
@@ -67,14 +66,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let detail = "only v1 may have an empty group and it's better to be legacy kube";
         errors.required(SPEC.child("group"), detail);
     }
-    if !group.is_empty() {
-        errors.invalid_each(SPEC.child("group"), group, names::dns1123_subdomain(group));
-    }
-    errors.invalid_each(
-        SPEC.child("version"),
-        version,
-        names::dns1035_label(version),
-    );
+    errors.check_if_set(SPEC.child("group"), group, names::dns1123_subdomain);
+    errors.check(SPEC.child("version"), version, names::dns1035_label);
     for (field, value, max) in [
         (
             "groupPriorityMinimum",
@@ -103,11 +96,8 @@ fn validate_service_and_tls(errors: &mut Errors, spec: &APIServiceSpec) {
     let Some(service) = &spec.service else {
         if bundle_len > 0 {
             let detail = "local APIServices may not have a caBundle";
-            errors.invalid(
-                SPEC.child("caBundle"),
-                format!("{bundle_len} bytes"),
-                detail,
-            );
+            let path = SPEC.child("caBundle");
+            errors.invalid(path, format!("{bundle_len} bytes"), detail);
         }
         if skips_verification {
             let detail = "local APIServices may not have insecureSkipTLSVerify";
@@ -141,7 +131,7 @@ pub fn available(service: &Value) -> Option<&Value> {
         .find(|condition| condition["type"] == "Available")
 }
 
-fn row(service: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(service: &Value, _: u64) -> Vec<Value> {
     let backend = match &service["spec"]["service"] {
         Value::Null => "Local".to_owned(),
         reference => format!(
@@ -159,12 +149,7 @@ fn row(service: &Value, now_unix_ms: u64) -> Vec<Value> {
             text(condition, "/reason")
         ),
     };
-    vec![
-        table::name(service),
-        backend.into(),
-        available.into(),
-        table::age(service, now_unix_ms),
-    ]
+    vec![backend.into(), available.into()]
 }
 
 #[cfg(test)]
@@ -189,25 +174,21 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         assert_eq!(created(&KIND, &service())["spec"]["service"]["port"], 443);
-        check_creates(
-            &KIND,
-            &service(),
-            &[
-                ("/spec/version", json!("v2"),
-                 "metadata.name: Invalid value: \"v1beta1.metrics.example.com\": must be \
-                  `spec.version+\".\"+spec.group`: \"v2.metrics.example.com\""),
-                ("/spec/groupPriorityMinimum", json!(20001),
-                 "spec.groupPriorityMinimum: Invalid value: 20001: must be positive and less than 20000"),
-                ("/spec/versionPriority", json!(0),
-                 "spec.versionPriority: Invalid value: 0: must be positive and less than 1000"),
-                ("/spec/service/name", json!(""), "spec.service.name: Required value"),
-                ("/spec/caBundle", json!("Zm9v"),
-                 "spec.insecureSkipTLSVerify: Invalid value: true: may not be true if caBundle is present"),
-                ("/spec/service", Value::Null,
-                 "spec.insecureSkipTLSVerify: Invalid value: true: local APIServices may not have \
-                  insecureSkipTLSVerify"),
-            ],
-        );
+        check_creates(&KIND, &service(), &[
+            ("/spec/version", json!("v2"),
+             "metadata.name: Invalid value: \"v1beta1.metrics.example.com\": must be \
+              `spec.version+\".\"+spec.group`: \"v2.metrics.example.com\""),
+            ("/spec/groupPriorityMinimum", json!(20001),
+             "spec.groupPriorityMinimum: Invalid value: 20001: must be positive and less than 20000"),
+            ("/spec/versionPriority", json!(0),
+             "spec.versionPriority: Invalid value: 0: must be positive and less than 1000"),
+            ("/spec/service/name", json!(""), "spec.service.name: Required value"),
+            ("/spec/caBundle", json!("Zm9v"),
+             "spec.insecureSkipTLSVerify: Invalid value: true: may not be true if caBundle is present"),
+            ("/spec/service", Value::Null,
+             "spec.insecureSkipTLSVerify: Invalid value: true: local APIServices may not have \
+              insecureSkipTLSVerify"),
+        ]);
     }
 
     #[test]
@@ -215,14 +196,11 @@ mod tests {
         let mut service = service();
         assert_eq!(
             KIND.row(&service, 0)[1..3],
-            [json!("kube-system/metrics"), json!("Unknown")]
+            ["kube-system/metrics", "Unknown"]
         );
         service["spec"]["service"] = Value::Null;
         service["status"]["conditions"] =
             json!([{"type": "Available", "status": "False", "reason": "Gone"}]);
-        assert_eq!(
-            KIND.row(&service, 0)[1..3],
-            [json!("Local"), json!("False (Gone)")]
-        );
+        assert_eq!(KIND.row(&service, 0)[1..3], ["Local", "False (Gone)"]);
     }
 }

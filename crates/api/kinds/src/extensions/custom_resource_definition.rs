@@ -4,10 +4,9 @@
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::meta::{Meta, StatusMetadata, object_mut};
+use kontiki_apimachinery::meta::{AGE_DESCRIPTION, Meta, StatusMetadata, object_mut};
 use kontiki_scheme::custom::naming;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
-use kontiki_scheme::table;
 use serde_json::{Value, json};
 
 mod bounds;
@@ -30,13 +29,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     status_metadata: StatusMetadata::Kept,
     columns: &[
         Column::NAME,
-        Column {
-            name: "Created At",
-            kind: "date",
-            format: "",
-            description: kontiki_apimachinery::meta::AGE_DESCRIPTION,
-            priority: 0,
-        },
+        Column::typed("Created At", "date", AGE_DESCRIPTION),
     ],
     counts_generation: true,
     hooks: Hooks {
@@ -126,7 +119,7 @@ fn prepare_status(new: &mut Value, _: &Value) {
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let created = Meta::of(object).creation_timestamp();
-    vec![table::name(object), created.into()]
+    vec![created.into()]
 }
 
 /// Joins the messages about an invalid name into one error, as upstream does.

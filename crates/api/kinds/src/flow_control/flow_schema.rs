@@ -114,11 +114,10 @@ fn validate_spec(errors: &mut Errors, name: &str, spec: &FlowSchemaSpec) {
     if level.is_empty() {
         errors.required(path, "must reference a priority level");
     } else {
-        errors.invalid_each(path, level, names::dns1123_subdomain(level));
+        errors.check(path, level, names::dns1123_subdomain);
     }
-    let list_path = SPEC.child("rules");
-    for (i, rule) in spec.rules.given().iter().enumerate() {
-        validate_policy_rule(errors, &list_path.index(i), rule);
+    for (path, rule) in SPEC.child("rules").items(spec.rules.given()) {
+        validate_policy_rule(errors, &path, rule);
     }
 }
 
@@ -135,13 +134,11 @@ fn validate_policy_rule(errors: &mut Errors, path: &Path<'_>, rule: &PolicyRules
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.required(*path, detail);
     }
-    let list_path = path.child("resourceRules");
-    for (i, rule) in resources.iter().enumerate() {
-        validate_resource_rule(errors, &list_path.index(i), rule);
+    for (path, rule) in path.child("resourceRules").items(resources) {
+        validate_resource_rule(errors, &path, rule);
     }
-    let list_path = path.child("nonResourceRules");
-    for (i, rule) in non_resources.iter().enumerate() {
-        validate_non_resource_rule(errors, &list_path.index(i), rule);
+    for (path, rule) in path.child("nonResourceRules").items(non_resources) {
+        validate_non_resource_rule(errors, &path, rule);
     }
 }
 
@@ -163,10 +160,8 @@ fn validate_subject(errors: &mut Errors, path: &Path<'_>, subject: &Subject) {
     };
     let kind_path = path.child(kind_field);
     if !is_set {
-        errors.required(
-            kind_path,
-            format!("{kind_field} is required when subject kind is '{kind}'"),
-        );
+        let detail = format!("{kind_field} is required when subject kind is '{kind}'");
+        errors.required(kind_path, detail);
     }
     if kind == "ServiceAccount"
         && let Some(account) = &subject.service_account
@@ -196,13 +191,13 @@ fn validate_service_account(errors: &mut Errors, path: &Path<'_>, account: &Serv
     match name {
         "" => errors.required(path.child("name"), ""),
         "*" => {}
-        name => errors.invalid_each(path.child("name"), name, names::dns1123_subdomain(name)),
+        name => errors.check(path.child("name"), name, names::dns1123_subdomain),
     }
     let namespace_path = path.child("namespace");
     if namespace.is_empty() {
         errors.required(namespace_path, "must specify namespace for service account");
     } else {
-        errors.invalid_each(namespace_path, namespace, names::dns1123_label(namespace));
+        errors.check(namespace_path, namespace, names::dns1123_label);
     }
 }
 
@@ -213,11 +208,8 @@ fn has_wildcard(items: &[String]) -> bool {
 /// `*` must be the only item of a list that contains it.
 fn validate_wildcard_alone(errors: &mut Errors, path: Path<'_>, items: &[String], plural: &str) {
     if items.len() > 1 && has_wildcard(items) {
-        errors.invalid(
-            path,
-            items,
-            format!("if '*' is present, must not specify other {plural}"),
-        );
+        let detail = format!("if '*' is present, must not specify other {plural}");
+        errors.invalid(path, items, detail);
     }
 }
 
@@ -303,8 +295,7 @@ pub(crate) fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
 pub(crate) fn validate_conditions(errors: &mut Errors, object: &Value) {
     let list_path = Path::root("status.conditions");
     let mut seen = BTreeSet::new();
-    for (i, condition) in list(object, "/status/conditions").iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, condition) in list_path.items(list(object, "/status/conditions")) {
         let kind = text(condition, "/type");
         if !seen.insert(kind) {
             errors.duplicate(path.child("type"), kind);
@@ -315,17 +306,15 @@ pub(crate) fn validate_conditions(errors: &mut Errors, object: &Value) {
     }
 }
 
-fn row(schema: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(schema: &Value, _: u64) -> Vec<Value> {
     let missing = list(schema, "/status/conditions")
         .iter()
         .find(|condition| text(condition, "/type") == "Dangling")
         .map_or("?", |value| text(value, "/status"));
     vec![
-        table::name(schema),
         text(schema, "/spec/priorityLevelConfiguration/name").into(),
         int(schema, "/spec/matchingPrecedence").into(),
         table::text(schema, "/spec/distinguisherMethod/type", "<none>"),
-        table::age(schema, now_unix_ms),
         missing.into(),
     ]
 }
@@ -354,37 +343,33 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const RULE: &str = "/spec/rules/0/resourceRules/0";
-        check_creates(
-            &KIND,
-            &schema(),
-            &[
-                ("/spec/matchingPrecedence", json!(-1), "spec.matchingPrecedence: Invalid value: -1: must be a positive value"),
-                ("/spec/matchingPrecedence", json!(1),
-                 "spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have \
-                  matchingPrecedence 1"),
-                ("/spec/distinguisherMethod", json!({"type": "ByMood"}),
-                 "spec.distinguisherMethod.type: Unsupported value: {\"type\":\"ByMood\"}: supported values: \
-                  \"ByNamespace\", \"ByUser\""),
-                ("/spec/priorityLevelConfiguration/name", json!(""),
-                 "spec.priorityLevelConfiguration.name: Required value: must reference a priority level"),
-                ("/spec/rules/0/subjects/0", json!({"kind": "User"}),
-                 "spec.rules[0].subjects[0].user: Required value: user is required when subject kind is 'User'"),
-                ("/spec/rules/0/subjects/0/group", json!({"name": "x"}),
-                 "spec.rules[0].subjects[0].group: Forbidden: group is forbidden when subject kind is not 'Group'"),
-                (&format!("{RULE}/verbs"), json!(["read"]),
-                 "spec.rules[0].resourceRules[0].verbs: Unsupported value: [\"read\"]: supported values: \"create\", \
-                  \"delete\", \"deletecollection\", \"get\", \"list\", \"patch\", \"proxy\", \"update\", \"watch\""),
-                (&format!("{RULE}/resources"), json!(["*", "pods"]),
-                 "spec.rules[0].resourceRules[0].resources: Invalid value: [\"*\",\"pods\"]: if '*' is present, must \
-                  not specify other resources"),
-                (&format!("{RULE}/namespaces"), json!([]),
-                 "spec.rules[0].resourceRules[0].namespaces: Required value: resource rules that are not cluster \
-                  scoped must supply at least one namespace"),
-                ("/spec/rules/0/nonResourceRules/0/nonResourceURLs/0", json!("/a*"),
-                 "spec.rules[0].nonResourceRules[0].nonResourceURLs[0]: Invalid value: \"/a*\": wildcard can only do \
-                  suffix matching"),
-            ],
-        );
+        check_creates(&KIND, &schema(), &[
+            ("/spec/matchingPrecedence", json!(-1), "spec.matchingPrecedence: Invalid value: -1: must be a positive value"),
+            ("/spec/matchingPrecedence", json!(1),
+             "spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have \
+              matchingPrecedence 1"),
+            ("/spec/distinguisherMethod", json!({"type": "ByMood"}),
+             "spec.distinguisherMethod.type: Unsupported value: {\"type\":\"ByMood\"}: supported values: \
+              \"ByNamespace\", \"ByUser\""),
+            ("/spec/priorityLevelConfiguration/name", json!(""),
+             "spec.priorityLevelConfiguration.name: Required value: must reference a priority level"),
+            ("/spec/rules/0/subjects/0", json!({"kind": "User"}),
+             "spec.rules[0].subjects[0].user: Required value: user is required when subject kind is 'User'"),
+            ("/spec/rules/0/subjects/0/group", json!({"name": "x"}),
+             "spec.rules[0].subjects[0].group: Forbidden: group is forbidden when subject kind is not 'Group'"),
+            (&format!("{RULE}/verbs"), json!(["read"]),
+             "spec.rules[0].resourceRules[0].verbs: Unsupported value: [\"read\"]: supported values: \"create\", \
+              \"delete\", \"deletecollection\", \"get\", \"list\", \"patch\", \"proxy\", \"update\", \"watch\""),
+            (&format!("{RULE}/resources"), json!(["*", "pods"]),
+             "spec.rules[0].resourceRules[0].resources: Invalid value: [\"*\",\"pods\"]: if '*' is present, must \
+              not specify other resources"),
+            (&format!("{RULE}/namespaces"), json!([]),
+             "spec.rules[0].resourceRules[0].namespaces: Required value: resource rules that are not cluster \
+              scoped must supply at least one namespace"),
+            ("/spec/rules/0/nonResourceRules/0/nonResourceURLs/0", json!("/a*"),
+             "spec.rules[0].nonResourceRules[0].nonResourceURLs[0]: Invalid value: \"/a*\": wildcard can only do \
+              suffix matching"),
+        ]);
         let mut exempt = created(&KIND, &schema());
         exempt["metadata"]["name"] = json!("exempt");
         let last = KIND.validate(&exempt, None).pop().unwrap().to_string();
@@ -398,11 +383,11 @@ mod tests {
     fn row_shows_the_priority_level_and_whether_it_is_missing() {
         let mut schema = created(&KIND, &schema());
         assert_eq!(
-            row(&schema, 0)[1..4],
+            KIND.row(&schema, 0)[1..4],
             [json!("workload-low"), json!(1000), json!("<none>")]
         );
-        assert_eq!(row(&schema, 0)[5], "?");
+        assert_eq!(KIND.row(&schema, 0)[5], "?");
         schema["status"] = json!({"conditions": [{"type": "Dangling", "status": "False"}]});
-        assert_eq!(row(&schema, 0)[5], "False");
+        assert_eq!(KIND.row(&schema, 0)[5], "False");
     }
 }

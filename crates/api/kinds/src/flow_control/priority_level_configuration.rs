@@ -9,7 +9,6 @@ use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{child, ensure, into_object, or_pointer, or_zero, same, text};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use super::flow_schema::{validate_conditions, validate_status};
@@ -221,7 +220,7 @@ fn validate_queuing(errors: &mut Errors, path: &Path<'_>, queuing: &QueuingConfi
     }
 }
 
-fn row(level: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(level: &Value, _: u64) -> Vec<Value> {
     let limited = &level["spec"]["limited"];
     let queuing = &limited["limitResponse"]["queuing"];
     let number = |value: &Value| match value {
@@ -229,13 +228,11 @@ fn row(level: &Value, now_unix_ms: u64) -> Vec<Value> {
         number => number.clone(),
     };
     vec![
-        table::name(level),
         text(level, "/spec/type").into(),
         number(&limited["nominalConcurrencyShares"]),
         number(&queuing["queues"]),
         number(&queuing["handSize"]),
         number(&queuing["queueLengthLimit"]),
-        table::age(level, now_unix_ms),
     ]
 }
 
@@ -256,30 +253,26 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const QUEUING: &str = "/spec/limited/limitResponse/queuing";
-        check_creates(
-            &KIND,
-            &level(),
-            &[
-                ("/spec/type", json!("Exempt"),
-                 "spec.type: Invalid value: \"Exempt\": type must be 'Exempt' if and only if name is 'exempt'"),
-                ("/spec/type", json!("Wild"),
-                 "spec.type: Unsupported value: \"Wild\": supported values: \"Exempt\", \"Limited\""),
-                ("/spec/limited", Value::Null, "spec.limited: Required value: must not be empty when type is Limited"),
-                ("/spec/limited/nominalConcurrencyShares", json!(-1),
-                 "spec.limited.nominalConcurrencyShares: Invalid value: -1: must be a non-negative integer"),
-                ("/spec/limited/lendablePercent", json!(101),
-                 "spec.limited.lendablePercent: Invalid value: 101: must be between 0 and 100, inclusive"),
-                ("/spec/limited/limitResponse/type", json!("Reject"),
-                 "spec.limited.limitResponse.queuing: Forbidden: must be nil if limited.limitResponse.type is not \
-                  Limited"),
-                (&format!("{QUEUING}/queues"), json!(7),
-                 "spec.limited.limitResponse.queuing.handSize: Invalid value: 8: should not be greater than queues \
-                  (7)"),
-                (&format!("{QUEUING}/handSize"), json!(11),
-                 "spec.limited.limitResponse.queuing.handSize: Invalid value: 11: required entropy bits of deckSize \
-                  64 and handSize 11 should not be greater than 60"),
-            ],
-        );
+        check_creates(&KIND, &level(), &[
+            ("/spec/type", json!("Exempt"),
+             "spec.type: Invalid value: \"Exempt\": type must be 'Exempt' if and only if name is 'exempt'"),
+            ("/spec/type", json!("Wild"),
+             "spec.type: Unsupported value: \"Wild\": supported values: \"Exempt\", \"Limited\""),
+            ("/spec/limited", Value::Null, "spec.limited: Required value: must not be empty when type is Limited"),
+            ("/spec/limited/nominalConcurrencyShares", json!(-1),
+             "spec.limited.nominalConcurrencyShares: Invalid value: -1: must be a non-negative integer"),
+            ("/spec/limited/lendablePercent", json!(101),
+             "spec.limited.lendablePercent: Invalid value: 101: must be between 0 and 100, inclusive"),
+            ("/spec/limited/limitResponse/type", json!("Reject"),
+             "spec.limited.limitResponse.queuing: Forbidden: must be nil if limited.limitResponse.type is not \
+              Limited"),
+            (&format!("{QUEUING}/queues"), json!(7),
+             "spec.limited.limitResponse.queuing.handSize: Invalid value: 8: should not be greater than queues \
+              (7)"),
+            (&format!("{QUEUING}/handSize"), json!(11),
+             "spec.limited.limitResponse.queuing.handSize: Invalid value: 11: required entropy bits of deckSize \
+              64 and handSize 11 should not be greater than 60"),
+        ]);
     }
 
     #[test]
@@ -305,10 +298,10 @@ mod tests {
     fn row_shows_limits() {
         let level = created(&KIND, &level());
         assert_eq!(
-            row(&level, 0)[1..6],
+            KIND.row(&level, 0)[1..6],
             [json!("Limited"), json!(30), json!(64), json!(8), json!(50)]
         );
         let exempt = json!({"metadata": {"name": "exempt"}, "spec": {"type": "Exempt"}});
-        assert_eq!(row(&exempt, 0)[2], "<none>");
+        assert_eq!(KIND.row(&exempt, 0)[2], "<none>");
     }
 }

@@ -8,7 +8,6 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::object_mut;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::core::endpoints::{items, text, truncated_list, validate_ip, validate_protocol};
@@ -63,11 +62,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(old) = old
         && text(old, "addressType") != address_type
     {
-        errors.push(FieldError::invalid(
-            "addressType",
-            address_type,
-            "field is immutable",
-        ));
+        let detail = "field is immutable";
+        errors.push(FieldError::invalid("addressType", address_type, detail));
     }
     if address_type.is_empty() {
         errors.push(FieldError::required("addressType", ""));
@@ -97,19 +93,14 @@ fn validate_endpoints(endpoints: &[Value], address_type: &str) -> Vec<FieldError
         let addresses = items(endpoint, "addresses");
         let list = format!("{path}.addresses");
         if addresses.is_empty() {
-            errors.push(FieldError::required(
-                &list,
-                "must contain at least 1 address",
-            ));
+            let detail = "must contain at least 1 address";
+            errors.push(FieldError::required(&list, detail));
         } else if addresses.len() > MAX_ADDRESSES {
             errors.push(FieldError::too_many(&list, addresses.len(), MAX_ADDRESSES));
         }
         for (idx, address) in addresses.iter().filter_map(Value::as_str).enumerate() {
-            errors.extend(validate_address(
-                address,
-                address_type,
-                &format!("{list}[{idx}]"),
-            ));
+            let path = format!("{list}[{idx}]");
+            errors.extend(validate_address(address, address_type, &path));
         }
         errors.extend(validate_details(endpoint, &path));
     }
@@ -142,11 +133,7 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
         ("nodeName", names::dns1123_subdomain),
     ] {
         if let Some(value) = endpoint.get(field).and_then(Value::as_str) {
-            errors.extend(FieldError::invalid_each(
-                &format!("{path}.{field}"),
-                value,
-                rule(value),
-            ));
+            errors.extend(FieldError::check(&format!("{path}.{field}"), value, rule));
         }
     }
     for hints in ["forZones", "forNodes"] {
@@ -165,11 +152,7 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(&path, name));
             }
-            errors.extend(FieldError::invalid_each(
-                &path,
-                name,
-                names::label_value(name),
-            ));
+            errors.extend(FieldError::check(&path, name, names::label_value));
         }
     }
     errors
@@ -186,8 +169,7 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
         let name = text(port, "name");
         let name_path = format!("{path}.name");
         if !name.is_empty() {
-            let messages = names::dns1123_label(name);
-            errors.extend(FieldError::invalid_each(&name_path, name, messages));
+            errors.extend(FieldError::check(&name_path, name, names::dns1123_label));
         }
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(name_path, name));
@@ -197,7 +179,7 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
     errors
 }
 
-fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(object: &Value, _: u64) -> Vec<Value> {
     let ports = items(object, "ports").iter().map(|port| {
         let number = port.get("port").and_then(Value::as_i64);
         number.map_or_else(|| "*".to_owned(), |number| number.to_string())
@@ -208,11 +190,9 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         .filter_map(Value::as_str)
         .map(str::to_owned);
     vec![
-        table::name(object),
         text(object, "addressType").into(),
         truncated_list(&ports.collect::<Vec<_>>(), "<unset>").into(),
         truncated_list(&addresses.collect::<Vec<_>>(), "<unset>").into(),
-        table::age(object, now_unix_ms),
     ]
 }
 
@@ -229,9 +209,8 @@ mod tests {
             "endpoints": [{"addresses": []}, {"addresses": ["fd00::1"]}],
             "ports": [{"port": 80}, {"port": 81}]});
         default(&mut slice);
-        let errors = texts(&validate(&slice, None));
         assert_eq!(
-            errors,
+            texts(&validate(&slice, None)),
             [
                 "endpoints[0].addresses: Required value: must contain at least 1 address",
                 "endpoints[1].addresses[0]: Invalid value: \"fd00::1\": must be an IPv4 address",
@@ -250,10 +229,7 @@ mod tests {
     fn rows_and_generations_follow_the_content() {
         let old = json!({"metadata": {"name": "s", "generation": 1}, "addressType": "IPv4",
             "endpoints": [{"addresses": ["10.0.0.1"]}], "ports": [{"port": 80}, {}]});
-        assert_eq!(
-            row(&old, 0)[1..4],
-            [json!("IPv4"), json!("80,*"), json!("10.0.0.1")]
-        );
+        assert_eq!(KIND.row(&old, 0)[1..4], ["IPv4", "80,*", "10.0.0.1"]);
         let mut new = old.clone();
         new["endpoints"] = json!([]);
         KIND.prepare_update(&mut new, &old);

@@ -62,9 +62,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 /// name.
 fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
     let has_class = Meta::of(new).annotation(CLASS_ANNOTATION).is_some()
-        || new
-            .pointer("/spec/ingressClassName")
-            .is_some_and(|class| !class.is_null());
+        || !new["spec"]["ingressClassName"].is_null();
     if old.is_some() || has_class {
         return Ok(());
     }
@@ -92,14 +90,10 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let Some(old) = old else {
         let classless = text(new, "/spec/ingressClassName").is_empty();
         let annotated = Meta::of(new).annotation(CLASS_ANNOTATION).is_some();
-        let text = format!(
+        let warning = format!(
             "annotation \"{CLASS_ANNOTATION}\" is deprecated, please use 'spec.ingressClassName' instead"
         );
-        return if annotated && classless {
-            vec![text]
-        } else {
-            Vec::new()
-        };
+        return Vec::from_iter((annotated && classless).then_some(warning));
     };
     if same(&new["status"], &old["status"]) {
         return Vec::new();
@@ -114,18 +108,16 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
         .collect()
 }
 
-fn row(ingress: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(ingress: &Value, _: u64) -> Vec<Value> {
     let Ok(load_balancer) = decode(ingress.pointer("/status/loadBalancer")) else {
-        return invalid_row(&KIND, ingress, now_unix_ms);
+        return invalid_row(&KIND);
     };
     let has_tls = !list(ingress, "/spec/tls").is_empty();
     vec![
-        table::name(ingress),
         table::text(ingress, "/spec/ingressClassName", "<none>"),
         hosts(list(ingress, "/spec/rules")).into(),
         addresses(&load_balancer).into(),
         if has_tls { "80, 443" } else { "80" }.into(),
-        table::age(ingress, now_unix_ms),
     ]
 }
 
@@ -183,7 +175,7 @@ mod tests {
                 class("newest", "2026-01-03T00:00:00Z", "false"),
             ],
         )]);
-        for (input, expected) in [
+        for (mut ingress, expected) in [
             (json!({"spec": {}}), json!("a")),
             (json!({"spec": {"ingressClassName": "own"}}), json!("own")),
             (
@@ -191,7 +183,6 @@ mod tests {
                 Value::Null,
             ),
         ] {
-            let mut ingress = input;
             admit(&mut ingress, None, &objects.admission()).unwrap();
             assert_eq!(ingress["spec"]["ingressClassName"], expected);
         }
@@ -226,18 +217,15 @@ mod tests {
             {"hostname": "lb.example"}, {"ip": "10.0.0.1"}, {"ip": "10.0.0.1"},
         ]}});
         assert_eq!(
-            row(&ingress, 0)[1..5],
+            KIND.row(&ingress, 0)[1..5],
             [
-                json!("nginx"),
-                json!("a,b,c + 2 more..."),
-                json!("10.0.0.1,lb.example"),
-                json!("80, 443")
+                "nginx",
+                "a,b,c + 2 more...",
+                "10.0.0.1,lb.example",
+                "80, 443"
             ]
         );
         let plain = json!({"metadata": {"name": "x"}, "spec": {}});
-        assert_eq!(
-            row(&plain, 0)[1..5],
-            [json!("<none>"), json!("*"), json!(""), json!("80")]
-        );
+        assert_eq!(KIND.row(&plain, 0)[1..5], ["<none>", "*", "", "80"]);
     }
 }

@@ -7,7 +7,6 @@ use kontiki_apimachinery::json::{child, decode, into_object, or_pointer, text};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::{domain_prefixed_path, required_segment};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new, invalid_row};
@@ -73,11 +72,7 @@ fn validate_parameters(
     parameters: &IngressClassParametersReference,
 ) {
     if let Some(group) = parameters.api_group.as_deref() {
-        errors.invalid_each(
-            path.child("apiGroup"),
-            group,
-            names::dns1123_subdomain(group),
-        );
+        errors.check(path.child("apiGroup"), group, names::dns1123_subdomain);
     }
     for (field, value) in [("kind", &parameters.kind), ("name", &parameters.name)] {
         required_segment(errors, path.child(field), value);
@@ -89,7 +84,7 @@ fn validate_parameters(
             errors.required(namespace_path, "`parameters.scope` is set to 'Namespace'");
         }
         (Some("Namespace"), Some(namespace)) => {
-            errors.invalid_each(namespace_path, namespace, names::dns1123_label(namespace));
+            errors.check(namespace_path, namespace, names::dns1123_label);
         }
         (Some("Cluster"), Some(_)) => {
             errors.forbidden(namespace_path, "`parameters.scope` is set to 'Cluster'");
@@ -101,23 +96,18 @@ fn validate_parameters(
     }
 }
 
-fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(class: &Value, _: u64) -> Vec<Value> {
     let shown = match decode::<Option<IngressClassParametersReference>>(
         class.pointer("/spec/parameters"),
     ) {
-        Err(_) => return invalid_row(&KIND, class, now_unix_ms),
+        Err(_) => return invalid_row(&KIND),
         Ok(None) => "<none>".to_owned(),
         Ok(Some(parameters)) => match parameters.api_group.given() {
             "" => format!("{}/{}", parameters.kind, parameters.name),
             group => format!("{}.{group}/{}", parameters.kind, parameters.name),
         },
     };
-    vec![
-        table::name(class),
-        text(class, "/spec/controller").into(),
-        shown.into(),
-        table::age(class, now_unix_ms),
-    ]
+    vec![text(class, "/spec/controller").into(), shown.into()]
 }
 
 #[cfg(test)]
@@ -136,44 +126,35 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
-        check_creates(
-            &KIND,
-            &class(),
-            &[
-                ("/spec/controller", Value::Null, "spec.controller: Required value"),
-                ("/spec/controller", json!("nginx"),
-                 "spec.controller: Invalid value: \"nginx\": must be a domain-prefixed path (such as \
-                  \"acme.io/foo\")"),
-                ("/spec/controller", json!(format!("example.com/{}", "x".repeat(250))),
-                 "spec.controller: Too long: may not be more than 250 bytes"),
-                ("/spec/controller", json!("example.com/a b"),
-                 "spec.controller: Invalid value: \"a b\": Invalid path (regex used for validation is \
-                  '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')"),
-                ("/spec/parameters/kind", json!(""), "spec.parameters.kind: Required value"),
-                ("/spec/parameters/scope", json!("Namespace"),
-                 "spec.parameters.namespace: Required value: `parameters.scope` is set to 'Namespace'"),
-                ("/spec/parameters/namespace", json!("x"),
-                 "spec.parameters.namespace: Forbidden: `parameters.scope` is set to 'Cluster'"),
-                ("/spec/parameters/scope", json!("Galaxy"),
-                 "spec.parameters.scope: Unsupported value: \"Galaxy\": supported values: \"Cluster\", \
-                  \"Namespace\""),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &class(),
-            &[(
-                "/spec/controller",
-                json!("example.com/other"),
-                "spec.controller: Invalid value: \"example.com/other\": field is immutable",
-            )],
-        );
+        check_creates(&KIND, &class(), &[
+            ("/spec/controller", Value::Null, "spec.controller: Required value"),
+            ("/spec/controller", json!("nginx"),
+             "spec.controller: Invalid value: \"nginx\": must be a domain-prefixed path (such as \
+              \"acme.io/foo\")"),
+            ("/spec/controller", json!(format!("example.com/{}", "x".repeat(250))),
+             "spec.controller: Too long: may not be more than 250 bytes"),
+            ("/spec/controller", json!("example.com/a b"),
+             "spec.controller: Invalid value: \"a b\": Invalid path (regex used for validation is \
+              '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')"),
+            ("/spec/parameters/kind", json!(""), "spec.parameters.kind: Required value"),
+            ("/spec/parameters/scope", json!("Namespace"),
+             "spec.parameters.namespace: Required value: `parameters.scope` is set to 'Namespace'"),
+            ("/spec/parameters/namespace", json!("x"),
+             "spec.parameters.namespace: Forbidden: `parameters.scope` is set to 'Cluster'"),
+            ("/spec/parameters/scope", json!("Galaxy"),
+             "spec.parameters.scope: Unsupported value: \"Galaxy\": supported values: \"Cluster\", \
+              \"Namespace\""),
+        ]);
+        check_updates(&KIND, &class(), &[
+            ("/spec/controller", json!("example.com/other"),
+             "spec.controller: Invalid value: \"example.com/other\": field is immutable"),
+        ]);
     }
 
     #[test]
     fn row_shows_parameters() {
         let class = created(&KIND, &class());
         assert_eq!(class["spec"]["parameters"]["scope"], "Cluster");
-        assert_eq!(row(&class, 0)[2], "Parameters.k8s.example.com/lb");
+        assert_eq!(KIND.row(&class, 0)[2], "Parameters.k8s.example.com/lb");
     }
 }

@@ -6,11 +6,11 @@ use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::names::required_segment;
 use kontiki_apimachinery::{ip, names};
+use kontiki_base::status::qualified;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
-use crate::validation::{SPEC, decode_new, invalid_row, validate_immutable};
+use crate::validation::{SPEC, decode_new, invalid_row, validate_immutable_in_spec};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "ipaddress",
@@ -42,52 +42,35 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         None => {}
     }
     if let Some(old) = old {
-        validate_immutable(
-            &mut errors,
-            path,
-            &new["spec"]["parentRef"],
-            &old["spec"]["parentRef"],
-        );
+        validate_immutable_in_spec(&mut errors, new, old, "parentRef");
     }
     errors.0
 }
 
 fn validate_reference(errors: &mut Errors, path: &Path<'_>, parent: &ParentReference) {
     let group = parent.group.given();
-    if !group.is_empty() {
-        errors.invalid_each(path.child("group"), group, names::dns1123_subdomain(group));
-    }
+    errors.check_if_set(path.child("group"), group, names::dns1123_subdomain);
     required_segment(errors, path.child("resource"), &parent.resource);
     required_segment(errors, path.child("name"), &parent.name);
     let namespace = parent.namespace.given();
-    errors.invalid_each(
-        path.child("namespace"),
-        namespace,
-        names::path_segment(namespace, false),
-    );
+    let path = path.child("namespace");
+    errors.invalid_each(path, namespace, names::path_segment(namespace, false));
 }
 
-fn row(address: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(address: &Value, _: u64) -> Vec<Value> {
     let Ok(parent) = decode::<Option<ParentReference>>(address.pointer("/spec/parentRef")) else {
-        return invalid_row(&KIND, address, now_unix_ms);
+        return invalid_row(&KIND);
     };
-    let shown = parent.map_or_else(
-        || "<none>".to_owned(),
-        |parent| {
-            let mut shown = match parent.group.given() {
-                "" => parent.resource.to_lowercase(),
-                group => format!("{}.{group}", parent.resource).to_lowercase(),
-            };
-            for part in [parent.namespace.given(), &parent.name] {
-                if !part.is_empty() {
-                    shown.push('/');
-                    shown.push_str(part);
-                }
-            }
-            shown
-        },
-    );
-    vec![table::name(address), shown.into()]
+    let Some(parent) = parent else {
+        return vec!["<none>".into()];
+    };
+    let mut shown = qualified(parent.group.given(), &parent.resource).to_lowercase();
+    for part in [parent.namespace.given(), &parent.name] {
+        if !part.is_empty() {
+            shown = format!("{shown}/{part}");
+        }
+    }
+    vec![shown.into()]
 }
 
 #[cfg(test)]
@@ -106,34 +89,25 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
-        check_creates(
-            &KIND,
-            &address(),
-            &[
-                ("/metadata/name", json!("10.96.0.010"),
-                 "metadata.name: Invalid value: \"10.96.0.010\": must not have leading 0s"),
-                ("/metadata/name", json!("2001:DB8::1"),
-                 "metadata.name: Invalid value: \"2001:DB8::1\": must be in canonical form (\"2001:db8::1\")"),
-                ("/spec/parentRef", Value::Null, "spec.parentRef: Required value"),
-                ("/spec/parentRef/resource", json!(""), "spec.parentRef.resource: Required value"),
-                ("/spec/parentRef/name", json!("a%b"), "spec.parentRef.name: Invalid value: \"a%b\": may not contain '%'"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &address(),
-            &[(
-                "/spec/parentRef/name",
-                json!("other"),
-                "spec.parentRef: Invalid value: {\"name\":\"other\",\"namespace\":\"kube-system\",\
-                 \"resource\":\"services\"}: field is immutable",
-            )],
-        );
+        check_creates(&KIND, &address(), &[
+            ("/metadata/name", json!("10.96.0.010"),
+             "metadata.name: Invalid value: \"10.96.0.010\": must not have leading 0s"),
+            ("/metadata/name", json!("2001:DB8::1"),
+             "metadata.name: Invalid value: \"2001:DB8::1\": must be in canonical form (\"2001:db8::1\")"),
+            ("/spec/parentRef", Value::Null, "spec.parentRef: Required value"),
+            ("/spec/parentRef/resource", json!(""), "spec.parentRef.resource: Required value"),
+            ("/spec/parentRef/name", json!("a%b"), "spec.parentRef.name: Invalid value: \"a%b\": may not contain '%'"),
+        ]);
+        check_updates(&KIND, &address(), &[
+            ("/spec/parentRef/name", json!("other"),
+             "spec.parentRef: Invalid value: {\"name\":\"other\",\"namespace\":\"kube-system\",\
+              \"resource\":\"services\"}: field is immutable"),
+        ]);
     }
 
     #[test]
     fn row_shows_the_parent() {
         let address = created(&KIND, &address());
-        assert_eq!(row(&address, 0)[1], "services/kube-system/kube-dns");
+        assert_eq!(KIND.row(&address, 0)[1], "services/kube-system/kube-dns");
     }
 }

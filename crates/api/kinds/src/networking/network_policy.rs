@@ -9,15 +9,12 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path};
 use kontiki_apimachinery::ip::Cidr;
-use kontiki_apimachinery::json::{
-    Fields, decode, each, ensure, into_object, list, or_pointer, text,
-};
+use kontiki_apimachinery::json::{decode, each, ensure, into_object, list, or_pointer, text};
 use kontiki_apimachinery::{ip, label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::validation::{SPEC, decode_new, invalid_row};
+use crate::validation::{SPEC, decode_new, invalid_row, is_empty_list};
 
 const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
 const TYPES: &[&str] = &["Ingress", "Egress"];
@@ -55,14 +52,8 @@ fn default(policy: &mut Value) {
             }
         }
     }
-    let is_empty = |fields: &Fields, key: &str| {
-        fields
-            .get(key)
-            .and_then(Value::as_array)
-            .is_none_or(Vec::is_empty)
-    };
-    if is_empty(spec, "policyTypes") {
-        let types = if is_empty(spec, "egress") {
+    if is_empty_list(spec, "policyTypes") {
+        let types = if is_empty_list(spec, "egress") {
             json!(["Ingress"])
         } else {
             json!(["Ingress", "Egress"])
@@ -79,25 +70,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     // A CIDR that the old policy already had is accepted anywhere in the new one.
     let old_cidrs: BTreeSet<&str> = old.into_iter().flat_map(cidrs).collect();
-    label_selector::validate(
-        &mut errors,
-        &SPEC.child("podSelector"),
-        spec.pod_selector.as_ref(),
-    );
-    let list_path = SPEC.child("ingress");
-    for (i, rule) in spec.ingress.given().iter().enumerate() {
-        let path = list_path.index(i);
+    let selector = spec.pod_selector.as_ref();
+    label_selector::validate(&mut errors, &SPEC.child("podSelector"), selector);
+    for (path, rule) in SPEC.child("ingress").items(spec.ingress.given()) {
         validate_ports(&mut errors, &path.child("ports"), rule.ports.given());
-        validate_peers(
-            &mut errors,
-            &path.child("from"),
-            rule.from.given(),
-            &old_cidrs,
-        );
+        let peers = rule.from.given();
+        validate_peers(&mut errors, &path.child("from"), peers, &old_cidrs);
     }
-    let list_path = SPEC.child("egress");
-    for (i, rule) in spec.egress.given().iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, rule) in SPEC.child("egress").items(spec.egress.given()) {
         validate_ports(&mut errors, &path.child("ports"), rule.ports.given());
         validate_peers(&mut errors, &path.child("to"), rule.to.given(), &old_cidrs);
     }
@@ -143,29 +123,24 @@ fn ip_blocks(policy: &Value) -> impl Iterator<Item = (String, &Value)> {
 }
 
 fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[NetworkPolicyPort]) {
-    for (i, port) in ports.iter().enumerate() {
-        let path = path.index(i);
+    for (path, port) in path.items(ports) {
         errors.one_of_if(path.child("protocol"), port.protocol.as_deref(), PROTOCOLS);
         let (port_path, end_path) = (path.child("port"), path.child("endPort"));
         match (&port.port, port.end_port) {
             (Some(IntOrString::Int(number)), end) => {
-                for message in names::port_number(*number) {
-                    errors.invalid(port_path, *number, message);
-                }
+                errors.port_number(port_path, *number);
                 let Some(end) = end else { continue };
                 if end < *number {
                     errors.invalid(end_path, end, "must be greater than or equal to `port`");
                 }
-                for message in names::port_number(end) {
-                    errors.invalid(end_path, end, message);
-                }
+                errors.port_number(end_path, end);
             }
             (Some(IntOrString::String(name)), end) => {
                 if let Some(end) = end {
                     let detail = "may not be specified when `port` is non-numeric";
                     errors.invalid(end_path, end, detail);
                 }
-                errors.invalid_each(port_path, name, names::port_name(name));
+                errors.check(port_path, name, names::port_name);
             }
             (None, Some(end)) => {
                 let detail = "may not be specified when `port` is not specified";
@@ -182,15 +157,10 @@ fn validate_peers(
     peers: &[NetworkPolicyPeer],
     old_cidrs: &BTreeSet<&str>,
 ) {
-    for (i, peer) in peers.iter().enumerate() {
-        let path = path.index(i);
-        let (pods, namespaces) = (&peer.pod_selector, &peer.namespace_selector);
-        label_selector::validate(errors, &path.child("podSelector"), pods.as_ref());
-        label_selector::validate(
-            errors,
-            &path.child("namespaceSelector"),
-            namespaces.as_ref(),
-        );
+    for (path, peer) in path.items(peers) {
+        let (pods, namespaces) = (peer.pod_selector.as_ref(), peer.namespace_selector.as_ref());
+        label_selector::validate(errors, &path.child("podSelector"), pods);
+        label_selector::validate(errors, &path.child("namespaceSelector"), namespaces);
         if let Some(block) = &peer.ip_block {
             validate_ip_block(errors, &path.child("ipBlock"), block, old_cidrs);
         }
@@ -223,17 +193,12 @@ fn validate_ip_block(
     let Some(cidr) = network(errors, cidr_path, &block.cidr) else {
         return;
     };
-    let list_path = path.child("except");
-    for (i, text) in block.except.given().iter().enumerate() {
-        let Some(except_cidr) = network(errors, list_path.index(i), text) else {
+    for (path, text) in path.child("except").items(block.except.given()) {
+        let Some(except_cidr) = network(errors, path, text) else {
             continue;
         };
         if !cidr.contains(except_cidr.network) || cidr.prefix >= except_cidr.prefix {
-            errors.invalid(
-                list_path.index(i),
-                text.as_str(),
-                "must be a strict subset of `cidr`",
-            );
+            errors.invalid(path, text.as_str(), "must be a strict subset of `cidr`");
         }
     }
 }
@@ -256,15 +221,11 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     warnings
 }
 
-fn row(policy: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(policy: &Value, _: u64) -> Vec<Value> {
     let Ok(selector) = decode(policy.pointer("/spec/podSelector")) else {
-        return invalid_row(&KIND, policy, now_unix_ms);
+        return invalid_row(&KIND);
     };
-    vec![
-        table::name(policy),
-        label_selector::cell(Some(&selector)).into(),
-        table::age(policy, now_unix_ms),
-    ]
+    vec![label_selector::cell(Some(&selector)).into()]
 }
 
 #[cfg(test)]
@@ -288,59 +249,51 @@ mod tests {
         let spec = &policy["spec"];
         assert_eq!(spec["policyTypes"], json!(["Ingress"]));
         assert_eq!(spec["ingress"][0]["ports"][0]["protocol"], "TCP");
-        assert_eq!(row(&policy, 0)[1], "app=db");
+        assert_eq!(KIND.row(&policy, 0)[1], "app=db");
         policy["spec"] = json!({"egress": [{}]});
         default(&mut policy);
         assert_eq!(policy["spec"]["policyTypes"], json!(["Ingress", "Egress"]));
-        assert_eq!(row(&policy, 0)[1], "<none>");
+        assert_eq!(KIND.row(&policy, 0)[1], "<none>");
     }
 
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-        check_creates(
-            &KIND,
-            &policy(),
-            &[
-                ("/spec/ingress/0/ports/0/protocol", json!("ICMP"),
-                 "spec.ingress[0].ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"TCP\", \
-                  \"UDP\", \"SCTP\""),
-                ("/spec/ingress/0/ports/0/port", json!(0),
-                 "spec.ingress[0].ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"),
-                ("/spec/ingress/0/ports/0/endPort", json!(79),
-                 "spec.ingress[0].ports[0].endPort: Invalid value: 79: must be greater than or equal to `port`"),
-                ("/spec/ingress/0/ports/0", json!({"endPort": 79}),
-                 "spec.ingress[0].ports[0].endPort: Invalid value: 79: may not be specified when `port` is not \
-                  specified"),
-                ("/spec/ingress/0/from/0", json!({}), "spec.ingress[0].from[0]: Required value: must specify a peer"),
-                ("/spec/ingress/0/from/0/podSelector", json!({}),
-                 "spec.ingress[0].from[0]: Forbidden: may not specify both ipBlock and another peer"),
-                ("/spec/ingress/0/from/0/ipBlock/cidr", json!(""), "spec.ingress[0].from[0].ipBlock.cidr: Required value"),
-                ("/spec/ingress/0/from/0/ipBlock/cidr", json!("10.0.0.0"),
-                 &format!(
-                     "spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"10.0.0.0\": {CIDR}"
-                 )),
-                ("/spec/ingress/0/from/0/ipBlock/except/0", json!("10.0.0.0/16"),
-                 "spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: \"10.0.0.0/16\": must be a strict \
-                  subset of `cidr`"),
-                ("/spec/policyTypes", json!(["Sideways"]),
-                 "spec.policyTypes[0]: Unsupported value: \"Sideways\": supported values: \"Ingress\", \"Egress\""),
-                ("/spec/egress", json!([{"to": [{"namespaceSelector": {"matchLabels": {"a b": ""}}}]}]),
-                 "spec.egress[0].to[0].namespaceSelector.matchLabels: Invalid value: \"a b\": name part must \
-                  consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric \
-                  character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
-                  '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &policy(),
-            &[
-                ("/spec/ingress/0/from/0/ipBlock/cidr", json!("10.0.0.0/20"), ""),
-                ("/spec/policyTypes", json!(["Ingress", "Egress"]), ""),
-            ],
-        );
+        check_creates(&KIND, &policy(), &[
+            ("/spec/ingress/0/ports/0/protocol", json!("ICMP"),
+             "spec.ingress[0].ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"TCP\", \
+              \"UDP\", \"SCTP\""),
+            ("/spec/ingress/0/ports/0/port", json!(0),
+             "spec.ingress[0].ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"),
+            ("/spec/ingress/0/ports/0/endPort", json!(79),
+             "spec.ingress[0].ports[0].endPort: Invalid value: 79: must be greater than or equal to `port`"),
+            ("/spec/ingress/0/ports/0", json!({"endPort": 79}),
+             "spec.ingress[0].ports[0].endPort: Invalid value: 79: may not be specified when `port` is not \
+              specified"),
+            ("/spec/ingress/0/from/0", json!({}), "spec.ingress[0].from[0]: Required value: must specify a peer"),
+            ("/spec/ingress/0/from/0/podSelector", json!({}),
+             "spec.ingress[0].from[0]: Forbidden: may not specify both ipBlock and another peer"),
+            ("/spec/ingress/0/from/0/ipBlock/cidr", json!(""), "spec.ingress[0].from[0].ipBlock.cidr: Required value"),
+            ("/spec/ingress/0/from/0/ipBlock/cidr", json!("10.0.0.0"),
+             &format!(
+                 "spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"10.0.0.0\": {CIDR}"
+             )),
+            ("/spec/ingress/0/from/0/ipBlock/except/0", json!("10.0.0.0/16"),
+             "spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: \"10.0.0.0/16\": must be a strict \
+              subset of `cidr`"),
+            ("/spec/policyTypes", json!(["Sideways"]),
+             "spec.policyTypes[0]: Unsupported value: \"Sideways\": supported values: \"Ingress\", \"Egress\""),
+            ("/spec/egress", json!([{"to": [{"namespaceSelector": {"matchLabels": {"a b": ""}}}]}]),
+             "spec.egress[0].to[0].namespaceSelector.matchLabels: Invalid value: \"a b\": name part must \
+              consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric \
+              character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
+              '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"),
+        ]);
+        check_updates(&KIND, &policy(), &[
+            ("/spec/ingress/0/from/0/ipBlock/cidr", json!("10.0.0.0/20"), ""),
+            ("/spec/policyTypes", json!(["Ingress", "Egress"]), ""),
+        ]);
     }
 
     #[test]

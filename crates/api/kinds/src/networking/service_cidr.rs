@@ -8,7 +8,6 @@ use kontiki_apimachinery::ip::Cidr;
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new, decode_old, invalid_row};
@@ -77,7 +76,7 @@ fn validate_cidrs(errors: &mut Errors, networks: &[String]) {
         }
     }
     for (i, network) in networks.iter().enumerate() {
-        errors.invalid_each(path.index(i), network, ip::strict_cidr_messages(network));
+        errors.check(path.index(i), network, ip::strict_cidr_messages);
     }
     if let [one, other] = networks
         && let (Some(one), Some(other)) = (Cidr::parse(one), Cidr::parse(other))
@@ -88,15 +87,11 @@ fn validate_cidrs(errors: &mut Errors, networks: &[String]) {
     }
 }
 
-fn row(cidr: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(cidr: &Value, _: u64) -> Vec<Value> {
     let Ok(spec) = decode::<ServiceCIDRSpec>(cidr.get("spec")) else {
-        return invalid_row(&KIND, cidr, now_unix_ms);
+        return invalid_row(&KIND);
     };
-    vec![
-        table::name(cidr),
-        spec.cidrs.given().join(",").into(),
-        table::age(cidr, now_unix_ms),
-    ]
+    vec![spec.cidrs.given().join(",").into()]
 }
 
 #[cfg(test)]
@@ -110,30 +105,22 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let cidr = json!({"spec": {"cidrs": ["10.96.0.0/16"]}});
-        check_creates(
-            &KIND,
-            &cidr,
-            &[
-                ("/spec/cidrs", json!([]), "spec.cidrs: Required value: at least one CIDR required"),
-                ("/spec/cidrs", json!(["10.96.0.0/16", "::/64", "10.0.0.0/8"]),
-                 "spec.cidrs: Invalid value: {\"cidrs\":[\"10.96.0.0/16\",\"::/64\",\"10.0.0.0/8\"]}: may only \
-                  hold up to 2 values"),
-                ("/spec/cidrs/0", json!("10.96.0.1/16"),
-                 "spec.cidrs[0]: Invalid value: \"10.96.0.1/16\": must not have bits set beyond the prefix length"),
-                ("/spec/cidrs", json!(["10.96.0.0/16", "10.97.0.0/16"]),
-                 "spec.cidrs: Invalid value: [\"10.96.0.0/16\",\"10.97.0.0/16\"]: may specify no more than one IP \
-                  for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &cidr,
-            &[
-                ("/spec/cidrs/0", json!("10.97.0.0/16"), "spec.cidrs[0]: Invalid value: \"10.97.0.0/16\": field is immutable"),
-                ("/spec/cidrs", json!(["10.96.0.0/16", "2001:db8::/112"]), ""),
-                ("/spec/cidrs", json!([]), "spec.cidrs: Invalid value: []: field is immutable"),
-            ],
-        );
-        assert_eq!(row(&created(&KIND, &cidr), 0)[1], "10.96.0.0/16");
+        check_creates(&KIND, &cidr, &[
+            ("/spec/cidrs", json!([]), "spec.cidrs: Required value: at least one CIDR required"),
+            ("/spec/cidrs", json!(["10.96.0.0/16", "::/64", "10.0.0.0/8"]),
+             "spec.cidrs: Invalid value: {\"cidrs\":[\"10.96.0.0/16\",\"::/64\",\"10.0.0.0/8\"]}: may only \
+              hold up to 2 values"),
+            ("/spec/cidrs/0", json!("10.96.0.1/16"),
+             "spec.cidrs[0]: Invalid value: \"10.96.0.1/16\": must not have bits set beyond the prefix length"),
+            ("/spec/cidrs", json!(["10.96.0.0/16", "10.97.0.0/16"]),
+             "spec.cidrs: Invalid value: [\"10.96.0.0/16\",\"10.97.0.0/16\"]: may specify no more than one IP \
+              for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64"),
+        ]);
+        check_updates(&KIND, &cidr, &[
+            ("/spec/cidrs/0", json!("10.97.0.0/16"), "spec.cidrs[0]: Invalid value: \"10.97.0.0/16\": field is immutable"),
+            ("/spec/cidrs", json!(["10.96.0.0/16", "2001:db8::/112"]), ""),
+            ("/spec/cidrs", json!([]), "spec.cidrs: Invalid value: []: field is immutable"),
+        ]);
+        assert_eq!(KIND.row(&created(&KIND, &cidr), 0)[1], "10.96.0.0/16");
     }
 }

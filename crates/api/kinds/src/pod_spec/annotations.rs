@@ -90,11 +90,8 @@ pub fn validate_app_armor_matches_fields(
     spec: &PodSpec,
 ) {
     let is_windows = spec.os.as_ref().is_some_and(|os| os.name == "windows");
-    if is_windows
-        || !annotations
-            .keys()
-            .any(|key| key.starts_with(APP_ARMOR_PREFIX))
-    {
+    let mut keys = annotations.keys();
+    if is_windows || !keys.any(|key| key.starts_with(APP_ARMOR_PREFIX)) {
         return;
     }
     let pod_profile = spec
@@ -105,8 +102,7 @@ pub fn validate_app_armor_matches_fields(
         ("initContainers", spec.init_containers.given()),
         ("containers", &spec.containers),
     ] {
-        let list_path = path.child(list);
-        for (i, container) in containers.iter().enumerate() {
+        for (path, container) in path.child(list).items(containers) {
             let container_profile = container
                 .security_context
                 .as_ref()
@@ -114,7 +110,6 @@ pub fn validate_app_armor_matches_fields(
             let annotation = annotations.get(&format!("{APP_ARMOR_PREFIX}{}", container.name));
             if let (Some(field), Some(annotation)) = (container_profile.or(pod_profile), annotation)
             {
-                let path = list_path.index(i);
                 let path = path.child("securityContext.appArmorProfile");
                 validate_profile_matches(errors, &path, field, annotation);
             }
@@ -207,16 +202,13 @@ pub fn copy_app_armor_to_fields(pod: &mut Value) {
 mod tests {
     use super::*;
     use crate::testing::texts;
+    use crate::validation::SPEC;
 
     fn annotations(pairs: &[(&str, &str)]) -> Annotations {
         pairs
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect()
-    }
-
-    fn messages(errors: &Errors) -> Vec<String> {
-        texts(&errors.0)
     }
 
     #[test]
@@ -239,7 +231,7 @@ mod tests {
         ] {
             let mut errors = Errors::default();
             validate(&mut errors, &path, &annotations(&[(key, value)]), &spec);
-            let messages = messages(&errors).join("\n");
+            let messages = texts(&errors.0).join("\n");
             assert!(
                 messages.contains(expected) && messages.is_empty() == expected.is_empty(),
                 "{messages}"
@@ -253,7 +245,7 @@ mod tests {
         validate_unchanged(&mut errors, &path, &new, &old);
         validate_unchanged(&mut errors, &path, &old, &new);
         assert_eq!(
-            messages(&errors),
+            texts(&errors.0),
             [
                 "metadata.annotations[kubernetes.io/config.mirror]: Forbidden: may not remove or update mirror pod \
                  annotation",
@@ -282,13 +274,8 @@ mod tests {
         ] {
             let mut errors = Errors::default();
             let annotations = annotations(&[(key.as_str(), annotation)]);
-            validate_app_armor_matches_fields(
-                &mut errors,
-                &Path::root("spec"),
-                &annotations,
-                &spec,
-            );
-            assert_eq!(messages(&errors), expected);
+            validate_app_armor_matches_fields(&mut errors, &SPEC, &annotations, &spec);
+            assert_eq!(texts(&errors.0), expected);
         }
     }
 

@@ -41,8 +41,7 @@ fn validate_regular_containers(errors: &mut Errors, path: &Path<'_>, pod_context
         return errors.required(*path, "");
     }
     let mut seen = BTreeSet::new();
-    for (i, container) in containers.iter().enumerate() {
-        let path = path.index(i);
+    for (path, container) in path.items(containers) {
         validate_container(errors, &path, container, pod_context);
         if !seen.insert(container.name.as_str()) {
             errors.duplicate(path.child("name"), container.name.as_str());
@@ -57,40 +56,28 @@ fn validate_regular_containers(errors: &mut Errors, path: &Path<'_>, pod_context
 /// Validates a container's own `restartPolicy` and its `restartPolicyRules` (since Kubernetes 1.34).
 fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Container) {
     let policy = container.restart_policy.as_deref();
-    errors.one_of_if(
-        path.child("restartPolicy"),
-        policy,
-        &["Always", "Never", "OnFailure"],
-    );
+    let supported = &["Always", "Never", "OnFailure"];
+    errors.one_of_if(path.child("restartPolicy"), policy, supported);
     let rules = container.restart_policy_rules.given();
     let rules_path = path.child("restartPolicyRules");
     if !rules.is_empty() && policy.is_none() {
-        errors.required(
-            path.child("restartPolicy"),
-            "must specify restartPolicy when restart rules are used",
-        );
+        let detail = "must specify restartPolicy when restart rules are used";
+        errors.required(path.child("restartPolicy"), detail);
     }
     if rules.len() > 20 {
         errors.too_many(rules_path, rules.len(), 20);
     }
-    for (i, rule) in rules.iter().enumerate() {
-        let path = rules_path.index(i);
+    for (path, rule) in rules_path.items(rules) {
         errors.one_of(path.child("action"), &rule.action, &["Restart"]);
         let Some(codes) = &rule.exit_codes else {
             errors.required(path.child("exitCodes"), "must be specified");
             continue;
         };
-        errors.one_of(
-            path.child("exitCodes.operator"),
-            &codes.operator,
-            &["In", "NotIn"],
-        );
+        let supported = &["In", "NotIn"];
+        errors.one_of(path.child("exitCodes.operator"), &codes.operator, supported);
         if codes.values.given().len() > 255 {
-            errors.too_many(
-                path.child("exitCodes.values"),
-                codes.values.given().len(),
-                255,
-            );
+            let path = path.child("exitCodes.values");
+            errors.too_many(path, codes.values.given().len(), 255);
         }
     }
 }
@@ -102,8 +89,7 @@ fn validate_init_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &
         .iter()
         .map(|container| container.name.as_str())
         .collect();
-    for (i, container) in pod_context.spec.init_containers.given().iter().enumerate() {
-        let item_path = path.index(i);
+    for (item_path, container) in path.items(pod_context.spec.init_containers.given()) {
         validate_container(errors, &item_path, container, pod_context);
         let rules = container.restart_policy_rules.given();
         if is_sidecar(container) && !rules.is_empty() {
@@ -206,12 +192,7 @@ fn validate_container(
     container: &Container,
     pod_context: &PodContext<'_>,
 ) {
-    if container.name.is_empty() {
-        errors.required(path.child("name"), "");
-    } else {
-        let messages = names::dns1123_label(&container.name);
-        errors.invalid_each(path.child("name"), &container.name, messages);
-    }
+    errors.check_required(path.child("name"), &container.name, names::dns1123_label);
     if container.image.given().is_empty() {
         errors.required(path.child("image"), "");
     }
@@ -252,18 +233,14 @@ fn validate_container(
 /// Rejects whitespace around an image name. As upstream, this applies to pods but not to templates.
 pub fn validate_image_whitespace(errors: &mut Errors, path: &Path<'_>, image: &str) {
     if image.trim().len() != image.len() {
-        errors.invalid(
-            path.child("image"),
-            image,
-            "must not have leading or trailing whitespace",
-        );
+        let detail = "must not have leading or trailing whitespace";
+        errors.invalid(path.child("image"), image, detail);
     }
 }
 
 fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[ContainerPort]) {
     let mut seen = BTreeSet::new();
-    for (i, port) in ports.iter().enumerate() {
-        let path = path.index(i);
+    for (path, port) in path.items(ports) {
         let name = port.name.given();
         if !name.is_empty() {
             let messages = names::port_name(name);
@@ -275,19 +252,13 @@ fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[ContainerPort])
         if port.container_port == 0 {
             errors.required(path.child("containerPort"), "");
         } else {
-            validate_port_number(errors, path.child("containerPort"), port.container_port);
+            errors.port_number(path.child("containerPort"), port.container_port);
         }
         if let Some(host_port) = port.host_port.filter(|port| *port != 0) {
-            validate_port_number(errors, path.child("hostPort"), host_port);
+            errors.port_number(path.child("hostPort"), host_port);
         }
         let protocol = port.protocol.given();
         errors.one_of(path.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
-    }
-}
-
-fn validate_port_number(errors: &mut Errors, path: Path<'_>, port: i32) {
-    for message in names::port_number(port) {
-        errors.invalid(path, port, message);
     }
 }
 
@@ -330,11 +301,8 @@ fn validate_resize_policy(
             errors.duplicate(path.index(i), policy.resource_name.as_str());
         }
         errors.one_of(*path, &policy.resource_name, &["cpu", "memory"]);
-        errors.one_of(
-            *path,
-            &policy.restart_policy,
-            &["NotRequired", "RestartContainer"],
-        );
+        let supported = &["NotRequired", "RestartContainer"];
+        errors.one_of(*path, &policy.restart_policy, supported);
         if spec.restart_policy.given() == "Never" && policy.restart_policy != "NotRequired" {
             let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
             errors.invalid(*path, policy.restart_policy.as_str(), detail);

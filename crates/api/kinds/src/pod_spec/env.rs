@@ -46,18 +46,8 @@ pub fn validate(
     container: &Container,
     volumes: &Volumes<'_>,
 ) {
-    let env_path = path.child("env");
-    for (i, variable) in container.env.given().iter().enumerate() {
-        let path = env_path.index(i);
-        if variable.name.is_empty() {
-            errors.required(path.child("name"), "");
-        } else {
-            errors.invalid_each(
-                path.child("name"),
-                &variable.name,
-                names::env_var(&variable.name),
-            );
-        }
+    for (path, variable) in path.child("env").items(container.env.given()) {
+        errors.check_required(path.child("name"), &variable.name, names::env_var);
         validate_value_from(errors, &path.child("valueFrom"), variable, volumes);
     }
     let from_path = path.child("envFrom");
@@ -120,12 +110,8 @@ fn validate_value_from(
 }
 
 fn validate_key_selector(errors: &mut Errors, path: &Path<'_>, name: &str, key: &str) {
-    errors.invalid_each(path.child("name"), name, names::dns1123_subdomain(name));
-    if key.is_empty() {
-        errors.required(path.child("key"), "");
-    } else {
-        errors.invalid_each(path.child("key"), key, names::config_map_key(key));
-    }
+    errors.check(path.child("name"), name, names::dns1123_subdomain);
+    errors.check_required(path.child("key"), key, names::config_map_key);
 }
 
 fn validate_file_selector(
@@ -148,11 +134,8 @@ fn validate_file_selector(
         _ if name.is_empty() => errors.required(name_path, ""),
         None => errors.not_found(name_path, name),
         Some(volume) if volume.empty_dir.is_none() => {
-            errors.invalid(
-                name_path,
-                name,
-                "referenced volume must be of type emptyDir",
-            );
+            let detail = "referenced volume must be of type emptyDir";
+            errors.invalid(name_path, name, detail);
         }
         Some(_) => {}
     }
@@ -182,18 +165,15 @@ pub fn validate_field_selector(
         match path {
             "metadata.annotations" => {
                 let lower = subscript.to_lowercase();
-                errors.invalid_each(*field_path, &lower, names::qualified_name(&lower));
+                errors.check(*field_path, &lower, names::qualified_name);
             }
             "metadata.labels" => {
-                errors.invalid_each(*field_path, subscript, names::qualified_name(subscript));
+                errors.check(*field_path, subscript, names::qualified_name);
             }
             _ => {
                 let detail = "error converting fieldPath: field label does not support subscript";
-                errors.invalid(
-                    field_path.child("fieldPath"),
-                    reference.field_path.as_str(),
-                    detail,
-                );
+                let path = field_path.child("fieldPath");
+                errors.invalid(path, reference.field_path.as_str(), detail);
             }
         }
         return;
@@ -263,9 +243,7 @@ fn validate_env_from(
 ) {
     let path = list_path.index(index);
     let prefix = source.prefix.given();
-    if !prefix.is_empty() {
-        errors.invalid_each(path.child("prefix"), prefix, names::env_var(prefix));
-    }
+    errors.check_if_set(path.child("prefix"), prefix, names::env_var);
     let mut source_count = 0;
     let config_map = source
         .config_map_ref
@@ -276,24 +254,14 @@ fn validate_env_from(
         let Some(name) = name else { continue };
         source_count += 1;
         let path = path.child(field);
-        if name.is_empty() {
-            errors.required(path.child("name"), "");
-        } else {
-            errors.invalid_each(path.child("name"), name, names::dns1123_subdomain(name));
-        }
+        errors.check_required(path.child("name"), name, names::dns1123_subdomain);
     }
     // Upstream reports these errors on the list, not on the item.
     if source_count == 0 {
-        errors.invalid(
-            *list_path,
-            "",
-            "must specify one of: `configMapRef` or `secretRef`",
-        );
+        let detail = "must specify one of: `configMapRef` or `secretRef`";
+        errors.invalid(*list_path, "", detail);
     } else if source_count > 1 {
-        errors.invalid(
-            *list_path,
-            "",
-            "may not have more than one field specified at a time",
-        );
+        let detail = "may not have more than one field specified at a time";
+        errors.invalid(*list_path, "", detail);
     }
 }

@@ -163,14 +163,10 @@ fn validate_http_get(errors: &mut Errors, path: &Path<'_>, action: &HTTPGetActio
         errors.required(path.child("path"), "");
     }
     validate_port(errors, path.child("port"), &action.port);
-    errors.one_of_if(
-        path.child("scheme"),
-        Some(action.scheme.given()),
-        &["HTTP", "HTTPS"],
-    );
+    let supported = &["HTTP", "HTTPS"];
+    errors.one_of_if(path.child("scheme"), Some(action.scheme.given()), supported);
     for header in action.http_headers.given() {
-        let messages = names::http_header(&header.name);
-        errors.invalid_each(path.child("httpHeaders"), &header.name, messages);
+        errors.check(path.child("httpHeaders"), &header.name, names::http_header);
     }
 }
 
@@ -178,10 +174,8 @@ fn validate_http_get(errors: &mut Errors, path: &Path<'_>, action: &HTTPGetActio
 pub fn validate_port(errors: &mut Errors, path: Path<'_>, port: &IntOrString) {
     match port {
         IntOrString::Int(number) => {
-            for message in names::port_number(*number) {
-                errors.invalid(path, *number, message);
-            }
+            errors.port_number(path, *number);
         }
-        IntOrString::String(name) => errors.invalid_each(path, name, names::port_name(name)),
+        IntOrString::String(name) => errors.check(path, name, names::port_name),
     }
 }

@@ -32,8 +32,7 @@ fn validate_volume_mounts(
         .map(|entry| entry.device_path.as_str())
         .collect();
     let mut paths = BTreeSet::new();
-    for (i, mount) in container.volume_mounts.given().iter().enumerate() {
-        let item = field_path.index(i);
+    for (item, mount) in field_path.items(container.volume_mounts.given()) {
         let (name, path) = (mount.name.as_str(), mount.mount_path.as_str());
         if name.is_empty() {
             errors.required(item.child("name"), "");
@@ -48,11 +47,8 @@ fn validate_volume_mounts(
             errors.invalid(item.child("mountPath"), path, "must be unique");
         }
         if device_names.contains(name) {
-            errors.invalid(
-                item.child("name"),
-                name,
-                "must not already exist in volumeDevices",
-            );
+            let detail = "must not already exist in volumeDevices";
+            errors.invalid(item.child("name"), name, detail);
         }
         if device_paths.contains(path) {
             let detail = "must not already exist as a path in volumeDevices";
@@ -95,11 +91,8 @@ fn validate_mount_propagation(
     mode: &str,
     container: &Container,
 ) {
-    errors.one_of_if(
-        path,
-        Some(mode),
-        &["Bidirectional", "HostToContainer", "None"],
-    );
+    let supported = &["Bidirectional", "HostToContainer", "None"];
+    errors.one_of_if(path, Some(mode), supported);
     let context = container.security_context.as_ref();
     let privileged = context
         .and_then(|context| context.privileged)
@@ -123,10 +116,8 @@ fn validate_recursive_read_only(
                 errors.forbidden(path, "may only be specified when readOnly is true");
             }
             if !matches!(mount.mount_propagation.given(), "" | "None") {
-                errors.forbidden(
-                    path,
-                    "may only be specified when mountPropagation is None or not specified",
-                );
+                let detail = "may only be specified when mountPropagation is None or not specified";
+                errors.forbidden(path, detail);
             }
         }
         _ => errors.not_supported(path, mode, &["Disabled", "IfPossible", "Enabled"]),
@@ -149,8 +140,7 @@ fn validate_volume_devices(
         .map(|entry| entry.mount_path.as_str())
         .collect();
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
-    for (i, device) in container.volume_devices.given().iter().enumerate() {
-        let field_path = field_path.index(i);
+    for (field_path, device) in field_path.items(container.volume_devices.given()) {
         let (name, path) = (device.name.as_str(), device.device_path.as_str());
         if name.is_empty() {
             errors.required(field_path.child("name"), "");
@@ -173,20 +163,14 @@ fn validate_volume_devices(
             errors.required(field_path.child("devicePath"), "");
         }
         if path.split('/').any(|part| part == "..") {
-            errors.invalid(
-                field_path.child("devicePath"),
-                path,
-                "can not contain backsteps ('..')",
-            );
+            let detail = "can not contain backsteps ('..')";
+            errors.invalid(field_path.child("devicePath"), path, detail);
         } else if !paths.insert(path) {
             errors.invalid(field_path.child("devicePath"), path, "must be unique");
         }
         if mount_names.contains(name) {
-            errors.invalid(
-                field_path.child("name"),
-                name,
-                "must not already exist in volumeMounts",
-            );
+            let detail = "must not already exist in volumeMounts";
+            errors.invalid(field_path.child("name"), name, detail);
         }
         if mount_paths.contains(path) {
             let detail = "must not already exist as a path in volumeMounts";

@@ -47,8 +47,7 @@ fn validate_node_affinity(errors: &mut Errors, path: &Path<'_>, affinity: &NodeA
     let preferred = affinity
         .preferred_during_scheduling_ignored_during_execution
         .given();
-    for (i, term) in preferred.iter().enumerate() {
-        let path = path.index(i);
+    for (path, term) in path.items(preferred) {
         validate_weight(errors, &path, term.weight);
         // Invalid label values are accepted in preferences: they just never match.
         validate_node_selector_term(errors, &path.child("preference"), &term.preference, false);
@@ -81,9 +80,8 @@ fn validate_node_selector_term(
     for (i, requirement) in term.match_expressions.given().iter().enumerate() {
         validate_label_requirement(errors, &list_path.index(i), requirement, check_values);
     }
-    let list_path = path.child("matchFields");
-    for (i, requirement) in term.match_fields.given().iter().enumerate() {
-        validate_field_requirement(errors, &list_path.index(i), requirement);
+    for (path, requirement) in path.child("matchFields").items(term.match_fields.given()) {
+        validate_field_requirement(errors, &path, requirement);
     }
 }
 
@@ -97,10 +95,8 @@ fn validate_label_requirement(
     let values_path = path.child("values");
     match requirement.operator.as_str() {
         "In" | "NotIn" if values.is_empty() => {
-            errors.required(
-                values_path,
-                "must be specified when `operator` is 'In' or 'NotIn'",
-            );
+            let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+            errors.required(values_path, detail);
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
             let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
@@ -112,16 +108,13 @@ fn validate_label_requirement(
         }
         "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
         operator => {
-            errors.invalid(
-                path.child("operator"),
-                operator,
-                "not a valid selector operator",
-            );
+            let detail = "not a valid selector operator";
+            errors.invalid(path.child("operator"), operator, detail);
         }
     }
     names::label_name(errors, path.child("key"), &requirement.key);
     for (i, value) in values.iter().enumerate().filter(|_| check_values) {
-        errors.invalid_each(values_path.index(i), value, names::label_value(value));
+        errors.check(values_path.index(i), value, names::label_value);
     }
 }
 
@@ -139,20 +132,16 @@ fn validate_field_requirement(
         }
         "In" | "NotIn" => {}
         operator => {
-            errors.invalid(
-                path.child("operator"),
-                operator,
-                "not a valid selector operator",
-            );
+            let detail = "not a valid selector operator";
+            errors.invalid(path.child("operator"), operator, detail);
         }
     }
     if requirement.key != "metadata.name" {
         let detail = "not a valid field selector key";
         return errors.invalid(path.child("key"), requirement.key.as_str(), detail);
     }
-    let list_path = path.child("values");
-    for (i, value) in values.iter().enumerate() {
-        errors.invalid_each(list_path.index(i), value, names::dns1123_subdomain(value));
+    for (path, value) in path.child("values").items(values) {
+        errors.check(path, value, names::dns1123_subdomain);
     }
 }
 
@@ -162,13 +151,10 @@ fn validate_pod_terms(
     required: &[PodAffinityTerm],
     preferred: &[WeightedPodAffinityTerm],
 ) {
-    let list_path = path.child(REQUIRED);
-    for (i, term) in required.iter().enumerate() {
-        validate_pod_term(errors, &list_path.index(i), term);
+    for (path, term) in path.child(REQUIRED).items(required) {
+        validate_pod_term(errors, &path, term);
     }
-    let list_path = path.child(PREFERRED);
-    for (i, term) in preferred.iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, term) in path.child(PREFERRED).items(preferred) {
         validate_weight(errors, &path, term.weight);
         validate_pod_term(
             errors,
@@ -187,7 +173,7 @@ fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTer
     let namespaces = term.namespace_selector.as_ref();
     label_selector::validate(errors, &path.child("namespaceSelector"), namespaces);
     for name in term.namespaces.given() {
-        errors.invalid_each(path.child("namespace"), name, names::dns1123_label(name));
+        errors.check(path.child("namespace"), name, names::dns1123_label);
     }
     let mismatch = term.mismatch_label_keys.given();
     let matching = term.match_label_keys.given();
@@ -220,8 +206,7 @@ fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTer
 }
 
 pub fn validate_tolerations(errors: &mut Errors, path: &Path<'_>, tolerations: &[Toleration]) {
-    for (i, toleration) in tolerations.iter().enumerate() {
-        let path = path.index(i);
+    for (path, toleration) in path.items(tolerations) {
         let (key, value) = (toleration.key.given(), toleration.value.given());
         let (operator, effect) = (toleration.operator.given(), toleration.effect.given());
         if !key.is_empty() {
@@ -256,11 +241,8 @@ pub fn validate_tolerations(errors: &mut Errors, path: &Path<'_>, tolerations: &
 }
 
 pub fn validate_taint_effect(errors: &mut Errors, path: Path<'_>, effect: &str) {
-    errors.one_of(
-        path,
-        effect,
-        &["NoSchedule", "PreferNoSchedule", "NoExecute"],
-    );
+    let supported = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
+    errors.one_of(path, effect, supported);
 }
 
 pub fn validate_spread(
@@ -285,10 +267,8 @@ pub fn validate_spread(
         let actions = &["DoNotSchedule", "ScheduleAnyway"];
         errors.one_of_if(path.child("whenUnsatisfiable"), Some(action), actions);
         if last[&key(constraint)] > i {
-            errors.duplicate(
-                path.child("{topologyKey, whenUnsatisfiable}"),
-                format!("{{{}, {action}}}", constraint.topology_key),
-            );
+            let path = path.child("{topologyKey, whenUnsatisfiable}");
+            errors.duplicate(path, format!("{{{}, {action}}}", constraint.topology_key));
         }
         if let Some(n) = constraint.min_domains {
             if n <= 0 {

@@ -141,8 +141,7 @@ fn validate_container_limits(
     spec: &PodSpec,
     limits: &BTreeMap<String, RawQuantity>,
 ) {
-    let list_path = path.child("containers");
-    for (i, container) in spec.containers.iter().enumerate() {
+    for (path, container) in path.child("containers").items(&spec.containers) {
         let pod_level = container
             .resources
             .as_ref()
@@ -153,10 +152,9 @@ fn validate_container_limits(
                 continue;
             };
             if limit > pod_limit {
-                let item = list_path.index(i);
-                let item = item.key(name);
+                let path = path.key(name);
                 let detail = format!("must be less than or equal to pod limits of {pod_limit}");
-                errors.invalid(item.child("limits"), limit.to_string(), detail);
+                errors.invalid(path.child("limits"), limit.to_string(), detail);
             }
         }
     }

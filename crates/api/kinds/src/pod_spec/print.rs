@@ -6,12 +6,11 @@ use serde_json::Value;
 
 /// A wide column of kinds with a pod template, as is [`IMAGES`].
 pub const CONTAINERS: Column =
-    Column::text("Containers", "Names of each container in the template.").wide();
-pub const IMAGES: Column = Column::text(
+    Column::wide_text("Containers", "Names of each container in the template.");
+pub const IMAGES: Column = Column::wide_text(
     "Images",
     "Images referenced by each container in the template.",
-)
-.wide();
+);
 
 /// The cells for [`CONTAINERS`] and [`IMAGES`]. `template` is the JSON pointer of the pod template.
 pub fn container_cells(object: &Value, template: &str) -> [Value; 2] {

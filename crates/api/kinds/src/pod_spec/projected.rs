@@ -14,10 +14,9 @@ pub fn validate(errors: &mut Errors, field_path: &Path<'_>, projected: &Projecte
         field_path.child("defaultMode"),
         projected.default_mode,
     );
-    let list_path = field_path.child("sources");
     let mut seen = BTreeSet::new();
-    for (i, source) in projected.sources.given().iter().enumerate() {
-        validate_projection(errors, field_path, &list_path.index(i), source);
+    for (item_path, source) in field_path.child("sources").items(projected.sources.given()) {
+        validate_projection(errors, field_path, &item_path, source);
         let mut reported: Option<&str> = None;
         for (path, source_name) in paths(source) {
             if path.is_empty() || seen.insert(path) {

@@ -108,8 +108,7 @@ fn validate_sysctls(
     spec: &PodSpec,
 ) {
     let mut seen = std::collections::BTreeSet::new();
-    for (i, sysctl) in context.sysctls.given().iter().enumerate() {
-        let path = path.index(i);
+    for (path, sysctl) in path.items(context.sysctls.given()) {
         let name = sysctl.name.as_str();
         if name.is_empty() {
             errors.required(path.child("name"), "");
@@ -145,10 +144,8 @@ fn validate_profiles(
         let profile_path = field_path.child("localhostProfile");
         match (profile.type_.as_str(), &profile.localhost_profile) {
             ("", _) => {
-                errors.required(
-                    field_path.child("type"),
-                    "type is required when seccompProfile is set",
-                );
+                let detail = "type is required when seccompProfile is set";
+                errors.required(field_path.child("type"), detail);
             }
             ("Localhost", None) => {
                 errors.required(profile_path, "must be set when seccomp type is Localhost");
@@ -169,10 +166,8 @@ fn validate_profiles(
         let path = profile.localhost_profile.as_deref();
         match profile.type_.as_str() {
             "" => {
-                errors.required(
-                    field_path.child("type"),
-                    "type is required when appArmorProfile is set",
-                );
+                let detail = "type is required when appArmorProfile is set";
+                errors.required(field_path.child("type"), detail);
             }
             "Localhost" => match path {
                 None | Some("") => {

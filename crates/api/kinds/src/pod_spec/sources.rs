@@ -126,10 +126,8 @@ fn validate_fibre_channel(errors: &mut Errors, path: &Path<'_>, source: &Value) 
             "targetWWNs and wwids can not be specified simultaneously",
         ),
         (false, true) if source["lun"].is_null() => {
-            errors.required(
-                path.child("lun"),
-                "lun is required if targetWWNs is specified",
-            );
+            let detail = "lun is required if targetWWNs is specified";
+            errors.required(path.child("lun"), detail);
         }
         (false, true) => validate_u8_range(errors, path, source, "lun"),
         (true, false) => {}

@@ -113,18 +113,13 @@ pub fn template(errors: &mut Errors, path: &Path<'_>, template: &PodTemplateSpec
 
 fn validate_claims(errors: &mut Errors, path: &Path<'_>, claims: &[PodResourceClaim]) {
     let mut seen = BTreeSet::new();
-    for (i, claim) in claims.iter().enumerate() {
-        let path = path.index(i);
+    for (path, claim) in path.items(claims) {
         if claim.name.is_empty() {
             errors.required(path.child("name"), "");
         } else if !seen.insert(claim.name.as_str()) {
             errors.duplicate(path.child("name"), claim.name.as_str());
         } else {
-            errors.invalid_each(
-                path.child("name"),
-                &claim.name,
-                names::dns1123_label(&claim.name),
-            );
+            errors.check(path.child("name"), &claim.name, names::dns1123_label);
         }
         let detail = match (
             &claim.resource_claim_name,
@@ -145,15 +140,12 @@ fn validate_host_network_ports(errors: &mut Errors, path: &Path<'_>, spec: &PodS
     if !spec.host_network.unwrap_or_default() {
         return;
     }
-    let list_path = path.child("containers");
-    for (i, container) in spec.containers.iter().enumerate() {
-        let path = list_path.index(i);
-        let ports_path = path.child("ports");
-        for (j, port) in container.ports.given().iter().enumerate() {
+    for (path, container) in path.child("containers").items(&spec.containers) {
+        for (path, port) in path.child("ports").items(container.ports.given()) {
             let host_port = port.host_port.unwrap_or_default();
             if (is_pod || host_port != 0) && host_port != port.container_port {
                 let detail = "must match `containerPort` when `hostNetwork` is true";
-                errors.invalid(ports_path.index(j).child("hostPort"), host_port, detail);
+                errors.invalid(path.child("hostPort"), host_port, detail);
             }
         }
     }
@@ -165,11 +157,8 @@ fn validate_policies(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         spec.restart_policy.given(),
         &["Always", "OnFailure", "Never"],
     );
-    errors.one_of(
-        path.child("dnsPolicy"),
-        spec.dns_policy.given(),
-        &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
-    );
+    let supported = &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
+    errors.one_of(path.child("dnsPolicy"), spec.dns_policy.given(), supported);
     if let Some(policy) = spec.preemption_policy.as_deref() {
         let supported = &["PreemptLowerPriority", "Never"];
         errors.one_of(path.child("preemptionPolicy"), policy, supported);
@@ -189,21 +178,17 @@ fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         ("priorityClassName", spec.priority_class_name.given()),
         ("runtimeClassName", spec.runtime_class_name.given()),
     ] {
-        if !value.is_empty() {
-            errors.invalid_each(path.child(field), value, names::dns1123_subdomain(value));
-        }
+        errors.check_if_set(path.child(field), value, names::dns1123_subdomain);
     }
     for (field, value) in [
         ("hostname", spec.hostname.given()),
         ("subdomain", spec.subdomain.given()),
     ] {
-        if !value.is_empty() {
-            errors.invalid_each(path.child(field), value, names::dns1123_label(value));
-        }
+        errors.check_if_set(path.child(field), value, names::dns1123_label);
     }
     if let Some(name) = spec.hostname_override.as_deref() {
         let path = path.child("hostnameOverride");
-        errors.invalid_each(path, name, names::dns1123_subdomain(name));
+        errors.check(path, name, names::dns1123_subdomain);
         if name.len() > 64 {
             errors.too_long(path, 64);
         }
@@ -222,26 +207,17 @@ fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
 }
 
 fn validate_gates(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
-    let list_path = path.child("readinessGates");
-    for (i, gate) in spec.readiness_gates.given().iter().enumerate() {
-        let item = list_path.index(i);
+    let gates = spec.readiness_gates.given();
+    for (item, gate) in path.child("readinessGates").items(gates) {
         let kind = &gate.condition_type;
-        errors.invalid_each(
-            item.child("conditionType"),
-            kind,
-            names::qualified_name(kind),
-        );
+        errors.check(item.child("conditionType"), kind, names::qualified_name);
     }
-    let list_path = path.child("schedulingGates");
     let mut seen = BTreeSet::new();
-    for (i, gate) in spec.scheduling_gates.given().iter().enumerate() {
-        errors.invalid_each(
-            list_path.index(i),
-            &gate.name,
-            names::qualified_name(&gate.name),
-        );
+    let gates = spec.scheduling_gates.given();
+    for (path, gate) in path.child("schedulingGates").items(gates) {
+        errors.check(path, &gate.name, names::qualified_name);
         if !seen.insert(&gate.name) {
-            errors.duplicate(list_path.index(i), gate.name.as_str());
+            errors.duplicate(path, gate.name.as_str());
         }
     }
 }
@@ -261,21 +237,15 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
     let (servers, searches) = (config.nameservers.given(), config.searches.given());
     let (servers_path, searches_path) = (path.child("nameservers"), path.child("searches"));
     if servers.len() > 3 {
-        errors.invalid(
-            servers_path,
-            servers,
-            "must not have more than 3 nameservers",
-        );
+        let detail = "must not have more than 3 nameservers";
+        errors.invalid(servers_path, servers, detail);
     }
     for (i, server) in servers.iter().enumerate() {
         names::ip(errors, servers_path.index(i), server);
     }
     if searches.len() > 32 {
-        errors.invalid(
-            searches_path,
-            searches,
-            "must not have more than 32 search paths",
-        );
+        let detail = "must not have more than 32 search paths";
+        errors.invalid(searches_path, searches, detail);
     }
     if searches.join(" ").len() > 2048 {
         let detail =
@@ -296,10 +266,9 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
             names::dns1123_subdomain(&plain),
         );
     }
-    let options_path = path.child("options");
-    for (i, option) in config.options.given().iter().enumerate() {
+    for (path, option) in path.child("options").items(config.options.given()) {
         if option.name.given().is_empty() {
-            errors.required(options_path.index(i), "must not be empty");
+            errors.required(path, "must not be empty");
         }
     }
 }
@@ -320,23 +289,19 @@ fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     }
     let init = ("initContainers", spec.init_containers.given());
     for (list, containers) in [init, ("containers", &spec.containers)] {
-        let list = path.child(list);
-        for (i, container) in containers.iter().enumerate() {
+        for (path, container) in path.child(list).items(containers) {
             if !container.volume_devices.given().is_empty() {
-                let item = list.index(i);
-                errors.forbidden(item.child("volumeDevices"), HOST_USERS_FALSE);
+                errors.forbidden(path.child("volumeDevices"), HOST_USERS_FALSE);
             }
         }
     }
 }
 
 fn validate_host_aliases(errors: &mut Errors, path: &Path<'_>, aliases: &[HostAlias]) {
-    for (i, alias) in aliases.iter().enumerate() {
-        let path = path.index(i);
+    for (path, alias) in path.items(aliases) {
         names::ip(errors, path.child("ip"), &alias.ip);
-        let list_path = path.child("hostnames");
-        for (j, name) in alias.hostnames.given().iter().enumerate() {
-            errors.invalid_each(list_path.index(j), name, names::dns1123_subdomain(name));
+        for (path, name) in path.child("hostnames").items(alias.hostnames.given()) {
+            errors.check(path, name, names::dns1123_subdomain);
         }
     }
 }

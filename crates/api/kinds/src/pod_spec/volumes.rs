@@ -34,15 +34,9 @@ pub fn validate<'a>(
         .filter(|volume| volume.ephemeral.is_some() && !pod.is_empty())
         .map(|volume| format!("{pod}-{}", volume.name))
         .collect();
-    for (i, volume) in volumes.iter().enumerate() {
-        let path = path.index(i);
+    for (path, volume) in path.items(volumes) {
         let error_count = errors.0.len();
-        if volume.name.is_empty() {
-            errors.required(path.child("name"), "");
-        } else {
-            let messages = names::dns1123_label(&volume.name);
-            errors.invalid_each(path.child("name"), &volume.name, messages);
-        }
+        errors.check_required(path.child("name"), &volume.name, names::dns1123_label);
         if valid.contains_key(volume.name.as_str()) {
             errors.duplicate(path.child("name"), volume.name.as_str());
         }
@@ -231,11 +225,8 @@ fn validate_image(errors: &mut Errors, path: &Path<'_>, source: &ImageVolumeSour
     if source.reference.given().is_empty() {
         errors.required(path.child("reference"), "");
     }
-    errors.one_of(
-        path.child("pullPolicy"),
-        source.pull_policy.given(),
-        POLICIES,
-    );
+    let path = path.child("pullPolicy");
+    errors.one_of(path, source.pull_policy.given(), POLICIES);
 }
 
 fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &CSIVolumeSource) {
@@ -244,8 +235,7 @@ fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &CSIVolumeSource) 
         if secret.name.is_empty() {
             errors.required(path.child("nodePublishSecretRef.name"), "");
         } else {
-            let messages = names::dns1123_subdomain(&secret.name);
-            errors.invalid_each(path.child("name"), &secret.name, messages);
+            errors.check(path.child("name"), &secret.name, names::dns1123_subdomain);
         }
     }
 }
@@ -300,8 +290,7 @@ pub(super) fn validate_mode(errors: &mut Errors, path: Path<'_>, mode: Option<i3
 }
 
 pub(super) fn validate_items(errors: &mut Errors, path: &Path<'_>, items: &[KeyToPath]) {
-    for (i, item) in items.iter().enumerate() {
-        let path = path.index(i);
+    for (path, item) in path.items(items) {
         if item.key.is_empty() {
             errors.required(path.child("key"), "");
         }

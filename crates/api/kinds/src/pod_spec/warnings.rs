@@ -154,9 +154,8 @@ fn pod_spec_warnings(path: &str, annotations: &Annotations, spec: &PodSpec) -> V
         ("initContainers", spec.init_containers.given()),
         ("containers", &spec.containers),
     ] {
-        let list_path = path.child(field);
-        for (i, item) in list.iter().enumerate() {
-            warn_container(&mut warnings, &list_path.index(i), item);
+        for (path, item) in path.child(field).items(list) {
+            warn_container(&mut warnings, &path, item);
         }
     }
     ports::warn(&mut warnings, &path, spec);
@@ -245,9 +244,7 @@ fn warn_app_armor(
 }
 
 fn warn_volumes(warnings: &mut Vec<String>, path: &Path<'_>, volumes: &[Volume]) {
-    let list_path = path.child("volumes");
-    for (i, volume) in volumes.iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, volume) in path.child("volumes").items(volumes) {
         for (source, warning) in REMOVED_SOURCES {
             if has_source(volume, source) {
                 warnings.push(format!("{}: {warning}", path.child(source)));
@@ -318,18 +315,15 @@ fn warn_fractional_bytes(
 /// Duplicate items of lists that client-side apply merges by key.
 fn warn_duplicates(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
     let mut seen = BTreeSet::new();
-    let list_path = path.child("hostAliases");
-    for (i, alias) in spec.host_aliases.given().iter().enumerate() {
+    for (item_path, alias) in path.child("hostAliases").items(spec.host_aliases.given()) {
         if !seen.insert(&alias.ip) {
-            let path = list_path.index(i);
             let ip = go_quote(&alias.ip);
-            warnings.push(format!("{}: duplicate ip {ip}", path.child("ip")));
+            warnings.push(format!("{}: duplicate ip {ip}", item_path.child("ip")));
         }
     }
     let mut seen = BTreeSet::new();
-    let list_path = path.child("imagePullSecrets");
-    for (i, secret) in spec.image_pull_secrets.given().iter().enumerate() {
-        let path = list_path.index(i);
+    let secrets = spec.image_pull_secrets.given();
+    for (path, secret) in path.child("imagePullSecrets").items(secrets) {
         let mut warn_about = |problem: &str| {
             let name = go_quote(&secret.name);
             warnings.push(format!("{}: {problem} {name}", path.child("name")));
@@ -345,8 +339,7 @@ fn warn_duplicates(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) 
 
 fn warn_container(warnings: &mut Vec<String>, path: &Path<'_>, container: &Container) {
     let mut seen = BTreeSet::new();
-    let list_path = path.child("env");
-    for (i, variable) in container.env.given().iter().enumerate() {
+    for (path, variable) in path.child("env").items(container.env.given()) {
         if seen.insert(&variable.name) {
             continue;
         }
@@ -357,7 +350,7 @@ fn warn_container(warnings: &mut Vec<String>, path: &Path<'_>, container: &Conta
         if !extends_previous || variable.value_from.is_some() {
             warnings.push(format!(
                 "{}: hides previous definition of {}, which may be dropped when using apply",
-                list_path.index(i),
+                path,
                 go_quote(&variable.name)
             ));
         }

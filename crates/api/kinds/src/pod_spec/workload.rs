@@ -7,11 +7,10 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::{json, label_selector, names};
 use kontiki_scheme::kind::Column;
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use super::{print, validate};
-use crate::validation::{SPEC, decode_field, validate_immutable};
+use crate::validation::{SPEC, decode_field};
 
 /// Validates a workload's `spec.selector`, and returns it if it is set.
 pub fn validate_selector(errors: &mut Errors, object: &Value) -> Option<LabelSelector> {
@@ -102,7 +101,7 @@ pub fn is_zero(value: &IntOrString) -> bool {
 pub fn validate_int_or_percent(errors: &mut Errors, path: Path<'_>, value: &IntOrString) {
     match value {
         IntOrString::Int(number) => errors.nonnegative(path, *number),
-        IntOrString::String(text) => errors.invalid_each(path, text, names::percent(text)),
+        IntOrString::String(text) => errors.check(path, text, names::percent),
     }
 }
 
@@ -117,11 +116,8 @@ pub fn validate_collision_count(errors: &mut Errors, new: &Value, old: &Value) {
     let collisions = |object: &Value| object.pointer("/status/collisionCount")?.as_i64();
     if collisions(old).is_some_and(|old| collisions(new).is_none_or(|new| new < old)) {
         let path = Path::root("status.collisionCount");
-        errors.invalid(
-            path,
-            collisions(new).unwrap_or_default(),
-            "cannot be decremented",
-        );
+        let detail = "cannot be decremented";
+        errors.invalid(path, collisions(new).unwrap_or_default(), detail);
     }
 }
 
@@ -140,15 +136,6 @@ pub fn validate_template_matches(
         let detail = "`selector` does not match template `labels`";
         errors.invalid(path.child("metadata.labels"), to_value(&labels), detail);
     }
-}
-
-pub fn validate_selector_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
-    validate_immutable(
-        errors,
-        SPEC.child("selector"),
-        &new["spec"]["selector"],
-        &old["spec"]["selector"],
-    );
 }
 
 /// Validates the counts of a status. None may be negative, and those in `within_replicas` may not exceed `replicas`.
@@ -172,41 +159,30 @@ pub fn validate_counts(
     }
     if count("availableReplicas") > count("readyReplicas") {
         let path = status.child("availableReplicas");
-        errors.invalid(
-            path,
-            count("availableReplicas"),
-            "cannot be greater than readyReplicas",
-        );
+        let detail = "cannot be greater than readyReplicas";
+        errors.invalid(path, count("availableReplicas"), detail);
     }
 }
 
 /// The table columns of ReplicaSet and ReplicationController.
-pub const fn columns(selector_description: &'static str) -> [Column; 8] {
-    [
-        Column::NAME,
-        Column::typed("Desired", "integer", "The number of desired pods."),
-        Column::typed(
-            "Current",
-            "integer",
-            "The most recently observed number of pods.",
-        ),
-        Column::typed("Ready", "integer", "The number of pods that are ready."),
-        Column::AGE,
-        print::CONTAINERS,
-        print::IMAGES,
-        Column::text("Selector", selector_description).wide(),
-    ]
-}
+pub const COLUMNS: &[Column] = &[
+    Column::NAME,
+    Column::integer("Desired", "The number of desired pods."),
+    Column::integer("Current", "The most recently observed number of pods."),
+    Column::integer("Ready", "The number of pods that are ready."),
+    Column::AGE,
+    print::CONTAINERS,
+    print::IMAGES,
+    Column::wide_text("Selector", "Label selector for pods."),
+];
 
-/// The cells for [`columns`], with an already formatted `selector`.
-pub fn row(object: &Value, now_unix_ms: u64, selector: String) -> Vec<Value> {
+/// The cells for [`COLUMNS`], with an already formatted `selector`.
+pub fn row(object: &Value, selector: String) -> Vec<Value> {
     let [names, images] = print::container_cells(object, "/spec/template");
     vec![
-        table::name(object),
         json::int(object, "/spec/replicas").into(),
         json::int(object, "/status/replicas").into(),
         json::int(object, "/status/readyReplicas").into(),
-        table::age(object, now_unix_ms),
         names,
         images,
         selector.into(),

@@ -16,13 +16,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::NAME,
         Column::text("Role", ROLE),
         Column::AGE,
-        Column::text("Users", "Users in the clusterRoleBinding").wide(),
-        Column::text("Groups", "Groups in the clusterRoleBinding").wide(),
-        Column::text(
+        Column::wide_text("Users", "Users in the clusterRoleBinding"),
+        Column::wide_text("Groups", "Groups in the clusterRoleBinding"),
+        Column::wide_text(
             "ServiceAccounts",
             "ServiceAccounts in the clusterRoleBinding",
-        )
-        .wide(),
+        ),
     ],
     name_rule: names::path_segment,
     create_on_update: true,

@@ -5,7 +5,6 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -84,7 +83,7 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &str) -> Vec<FieldError> 
 
 pub(crate) fn row(object: &Value, _: u64) -> Vec<Value> {
     let created = Meta::of(object).creation_timestamp();
-    vec![table::name(object), created.into()]
+    vec![created.into()]
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::object_mut;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::core::endpoints::text;
@@ -21,9 +20,9 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::NAME,
         Column::text("Role", ROLE),
         Column::AGE,
-        Column::text("Users", "Users in the roleBinding").wide(),
-        Column::text("Groups", "Groups in the roleBinding").wide(),
-        Column::text("ServiceAccounts", "ServiceAccounts in the roleBinding").wide(),
+        Column::wide_text("Users", "Users in the roleBinding"),
+        Column::wide_text("Groups", "Groups in the roleBinding"),
+        Column::wide_text("ServiceAccounts", "ServiceAccounts in the roleBinding"),
     ],
     name_rule: names::path_segment,
     create_on_update: true,
@@ -144,7 +143,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldE
     errors
 }
 
-pub(crate) fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
+pub(crate) fn row(binding: &Value, _: u64) -> Vec<Value> {
     let reference = &binding["roleRef"];
     let role = format!("{}/{}", text(reference, "kind"), text(reference, "name"));
     let subjects = binding.get("subjects").and_then(Value::as_array);
@@ -163,9 +162,7 @@ pub(crate) fn row(binding: &Value, now_unix_ms: u64) -> Vec<Value> {
         names.join(", ").into()
     };
     vec![
-        table::name(binding),
         role.into(),
-        table::age(binding, now_unix_ms),
         subjects_of_kind("User"),
         subjects_of_kind("Group"),
         subjects_of_kind("ServiceAccount"),
@@ -192,7 +189,7 @@ mod tests {
         assert_eq!(binding["subjects"][0]["apiGroup"], RoleBinding::GROUP);
         assert!(binding["subjects"][1].get("apiGroup").is_none());
         assert!(errors(&binding, None, true).is_empty());
-        let cells = row(&binding, 0);
+        let cells = KIND.row(&binding, 0);
         assert_eq!(
             (&cells[1], &cells[3], &cells[5]),
             (&json!("Role/r"), &json!("u"), &json!("/s"))

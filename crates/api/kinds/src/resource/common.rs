@@ -2,6 +2,7 @@
 //!
 //! Field paths and messages follow upstream's `pkg/apis/resource/validation`. As upstream does, fields of features that are
 //! disabled in 1.35 are dropped: taints, shared counters, consumable capacity, binding conditions and extended resources.
+//! CEL selectors are compiled, and one that does not compile is a validation error.
 
 pub(crate) mod claim;
 pub(crate) mod config;

@@ -79,22 +79,18 @@ mod tests {
             "config": [{"opaque": {"driver": "gpu.example.com", "parameters": {"a": 1}}}],
             "extendedResourceName": "example.com/gpu",
         }});
-        check_creates(
-            &KIND,
-            &class,
-            &[
-                ("/spec/selectors/0", json!({}), "spec.selectors[0].cel: Required value"),
-                ("/spec/selectors/0/cel/expression", json!("x".repeat(10_241)),
-                 "spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"),
-                ("/spec/selectors/0/cel/expression", json!("'a'"),
-                 "spec.selectors[0].cel.expression: Invalid value: \"'a'\": must evaluate to bool"),
-                ("/spec/selectors", json!(vec![json!({}); 33]), "spec.selectors: Too many: 33: must have at most 32 items"),
-                ("/spec/config/0", json!({}), "spec.config[0].opaque: Required value"),
-                ("/spec/config/0/opaque/driver", json!(""), "spec.config[0].opaque.driver: Required value"),
-                ("/spec/config/0/opaque/parameters", json!([1]),
-                 "spec.config[0].opaque.parameters: Invalid value: \"<value omitted>\": must be a valid JSON object"),
-            ],
-        );
+        check_creates(&KIND, &class, &[
+            ("/spec/selectors/0", json!({}), "spec.selectors[0].cel: Required value"),
+            ("/spec/selectors/0/cel/expression", json!("x".repeat(10_241)),
+             "spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"),
+            ("/spec/selectors/0/cel/expression", json!("'a'"),
+             "spec.selectors[0].cel.expression: Invalid value: \"'a'\": must evaluate to bool"),
+            ("/spec/selectors", json!(vec![json!({}); 33]), "spec.selectors: Too many: 33: must have at most 32 items"),
+            ("/spec/config/0", json!({}), "spec.config[0].opaque: Required value"),
+            ("/spec/config/0/opaque/driver", json!(""), "spec.config[0].opaque.driver: Required value"),
+            ("/spec/config/0/opaque/parameters", json!([1]),
+             "spec.config[0].opaque.parameters: Invalid value: \"<value omitted>\": must be a valid JSON object"),
+        ]);
         assert_eq!(
             created(&KIND, &class)["spec"].get("extendedResourceName"),
             None

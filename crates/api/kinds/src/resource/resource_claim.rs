@@ -8,7 +8,6 @@ use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_base::resources::NAMESPACES;
 use kontiki_scheme::admission::{Admission, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::resource::common::{claim, status};
@@ -121,7 +120,7 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-fn row(claim: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(claim: &Value, _: u64) -> Vec<Value> {
     let deleting = Meta::of(claim).is_deleting();
     let allocated = claim
         .pointer("/status/allocation")
@@ -138,11 +137,7 @@ fn row(claim: &Value, now_unix_ms: u64) -> Vec<Value> {
         .filter(|(_, applies)| *applies)
         .map(|(name, _)| *name)
         .collect();
-    vec![
-        table::name(claim),
-        states.join(",").into(),
-        table::age(claim, now_unix_ms),
-    ]
+    vec![states.join(",").into()]
 }
 
 #[cfg(test)]
@@ -168,37 +163,33 @@ mod tests {
             claim["spec"]["devices"]["requests"][0]["exactly"],
             json!({"deviceClassName": "gpu.example.com", "allocationMode": "ExactCount", "count": 1})
         );
-        assert_eq!(row(&claim, 0)[1], "pending");
+        assert_eq!(KIND.row(&claim, 0)[1], "pending");
     }
 
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         const REQUEST: &str = "/spec/devices/requests/0";
-        check_creates(
-            &KIND,
-            &claim(),
-            &[
-                (REQUEST, json!({"name": "gpu"}),
-                 "spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required"),
-                (&format!("{REQUEST}/firstAvailable"), json!([{"name": "a", "deviceClassName": "b"}]),
-                 "spec.devices.requests[0]: Invalid value: null: exactly one of `exactly` or `firstAvailable` is \
-                  required, but multiple fields are set"),
-                (&format!("{REQUEST}/exactly/deviceClassName"), json!(""),
-                 "spec.devices.requests[0].exactly.deviceClassName: Required value"),
-                (&format!("{REQUEST}/exactly/count"), json!(-1),
-                 "spec.devices.requests[0].exactly.count: Invalid value: -1: must be greater than zero"),
-                (&format!("{REQUEST}/exactly/allocationMode"), json!("Some"),
-                 "spec.devices.requests[0].exactly.allocationMode: Unsupported value: \"Some\": supported values: \
-                  \"All\", \"ExactCount\""),
-                ("/spec/devices/constraints/0/requests/0", json!("nic"),
-                 "spec.devices.constraints[0].requests[0]: Invalid value: \"nic\": must be the name of a request in \
-                  the claim or the name of a request and a subrequest separated by '/'"),
-                ("/spec/devices/constraints/0/matchAttribute", json!("numa"),
-                 "spec.devices.constraints[0].matchAttribute: Invalid value: \"numa\": a fully qualified name must be \
-                  a domain and a name separated by a slash"),
-            ],
-        );
+        check_creates(&KIND, &claim(), &[
+            (REQUEST, json!({"name": "gpu"}),
+             "spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required"),
+            (&format!("{REQUEST}/firstAvailable"), json!([{"name": "a", "deviceClassName": "b"}]),
+             "spec.devices.requests[0]: Invalid value: null: exactly one of `exactly` or `firstAvailable` is \
+              required, but multiple fields are set"),
+            (&format!("{REQUEST}/exactly/deviceClassName"), json!(""),
+             "spec.devices.requests[0].exactly.deviceClassName: Required value"),
+            (&format!("{REQUEST}/exactly/count"), json!(-1),
+             "spec.devices.requests[0].exactly.count: Invalid value: -1: must be greater than zero"),
+            (&format!("{REQUEST}/exactly/allocationMode"), json!("Some"),
+             "spec.devices.requests[0].exactly.allocationMode: Unsupported value: \"Some\": supported values: \
+              \"All\", \"ExactCount\""),
+            ("/spec/devices/constraints/0/requests/0", json!("nic"),
+             "spec.devices.constraints[0].requests[0]: Invalid value: \"nic\": must be the name of a request in \
+              the claim or the name of a request and a subrequest separated by '/'"),
+            ("/spec/devices/constraints/0/matchAttribute", json!("numa"),
+             "spec.devices.constraints[0].matchAttribute: Invalid value: \"numa\": a fully qualified name must be \
+              a domain and a name separated by a slash"),
+        ]);
         let old = created(&KIND, &claim());
         let changed = with_class(&old);
         let expected = format!(
@@ -224,24 +215,20 @@ mod tests {
         let result =
             json!({"request": "gpu", "driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"});
         let consumer = json!({"resource": "pods", "name": "web", "uid": "u1"});
-        check_statuses(
-            &KIND,
-            &claim(),
-            &[
-                ("/status", json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [consumer]}), ""),
-                ("/status", json!({"reservedFor": [consumer]}),
-                 "status.reservedFor: Forbidden: may not be specified when `allocated` is not set"),
-                ("/status",
-                 json!({"allocation": {"devices": {"results": [
-                     {"request": "nic", "driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"},
-                 ]}}}),
-                 "status.allocation.devices.results[0].request: Invalid value: \"nic\": must be the name of a request \
-                  in the claim or the name of a request and a subrequest separated by '/'"),
-                ("/status", json!({"devices": [{"driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"}]}),
-                 "status.devices[0]: Invalid value: {\"Device\":\"gpu-0\",\"Driver\":\"gpu.example.com\",\
-                  \"Pool\":\"n1\",\"ShareID\":\"\"}: must be an allocated device in the claim"),
-            ],
-        );
+        check_statuses(&KIND, &claim(), &[
+            ("/status", json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": [consumer]}), ""),
+            ("/status", json!({"reservedFor": [consumer]}),
+             "status.reservedFor: Forbidden: may not be specified when `allocated` is not set"),
+            ("/status",
+             json!({"allocation": {"devices": {"results": [
+                 {"request": "nic", "driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"},
+             ]}}}),
+             "status.allocation.devices.results[0].request: Invalid value: \"nic\": must be the name of a request \
+              in the claim or the name of a request and a subrequest separated by '/'"),
+            ("/status", json!({"devices": [{"driver": "gpu.example.com", "pool": "n1", "device": "gpu-0"}]}),
+             "status.devices[0]: Invalid value: {\"Device\":\"gpu-0\",\"Driver\":\"gpu.example.com\",\
+              \"Pool\":\"n1\",\"ShareID\":\"\"}: must be an allocated device in the claim"),
+        ]);
     }
 
     #[test]

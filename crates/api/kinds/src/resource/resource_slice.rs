@@ -9,7 +9,6 @@ use kontiki_apimachinery::json::{child, each, into_object, text};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::csi_driver;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::pod_spec::placement;
@@ -72,11 +71,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     validate_pool_name(&mut errors, pool_path.child("name"), &spec.pool.name);
     if spec.pool.resource_slice_count <= 0 {
         let path = pool_path.child("resourceSliceCount");
-        errors.invalid(
-            path,
-            spec.pool.resource_slice_count,
-            "must be greater than zero",
-        );
+        let detail = "must be greater than zero";
+        errors.invalid(path, spec.pool.resource_slice_count, detail);
     }
     if spec.pool.generation < 0 {
         let detail = "must be greater than or equal to zero";
@@ -109,15 +105,12 @@ fn validate_node_selection(errors: &mut Errors, spec: &ResourceSliceSpec) {
     let name_path = SPEC.child("nodeName");
     match spec.node_name.as_deref() {
         Some("") => {
-            errors.invalid(
-                name_path,
-                "",
-                "must be either unset or set to a non-empty string",
-            );
+            let detail = "must be either unset or set to a non-empty string";
+            errors.invalid(name_path, "", detail);
         }
         Some(name) => {
             set_fields.push("`nodeName`");
-            errors.invalid_each(name_path, name, names::dns1123_subdomain(name));
+            errors.check(name_path, name, names::dns1123_subdomain);
         }
         None => {}
     }
@@ -149,13 +142,11 @@ fn validate_node_selection(errors: &mut Errors, spec: &ResourceSliceSpec) {
     }
 }
 
-fn row(slice: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(slice: &Value, _: u64) -> Vec<Value> {
     vec![
-        table::name(slice),
         text(slice, "/spec/nodeName").into(),
         text(slice, "/spec/driver").into(),
         text(slice, "/spec/pool/name").into(),
-        table::age(slice, now_unix_ms),
     ]
 }
 
@@ -181,38 +172,30 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
-        check_creates(
-            &KIND,
-            &slice(),
-            &[
-                ("/spec/driver", json!(""), "spec.driver: Required value"),
-                ("/spec/pool/name", json!(""), "spec.pool.name: Required value"),
-                ("/spec/pool/resourceSliceCount", json!(0),
-                 "spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero"),
-                ("/spec/nodeName", Value::Null,
-                 "spec: Required value: exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
-                  `perDeviceNodeSelection` is required"),
-                ("/spec/allNodes", json!(true),
-                 "spec: Invalid value: \"{`nodeName`, `allNodes`}\": exactly one of `nodeName`, `nodeSelector`, \
-                  `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set"),
-                ("/spec/devices", json!([{"name": "a"}, {"name": "a"}]), "spec.devices[1]: Duplicate value: \"a\""),
-                ("/spec/devices/0/attributes/model", json!({}),
-                 "spec.devices[0].attributes[model]: Invalid value: \"\": exactly one value must be specified"),
-                ("/spec/devices/0/attributes/model", json!({"version": "1"}),
-                 "spec.devices[0].attributes[model].version: Invalid value: \"1\": must be a string compatible with \
-                  semver.org spec 2.0.0"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &slice(),
-            &[
-                ("/spec/pool/name", json!("n2"), "spec.pool.name: Invalid value: \"n2\": field is immutable"),
-                ("/spec/nodeName", json!("n2"), "spec.nodeName: Invalid value: \"n2\": field is immutable"),
-                ("/spec/devices", json!([]), ""),
-            ],
-        );
+        check_creates(&KIND, &slice(), &[
+            ("/spec/driver", json!(""), "spec.driver: Required value"),
+            ("/spec/pool/name", json!(""), "spec.pool.name: Required value"),
+            ("/spec/pool/resourceSliceCount", json!(0),
+             "spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero"),
+            ("/spec/nodeName", Value::Null,
+             "spec: Required value: exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
+              `perDeviceNodeSelection` is required"),
+            ("/spec/allNodes", json!(true),
+             "spec: Invalid value: \"{`nodeName`, `allNodes`}\": exactly one of `nodeName`, `nodeSelector`, \
+              `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set"),
+            ("/spec/devices", json!([{"name": "a"}, {"name": "a"}]), "spec.devices[1]: Duplicate value: \"a\""),
+            ("/spec/devices/0/attributes/model", json!({}),
+             "spec.devices[0].attributes[model]: Invalid value: \"\": exactly one value must be specified"),
+            ("/spec/devices/0/attributes/model", json!({"version": "1"}),
+             "spec.devices[0].attributes[model].version: Invalid value: \"1\": must be a string compatible with \
+              semver.org spec 2.0.0"),
+        ]);
+        check_updates(&KIND, &slice(), &[
+            ("/spec/pool/name", json!("n2"), "spec.pool.name: Invalid value: \"n2\": field is immutable"),
+            ("/spec/nodeName", json!("n2"), "spec.nodeName: Invalid value: \"n2\": field is immutable"),
+            ("/spec/devices", json!([]), ""),
+        ]);
         let slice = created(&KIND, &slice());
-        assert_eq!(row(&slice, 0)[1..4], ["n1", "gpu.example.com", "n1"]);
+        assert_eq!(KIND.row(&slice, 0)[1..4], ["n1", "gpu.example.com", "n1"]);
     }
 }

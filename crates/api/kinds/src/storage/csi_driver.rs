@@ -7,7 +7,6 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, to_value};
 use kontiki_apimachinery::json::{decode, ensure, into_object, list, or_pointer};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::{Value, json};
 
 use crate::validation::{SPEC, decode_new, decode_old, invalid_row, validate_immutable};
@@ -34,28 +33,24 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::typed(
+    Column::boolean(
         "AttachRequired",
-        "boolean",
         "Whether the volume driver requires an attach operation.",
     ),
-    Column::typed(
+    Column::boolean(
         "PodInfoOnMount",
-        "boolean",
         "Whether the volume driver requires additional pod information during mount operations.",
     ),
-    Column::typed(
+    Column::boolean(
         "StorageCapacity",
-        "boolean",
         "Whether pod scheduling considers the storage capacity that the driver reports.",
     ),
     Column::text(
         "TokenRequests",
         "The audiences of the service account tokens that the driver needs.",
     ),
-    Column::typed(
+    Column::boolean(
         "RequiresRepublish",
-        "boolean",
         "Whether NodePublishVolume is called periodically.",
     ),
     Column::text("Modes", "The kinds of volumes that the driver supports."),
@@ -102,11 +97,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             errors.required(path, "");
         }
     }
-    errors.one_of_if(
-        SPEC.child("fsGroupPolicy"),
-        spec.fs_group_policy.as_deref(),
-        &["File", "None", "ReadWriteOnceWithFSType"],
-    );
+    let path = SPEC.child("fsGroupPolicy");
+    let supported = &["File", "None", "ReadWriteOnceWithFSType"];
+    errors.one_of_if(path, spec.fs_group_policy.as_deref(), supported);
     validate_token_requests(&mut errors, &spec);
     let modes_path = SPEC.child("volumeLifecycleModes");
     for mode in spec.volume_lifecycle_modes.given() {
@@ -137,8 +130,7 @@ fn validate_token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
     let list_path = SPEC.child("tokenRequests");
     let requests = spec.token_requests.given();
     let mut audiences = BTreeSet::new();
-    for (i, request) in requests.iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, request) in list_path.items(requests) {
         if !audiences.insert(request.audience.as_str()) {
             errors.duplicate(path.child("audience"), request.audience.as_str());
             continue;
@@ -165,11 +157,11 @@ fn validate_token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
     }
 }
 
-fn row(driver: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(driver: &Value, _: u64) -> Vec<Value> {
     let spec = &driver["spec"];
     let flag = |field: &str, otherwise: bool| spec[field].as_bool().unwrap_or(otherwise).into();
     let Ok(decoded) = decode::<CSIDriverSpec>(driver.get("spec")) else {
-        return invalid_row(&KIND, driver, now_unix_ms);
+        return invalid_row(&KIND);
     };
     let tokens = match &decoded.token_requests {
         None => "<unset>".to_owned(),
@@ -187,14 +179,12 @@ fn row(driver: &Value, now_unix_ms: u64) -> Vec<Value> {
         decoded.volume_lifecycle_modes.given().join(",")
     };
     vec![
-        table::name(driver),
         flag("attachRequired", true),
         flag("podInfoOnMount", false),
         flag("storageCapacity", false),
         tokens.into(),
         flag("requiresRepublish", false),
         modes.into(),
-        table::age(driver, now_unix_ms),
     ]
 }
 
@@ -207,36 +197,28 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let driver = json!({"spec": {"tokenRequests": [{"audience": "a"}]}});
-        check_creates(
-            &KIND,
-            &driver,
-            &[
-                ("/spec/fsGroupPolicy", json!("Some"),
-                 "spec.fsGroupPolicy: Unsupported value: \"Some\": supported values: \"File\", \"None\", \
-                  \"ReadWriteOnceWithFSType\""),
-                ("/spec/tokenRequests", json!([{"audience": "a"}, {"audience": "a"}]),
-                 "spec.tokenRequests[1].audience: Duplicate value: \"a\""),
-                ("/spec/tokenRequests/0/expirationSeconds", json!(599),
-                 "spec.tokenRequests[0].expirationSeconds: Invalid value: 599: may not specify a duration less \
-                  than 10 minutes"),
-                ("/spec/volumeLifecycleModes", json!(["Eternal"]),
-                 "spec.volumeLifecycleModes: Unsupported value: \"Eternal\": supported values: \"Persistent\", \
-                  \"Ephemeral\""),
-                ("/spec/nodeAllocatableUpdatePeriodSeconds", json!(9),
-                 "spec.nodeAllocatableUpdatePeriodSeconds: Invalid value: 9: must be greater than or equal to 10 \
-                  seconds"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &driver,
-            &[
-                ("/spec/attachRequired", json!(false), "spec.attachedRequired: Invalid value: false: field is immutable"),
-                ("/spec/volumeLifecycleModes", json!(["Ephemeral"]),
-                 "spec.volumeLifecycleModes: Invalid value: [\"Ephemeral\"]: field is immutable"),
-                ("/spec/podInfoOnMount", json!(true), ""),
-            ],
-        );
+        check_creates(&KIND, &driver, &[
+            ("/spec/fsGroupPolicy", json!("Some"),
+             "spec.fsGroupPolicy: Unsupported value: \"Some\": supported values: \"File\", \"None\", \
+              \"ReadWriteOnceWithFSType\""),
+            ("/spec/tokenRequests", json!([{"audience": "a"}, {"audience": "a"}]),
+             "spec.tokenRequests[1].audience: Duplicate value: \"a\""),
+            ("/spec/tokenRequests/0/expirationSeconds", json!(599),
+             "spec.tokenRequests[0].expirationSeconds: Invalid value: 599: may not specify a duration less \
+              than 10 minutes"),
+            ("/spec/volumeLifecycleModes", json!(["Eternal"]),
+             "spec.volumeLifecycleModes: Unsupported value: \"Eternal\": supported values: \"Persistent\", \
+              \"Ephemeral\""),
+            ("/spec/nodeAllocatableUpdatePeriodSeconds", json!(9),
+             "spec.nodeAllocatableUpdatePeriodSeconds: Invalid value: 9: must be greater than or equal to 10 \
+              seconds"),
+        ]);
+        check_updates(&KIND, &driver, &[
+            ("/spec/attachRequired", json!(false), "spec.attachedRequired: Invalid value: false: field is immutable"),
+            ("/spec/volumeLifecycleModes", json!(["Ephemeral"]),
+             "spec.volumeLifecycleModes: Invalid value: [\"Ephemeral\"]: field is immutable"),
+            ("/spec/podInfoOnMount", json!(true), ""),
+        ]);
     }
 
     #[test]
@@ -244,7 +226,7 @@ mod tests {
         let driver = json!({"spec": {"tokenRequests": [{"audience": "a"}, {"audience": "b"}]}});
         let driver = created(&KIND, &driver);
         assert_eq!(
-            row(&driver, 0)[1..7],
+            KIND.row(&driver, 0)[1..7],
             [
                 json!(true),
                 json!(false),

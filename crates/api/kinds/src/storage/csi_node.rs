@@ -21,9 +21,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     columns: &[
         Column::NAME,
-        Column::typed(
+        Column::integer(
             "Drivers",
-            "integer",
             "Drivers indicates the number of CSI drivers registered on the node",
         ),
         Column::AGE,
@@ -104,12 +103,8 @@ fn validate_driver(errors: &mut Errors, path: &Path<'_>, driver: &CSINodeDriver,
     }
 }
 
-fn row(node: &Value, now_unix_ms: u64) -> Vec<Value> {
-    vec![
-        table::name(node),
-        table::count(node, "/spec/drivers").into(),
-        table::age(node, now_unix_ms),
-    ]
+fn row(node: &Value, _: u64) -> Vec<Value> {
+    vec![table::count(node, "/spec/drivers").into()]
 }
 
 #[cfg(test)]
@@ -125,32 +120,24 @@ mod tests {
         let node = json!({"spec": {"drivers": [
             {"name": "csi.example.com", "nodeID": "n1", "topologyKeys": ["example.com/zone"]},
         ]}});
-        check_creates(
-            &KIND,
-            &node,
-            &[
-                ("/spec/drivers/0/name", json!(""), "spec.drivers[0].name: Required value"),
-                ("/spec/drivers/0/nodeID", json!(""), "spec.drivers[0].nodeID: Required value"),
-                ("/spec/drivers/0/nodeID", json!("n".repeat(193)),
-                 &format!(
-                     "spec.drivers[0].nodeID: Invalid value: \"{}\": must be 192 characters or less",
-                     "n".repeat(193)
-                 )),
-                ("/spec/drivers/0/allocatable", json!({"count": -1}),
-                 "spec.drivers[0].allocatable.count: Invalid value: -1: must be greater than or equal to 0"),
-                ("/spec/drivers/0/topologyKeys", json!(["a", "a"]), "spec.drivers[0]: Duplicate value: \"a\""),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &node,
-            &[
-                ("/spec/drivers/0/allocatable", json!({"count": 3}), ""),
-                ("/spec/drivers/0/nodeID", json!("n2"),
-                 "spec.drivers: Invalid value: {\"name\":\"csi.example.com\",\"nodeID\":\"n2\",\
-                  \"topologyKeys\":[\"example.com/zone\"]}: field is immutable"),
-            ],
-        );
-        assert_eq!(row(&created(&KIND, &node), 0)[1], 1);
+        check_creates(&KIND, &node, &[
+            ("/spec/drivers/0/name", json!(""), "spec.drivers[0].name: Required value"),
+            ("/spec/drivers/0/nodeID", json!(""), "spec.drivers[0].nodeID: Required value"),
+            ("/spec/drivers/0/nodeID", json!("n".repeat(193)),
+             &format!(
+                 "spec.drivers[0].nodeID: Invalid value: \"{}\": must be 192 characters or less",
+                 "n".repeat(193)
+             )),
+            ("/spec/drivers/0/allocatable", json!({"count": -1}),
+             "spec.drivers[0].allocatable.count: Invalid value: -1: must be greater than or equal to 0"),
+            ("/spec/drivers/0/topologyKeys", json!(["a", "a"]), "spec.drivers[0]: Duplicate value: \"a\""),
+        ]);
+        check_updates(&KIND, &node, &[
+            ("/spec/drivers/0/allocatable", json!({"count": 3}), ""),
+            ("/spec/drivers/0/nodeID", json!("n2"),
+             "spec.drivers: Invalid value: {\"name\":\"csi.example.com\",\"nodeID\":\"n2\",\
+              \"topologyKeys\":[\"example.com/zone\"]}: field is immutable"),
+        ]);
+        assert_eq!(KIND.row(&created(&KIND, &node), 0)[1], 1);
     }
 }

@@ -47,10 +47,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         capacity.node_topology.as_ref(),
     );
     let class = capacity.storage_class_name.as_str();
-    errors.invalid_each(
+    errors.check(
         Path::root("storageClassName"),
         class,
-        names::dns1123_subdomain(class),
+        names::dns1123_subdomain,
     );
     if let Some(amount) = capacity.capacity.as_ref().and_then(parse)
         && amount.sign() < 0
@@ -87,7 +87,6 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
 
 fn row(capacity: &Value, _: u64) -> Vec<Value> {
     vec![
-        table::name(capacity),
         text(capacity, "/storageClassName").into(),
         table::text(capacity, "/capacity", "<unset>"),
     ]
@@ -107,27 +106,19 @@ mod tests {
             "storageClassName": "fast", "capacity": "10Gi",
             "nodeTopology": {"matchLabels": {"beta.kubernetes.io/os": "linux"}},
         });
-        check_creates(
-            &KIND,
-            &capacity,
-            &[
-                ("/capacity", json!("-1"), "capacity: Invalid value: \"-1\": must be greater than or equal to 0"),
-                ("/nodeTopology/matchExpressions", json!([{"key": "a", "operator": "In"}]),
-                 "nodeTopology.matchExpressions[0].values: Required value: must be specified when `operator` is \
-                  'In' or 'NotIn'"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &capacity,
-            &[
-                ("/capacity", json!("1Gi"), ""),
-                ("/storageClassName", json!("slow"), "storageClassName: Invalid value: \"slow\": field is immutable"),
-                ("/nodeTopology", json!({}), "nodeTopology: Invalid value: {}: field is immutable"),
-            ],
-        );
+        check_creates(&KIND, &capacity, &[
+            ("/capacity", json!("-1"), "capacity: Invalid value: \"-1\": must be greater than or equal to 0"),
+            ("/nodeTopology/matchExpressions", json!([{"key": "a", "operator": "In"}]),
+             "nodeTopology.matchExpressions[0].values: Required value: must be specified when `operator` is \
+              'In' or 'NotIn'"),
+        ]);
+        check_updates(&KIND, &capacity, &[
+            ("/capacity", json!("1Gi"), ""),
+            ("/storageClassName", json!("slow"), "storageClassName: Invalid value: \"slow\": field is immutable"),
+            ("/nodeTopology", json!({}), "nodeTopology: Invalid value: {}: field is immutable"),
+        ]);
         let capacity = created(&KIND, &capacity);
-        assert_eq!(row(&capacity, 0)[1..], ["fast", "10Gi"]);
+        assert_eq!(KIND.row(&capacity, 0)[1..], ["fast", "10Gi"]);
         assert_eq!(
             warnings(&capacity, None),
             [

@@ -33,7 +33,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["sc"],
     namespaced: false,
     columns: &[
-        Column::NAME,
+        Column {
+            cell: Some(|class, _| name_cell(class, &DEFAULT_ANNOTATIONS)),
+            ..Column::NAME
+        },
         Column::text(
             "Provisioner",
             "provisioner indicates the type of the provisioner.",
@@ -123,10 +126,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 pub(crate) fn forbid_change(errors: &mut Errors, field: &str, new: &Value, old: &Value) {
     if !same(&new[field], &old[field]) {
-        errors.forbidden(
-            Path::root(field),
-            format!("updates to {field} are forbidden."),
-        );
+        let detail = format!("updates to {field} are forbidden.");
+        errors.forbidden(Path::root(field), detail);
     }
 }
 
@@ -135,7 +136,7 @@ pub(crate) fn validate_driver_name(errors: &mut Errors, path: Path<'_>, name: &s
         return errors.required(path, "");
     }
     let name = name.to_lowercase();
-    errors.invalid_each(path, &name, names::qualified_name(&name));
+    errors.check(path, &name, names::qualified_name);
 }
 
 pub(crate) fn validate_parameters(
@@ -219,15 +220,13 @@ pub(crate) fn name_cell(class: &Value, annotations: &[&str]) -> Value {
     }
 }
 
-fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(class: &Value, _: u64) -> Vec<Value> {
     let expands = class["allowVolumeExpansion"].as_bool().unwrap_or_default();
     vec![
-        name_cell(class, &DEFAULT_ANNOTATIONS),
         text(class, "/provisioner").into(),
         table::text(class, "/reclaimPolicy", "Delete"),
         table::text(class, "/volumeBindingMode", "Immediate"),
         expands.into(),
-        table::age(class, now_unix_ms),
     ]
 }
 
@@ -278,44 +277,36 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let term = |key: &str, values: Value| json!([{"matchLabelExpressions": [{"key": key, "values": values}]}]);
-        check_creates(
-            &KIND,
-            &class(),
-            &[
-                ("/provisioner", json!(""), "provisioner: Required value"),
-                ("/provisioner", json!("a/b/c"),
-                 "provisioner: Invalid value: \"a/b/c\": a valid label key must consist of alphanumeric \
-                  characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
-                  'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
-                  '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. \
-                  'example.com/MyName')"),
-                ("/parameters", json!({"": "x"}), "parameters: Invalid value: \"\": field can not be empty."),
-                ("/parameters", json!({"x": "y".repeat(MAX_PARAMETERS_BYTES)}),
-                 "parameters: Too long: may not be more than 262144 bytes"),
-                ("/reclaimPolicy", json!("Recycle"),
-                 "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\""),
-                ("/volumeBindingMode", json!("Later"),
-                 "volumeBindingMode: Unsupported value: \"Later\": supported values: \"Immediate\", \
-                  \"WaitForFirstConsumer\""),
-                ("/allowedTopologies", term("zone", json!([])),
-                 "allowedTopologies[0].matchLabelExpressions[0].values: Required value"),
-                ("/allowedTopologies", term("zone", json!(["a", "a"])),
-                 "allowedTopologies[0].matchLabelExpressions[0].values[1]: Duplicate value: \"a\""),
-                ("/allowedTopologies", json!([{}]), "allowedTopologies[0].matchLabelExpressions: Duplicate value: \"\""),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &class(),
-            &[
-                ("/parameters/type", json!("hdd"), "parameters: Forbidden: updates to parameters are forbidden."),
-                ("/provisioner", json!("other"), "provisioner: Forbidden: updates to provisioner are forbidden."),
-                ("/reclaimPolicy", json!("Retain"), "reclaimPolicy: Forbidden: updates to reclaimPolicy are forbidden."),
-                ("/volumeBindingMode", json!("WaitForFirstConsumer"),
-                 "volumeBindingMode: Invalid value: \"WaitForFirstConsumer\": field is immutable"),
-                ("/allowVolumeExpansion", json!(true), ""),
-            ],
-        );
+        check_creates(&KIND, &class(), &[
+            ("/provisioner", json!(""), "provisioner: Required value"),
+            ("/provisioner", json!("a/b/c"),
+             "provisioner: Invalid value: \"a/b/c\": a valid label key must consist of alphanumeric \
+              characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
+              'MyName',  or 'my.name',  or '123-abc', regex used for validation is \
+              '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. \
+              'example.com/MyName')"),
+            ("/parameters", json!({"": "x"}), "parameters: Invalid value: \"\": field can not be empty."),
+            ("/parameters", json!({"x": "y".repeat(MAX_PARAMETERS_BYTES)}),
+             "parameters: Too long: may not be more than 262144 bytes"),
+            ("/reclaimPolicy", json!("Recycle"),
+             "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\""),
+            ("/volumeBindingMode", json!("Later"),
+             "volumeBindingMode: Unsupported value: \"Later\": supported values: \"Immediate\", \
+              \"WaitForFirstConsumer\""),
+            ("/allowedTopologies", term("zone", json!([])),
+             "allowedTopologies[0].matchLabelExpressions[0].values: Required value"),
+            ("/allowedTopologies", term("zone", json!(["a", "a"])),
+             "allowedTopologies[0].matchLabelExpressions[0].values[1]: Duplicate value: \"a\""),
+            ("/allowedTopologies", json!([{}]), "allowedTopologies[0].matchLabelExpressions: Duplicate value: \"\""),
+        ]);
+        check_updates(&KIND, &class(), &[
+            ("/parameters/type", json!("hdd"), "parameters: Forbidden: updates to parameters are forbidden."),
+            ("/provisioner", json!("other"), "provisioner: Forbidden: updates to provisioner are forbidden."),
+            ("/reclaimPolicy", json!("Retain"), "reclaimPolicy: Forbidden: updates to reclaimPolicy are forbidden."),
+            ("/volumeBindingMode", json!("WaitForFirstConsumer"),
+             "volumeBindingMode: Invalid value: \"WaitForFirstConsumer\": field is immutable"),
+            ("/allowVolumeExpansion", json!(true), ""),
+        ]);
     }
 
     #[test]
@@ -323,7 +314,7 @@ mod tests {
         let mut class = created(&KIND, &class());
         class["metadata"]["annotations"] = json!({DEFAULT_ANNOTATIONS[0]: "true"});
         assert_eq!(
-            row(&class, 0)[..5],
+            KIND.row(&class, 0)[..5],
             [
                 json!("x (default)"),
                 json!("csi.example.com"),

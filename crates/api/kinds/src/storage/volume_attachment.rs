@@ -10,7 +10,6 @@ use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::csi_driver;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new, validate_immutable};
@@ -41,9 +40,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "Node",
             "nodeName represents the node that the volume should be attached to.",
         ),
-        Column::typed(
+        Column::boolean(
             "Attached",
-            "boolean",
             "attached indicates the volume is successfully attached.",
         ),
         Column::AGE,
@@ -80,12 +78,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         _ => {}
     }
     let node = spec.node_name.as_str();
-    errors.invalid_each(SPEC.child("nodeName"), node, names::dns1123_subdomain(node));
+    errors.check(SPEC.child("nodeName"), node, names::dns1123_subdomain);
     validate_status_fields(&mut errors, new, old);
     let Some(old) = old else {
         csi_driver(&mut errors, attacher_path, &spec.attacher);
         if let Some(volume) = volume {
-            errors.invalid_each(name_path, volume, names::dns1123_subdomain(volume));
+            errors.check(name_path, volume, names::dns1123_subdomain);
         }
         return errors.0;
     };
@@ -142,15 +140,13 @@ fn validate_volume_error(errors: &mut Errors, path: &Path<'_>, error: &VolumeErr
     }
 }
 
-fn row(attachment: &Value, now_unix_ms: u64) -> Vec<Value> {
+fn row(attachment: &Value, _: u64) -> Vec<Value> {
     let attached = attachment.pointer("/status/attached") == Some(&Value::Bool(true));
     vec![
-        table::name(attachment),
         text(attachment, "/spec/attacher").into(),
         text(attachment, "/spec/source/persistentVolumeName").into(),
         text(attachment, "/spec/nodeName").into(),
         attached.into(),
-        table::age(attachment, now_unix_ms),
     ]
 }
 
@@ -170,38 +166,24 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
-        check_creates(
-            &KIND,
-            &attachment(),
-            &[
-                ("/spec/attacher", json!(""), "spec.attacher: Required value"),
-                ("/spec/source", json!({}),
-                 "spec.source: Required value: must specify exactly one of inlineVolumeSpec and \
-                  persistentVolumeName"),
-                ("/spec/source/persistentVolumeName", json!(""),
-                 "spec.source.persistentVolumeName: Required value: must specify non empty persistentVolumeName"),
-                ("/spec/attacher", json!("x".repeat(64)), "spec.attacher: Too long: may not be more than 63 bytes"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &attachment(),
-            &[(
-                "/spec/nodeName",
-                json!("n2"),
-                "spec: Invalid value: {\"attacher\":\"csi.example.com\",\"nodeName\":\"n2\",\
-                 \"source\":{\"persistentVolumeName\":\"pv\"}}: field is immutable",
-            )],
-        );
-        check_statuses(
-            &KIND,
-            &attachment(),
-            &[(
-                "/status",
-                json!({"attached": false, "attachError": {"errorCode": -1}}),
-                "status.attachError.errorCode: Invalid value: -1: must be between 0 and 2147483647, inclusive",
-            )],
-        );
+        check_creates(&KIND, &attachment(), &[
+            ("/spec/attacher", json!(""), "spec.attacher: Required value"),
+            ("/spec/source", json!({}),
+             "spec.source: Required value: must specify exactly one of inlineVolumeSpec and \
+              persistentVolumeName"),
+            ("/spec/source/persistentVolumeName", json!(""),
+             "spec.source.persistentVolumeName: Required value: must specify non empty persistentVolumeName"),
+            ("/spec/attacher", json!("x".repeat(64)), "spec.attacher: Too long: may not be more than 63 bytes"),
+        ]);
+        check_updates(&KIND, &attachment(), &[
+            ("/spec/nodeName", json!("n2"),
+             "spec: Invalid value: {\"attacher\":\"csi.example.com\",\"nodeName\":\"n2\",\
+              \"source\":{\"persistentVolumeName\":\"pv\"}}: field is immutable"),
+        ]);
+        check_statuses(&KIND, &attachment(), &[
+            ("/status", json!({"attached": false, "attachError": {"errorCode": -1}}),
+             "status.attachError.errorCode: Invalid value: -1: must be between 0 and 2147483647, inclusive"),
+        ]);
     }
 
     #[test]
@@ -209,7 +191,7 @@ mod tests {
         let mut attachment = created(&KIND, &attachment());
         attachment["status"] = json!({"attached": true});
         assert_eq!(
-            row(&attachment, 0)[1..5],
+            KIND.row(&attachment, 0)[1..5],
             [
                 json!("csi.example.com"),
                 json!("pv"),

@@ -5,7 +5,6 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use super::storage_class::{forbid_change, name_cell, validate_driver_name, validate_parameters};
@@ -18,7 +17,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["vac"],
     namespaced: false,
     columns: &[
-        Column::NAME,
+        Column {
+            cell: Some(|class, _| name_cell(class, &[DEFAULT_ANNOTATION])),
+            ..Column::NAME
+        },
         Column::text(
             "DriverName",
             "Name of the CSI driver This field is immutable.",
@@ -49,12 +51,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-fn row(class: &Value, now_unix_ms: u64) -> Vec<Value> {
-    vec![
-        name_cell(class, &[DEFAULT_ANNOTATION]),
-        text(class, "/driverName").into(),
-        table::age(class, now_unix_ms),
-    ]
+fn row(class: &Value, _: u64) -> Vec<Value> {
+    vec![text(class, "/driverName").into()]
 }
 
 #[cfg(test)]
@@ -68,24 +66,16 @@ mod tests {
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
         let class = json!({"driverName": "csi.example.com", "parameters": {"iops": "3000"}});
-        check_creates(
-            &KIND,
-            &class,
-            &[
-                ("/driverName", json!(""), "driverName: Required value"),
-                ("/parameters", Value::Null, "parameters: Required value: must contain at least one key/value pair"),
-            ],
-        );
-        check_updates(
-            &KIND,
-            &class,
-            &[
-                ("/driverName", json!("other"), "driverName: Forbidden: updates to driverName are forbidden."),
-                ("/parameters/iops", json!("1"), "parameters: Forbidden: updates to parameters are forbidden."),
-            ],
-        );
+        check_creates(&KIND, &class, &[
+            ("/driverName", json!(""), "driverName: Required value"),
+            ("/parameters", Value::Null, "parameters: Required value: must contain at least one key/value pair"),
+        ]);
+        check_updates(&KIND, &class, &[
+            ("/driverName", json!("other"), "driverName: Forbidden: updates to driverName are forbidden."),
+            ("/parameters/iops", json!("1"), "parameters: Forbidden: updates to parameters are forbidden."),
+        ]);
         assert_eq!(
-            row(&created(&KIND, &class), 0)[..2],
+            KIND.row(&created(&KIND, &class), 0)[..2],
             ["x", "csi.example.com"]
         );
     }

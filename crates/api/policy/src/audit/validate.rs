@@ -23,10 +23,8 @@ pub(super) fn policy(policy: &Policy) -> Vec<FieldError> {
         ));
     }
     if policy.rules.is_empty() {
-        errors.push(FieldError::required(
-            "rules",
-            "a policy without rules records nothing",
-        ));
+        let detail = "a policy without rules records nothing";
+        errors.push(FieldError::required("rules", detail));
     }
     for (idx, rule) in policy.rules.iter().enumerate() {
         let path = format!("rules[{idx}]");

@@ -91,10 +91,8 @@ fn app_armor(pod: &Checked<'_>) -> CheckResult {
         "forbidden AppArmor profiles",
     );
     let (offenders, values) = (offenders.join(" and "), quoted(values));
-    violation(
-        reason,
-        format!("{offenders} must not set AppArmor profile type to {values}"),
-    )
+    let detail = format!("{offenders} must not set AppArmor profile type to {values}");
+    violation(reason, detail)
 }
 
 const DEFAULT_CAPABILITIES: [&str; 13] = [
@@ -193,10 +191,8 @@ fn host_ports(pod: &Checked<'_>) -> CheckResult {
     let noun = plural(forbidden.len(), "hostPort", "hostPorts");
     let ports: Vec<String> = forbidden.into_iter().collect();
     let offenders = describe_containers(&names);
-    violation(
-        "hostPort",
-        format!("{offenders} {uses} {noun} {}", ports.join(", ")),
-    )
+    let detail = format!("{offenders} {uses} {noun} {}", ports.join(", "));
+    violation("hostPort", detail)
 }
 
 fn hosts(pod: &Checked<'_>) -> CheckResult {
@@ -241,10 +237,8 @@ fn hosts(pod: &Checked<'_>) -> CheckResult {
         "probe or lifecycle hosts",
     );
     let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
-    violation(
-        "probe or lifecycle host",
-        format!("{offenders} {uses} {noun} {forbidden}"),
-    )
+    let detail = format!("{offenders} {uses} {noun} {forbidden}");
+    violation("probe or lifecycle host", detail)
 }
 
 fn privileged(pod: &Checked<'_>) -> CheckResult {
@@ -255,10 +249,8 @@ fn privileged(pod: &Checked<'_>) -> CheckResult {
         return None;
     }
     let offenders = describe_containers(&names);
-    violation(
-        "privileged",
-        format!("{offenders} must not set securityContext.privileged=true"),
-    )
+    let detail = format!("{offenders} must not set securityContext.privileged=true");
+    violation("privileged", detail)
 }
 
 pub(super) fn proc_mount(pod: &Checked<'_>) -> CheckResult {
@@ -274,10 +266,8 @@ pub(super) fn proc_mount(pod: &Checked<'_>) -> CheckResult {
         return None;
     }
     let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
-    violation(
-        "procMount",
-        format!("{offenders} must not set securityContext.procMount to {forbidden}"),
-    )
+    let detail = format!("{offenders} must not set securityContext.procMount to {forbidden}");
+    violation("procMount", detail)
 }
 
 fn proc_mount_35(pod: &Checked<'_>) -> CheckResult {
@@ -342,10 +332,8 @@ fn selinux(pod: &Checked<'_>, allowed: &[&str]) -> CheckResult {
         details.push("role may not be set".to_owned());
     }
     let details = details.join("; ");
-    violation(
-        "seLinuxOptions",
-        format!("{offenders} set forbidden securityContext.seLinuxOptions: {details}"),
-    )
+    let detail = format!("{offenders} set forbidden securityContext.seLinuxOptions: {details}");
+    violation("seLinuxOptions", detail)
 }
 
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
@@ -369,10 +357,8 @@ fn seccomp_annotations(pod: &Checked<'_>) -> CheckResult {
     }
     let noun = plural(forbidden.len(), "annotation", "annotations");
     let forbidden: Vec<String> = forbidden.into_iter().collect();
-    violation(
-        "seccompProfile",
-        format!("forbidden {noun} {}", forbidden.join(", ")),
-    )
+    let detail = format!("forbidden {noun} {}", forbidden.join(", "));
+    violation("seccompProfile", detail)
 }
 
 pub(super) fn is_allowed_seccomp_type(kind: &str) -> bool {

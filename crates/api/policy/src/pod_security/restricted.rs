@@ -67,26 +67,16 @@ fn escalation(pod: &Checked<'_>) -> CheckResult {
         return None;
     }
     let offenders = describe_containers(&names);
-    violation(
-        "allowPrivilegeEscalation != false",
-        format!("{offenders} must set securityContext.allowPrivilegeEscalation=false"),
-    )
+    let detail = format!("{offenders} must set securityContext.allowPrivilegeEscalation=false");
+    violation("allowPrivilegeEscalation != false", detail)
 }
 
 fn escalation_25(pod: &Checked<'_>) -> CheckResult {
-    if is_windows(pod) {
-        None
-    } else {
-        escalation(pod)
-    }
+    escalation(pod).filter(|_| !is_windows(pod))
 }
 
 fn capabilities(pod: &Checked<'_>) -> CheckResult {
-    let container_level = |container: &ContainerView<'_>| {
-        container
-            .security
-            .and_then(|context| context.capabilities.clone())
-    };
+    let container_level = |container: &ContainerView<'_>| container.security?.capabilities.clone();
     let drops_all = |container: &ContainerView<'_>| {
         let dropped = container_level(container)
             .and_then(|capabilities| capabilities.drop)
@@ -126,11 +116,7 @@ fn capabilities(pod: &Checked<'_>) -> CheckResult {
 }
 
 fn capabilities_25(pod: &Checked<'_>) -> CheckResult {
-    if is_windows(pod) {
-        None
-    } else {
-        capabilities(pod)
-    }
+    capabilities(pod).filter(|_| !is_windows(pod))
 }
 
 fn volumes(pod: &Checked<'_>) -> CheckResult {
@@ -153,10 +139,8 @@ fn volumes(pod: &Checked<'_>) -> CheckResult {
         "restricted volume types",
     );
     let names = quoted(forbidden.iter().map(|(name, _)| *name));
-    violation(
-        "restricted volume types",
-        format!("{noun} {names} {uses} {type_noun} {}", quoted(types)),
-    )
+    let detail = format!("{noun} {names} {uses} {type_noun} {}", quoted(types));
+    violation("restricted volume types", detail)
 }
 
 /// The type of a volume if it is not allowed.
@@ -207,16 +191,9 @@ fn restricted_type(volume: &Volume) -> Option<&'static str> {
 }
 
 fn non_root(pod: &Checked<'_>) -> CheckResult {
-    let pod_level = pod
-        .spec
-        .security_context
-        .as_ref()
-        .and_then(|security| security.run_as_non_root);
-    let container_level = |container: &ContainerView<'_>| {
-        container
-            .security
-            .and_then(|context| context.run_as_non_root)
-    };
+    let security = pod.spec.security_context.as_ref();
+    let pod_level = security.and_then(|security| security.run_as_non_root);
+    let container_level = |container: &ContainerView<'_>| container.security?.run_as_non_root;
     let reason = "runAsNonRoot != true";
     let explicit = container_names_where(pod.spec, |container| {
         container_level(container) == Some(false)
@@ -232,53 +209,35 @@ fn non_root(pod: &Checked<'_>) -> CheckResult {
         return None;
     }
     let offenders = describe_containers(&implicit);
-    violation(
-        reason,
-        format!("pod or {offenders} must set securityContext.runAsNonRoot=true"),
-    )
+    let detail = format!("pod or {offenders} must set securityContext.runAsNonRoot=true");
+    violation(reason, detail)
 }
 
 fn non_root_35(pod: &Checked<'_>) -> CheckResult {
-    if has_user_namespace(pod.spec) {
-        None
-    } else {
-        non_root(pod)
-    }
+    non_root(pod).filter(|_| !has_user_namespace(pod.spec))
 }
 
 fn user(pod: &Checked<'_>) -> CheckResult {
-    let pod_level = pod
-        .spec
-        .security_context
-        .as_ref()
-        .and_then(|security| security.run_as_user);
+    let security = pod.spec.security_context.as_ref();
+    let pod_level = security.and_then(|security| security.run_as_user);
     let names = container_names_where(pod.spec, |container| {
         container.security.and_then(|context| context.run_as_user) == Some(0)
     });
     let offenders = describe_offenders(pod_level == Some(0), &names)?;
-    violation(
-        "runAsUser=0",
-        format!("{offenders} must not set runAsUser=0"),
-    )
+    let detail = format!("{offenders} must not set runAsUser=0");
+    violation("runAsUser=0", detail)
 }
 
 fn user_35(pod: &Checked<'_>) -> CheckResult {
-    if has_user_namespace(pod.spec) {
-        None
-    } else {
-        user(pod)
-    }
+    user(pod).filter(|_| !has_user_namespace(pod.spec))
 }
 
 fn seccomp(pod: &Checked<'_>) -> CheckResult {
     if let Some(explicit) = baseline::seccomp(pod) {
         return Some(explicit);
     }
-    let pod_level = pod
-        .spec
-        .security_context
-        .as_ref()
-        .and_then(|security| security.seccomp_profile.as_ref());
+    let security = pod.spec.security_context.as_ref();
+    let pod_level = security.and_then(|security| security.seccomp_profile.as_ref());
     if pod_level.is_some_and(|profile| is_allowed_seccomp_type(&profile.type_)) {
         return None;
     }
@@ -301,5 +260,5 @@ fn seccomp(pod: &Checked<'_>) -> CheckResult {
 }
 
 fn seccomp_25(pod: &Checked<'_>) -> CheckResult {
-    if is_windows(pod) { None } else { seccomp(pod) }
+    seccomp(pod).filter(|_| !is_windows(pod))
 }

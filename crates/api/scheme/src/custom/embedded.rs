@@ -8,7 +8,7 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Path;
 use kontiki_apimachinery::meta::{Meta, validate_annotations, validate_labels};
 use kontiki_apimachinery::names;
-use kontiki_apimachinery::schema::{self, Object, Schema};
+use kontiki_apimachinery::schema::{self, Error, Object, Schema};
 use serde_json::{Value, json};
 
 use super::merge_schema;
@@ -16,7 +16,7 @@ use super::structural::Structural;
 use super::validate::MAX_REPORTED;
 
 /// Checks and prunes `metadata`, and returns the paths of its unknown fields.
-pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<String>, String> {
+pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<String>, Error> {
     let schema = Schema::Object(Arc::new(Object {
         name: kind.into(),
         definition: kind.into(),
@@ -32,7 +32,7 @@ pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<Strin
         return Ok(Vec::new());
     };
     let mut wrapper = json!({"metadata": metadata.take()});
-    let checked = schema::check(&schema, &mut wrapper).map_err(|error| error.to_string())?;
+    let checked = schema::check(&schema, &mut wrapper)?;
     *metadata = wrapper["metadata"].take();
     if metadata.is_null() {
         *metadata = json!({});
@@ -41,7 +41,7 @@ pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<Strin
 }
 
 /// Checks and prunes the metadata of embedded resources, and returns the paths of unknown fields.
-pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<String>, String> {
+pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<String>, Error> {
     if !schema.any(&|schema| schema.is_embedded) {
         return Ok(Vec::new());
     }
@@ -64,8 +64,8 @@ fn walk(
     schema: &Structural,
     value: &mut Value,
     path: &Path<'_>,
-    visit: &mut impl FnMut(&mut Value, &Path<'_>) -> Result<(), String>,
-) -> Result<(), String> {
+    visit: &mut impl FnMut(&mut Value, &Path<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
     if schema.is_embedded && value.is_object() {
         visit(value, path)?;
     }

@@ -387,26 +387,18 @@ pub fn check(
 fn check_rule(rule: &Value, ty: &Type, path: &str, errors: &mut Vec<FieldError>) -> Option<Rule> {
     let text = |name: &str| rule[name].as_str().unwrap_or_default();
     if text("rule").trim().is_empty() {
-        errors.push(FieldError::required(
-            format!("{path}.rule"),
-            "rule is not specified",
-        ));
+        let detail = "rule is not specified";
+        errors.push(FieldError::required(format!("{path}.rule"), detail));
         return None;
     }
     if rule["message"].is_string() && text("message").trim().is_empty() {
         let detail = "message must be non-empty if specified";
-        errors.push(FieldError::invalid(
-            format!("{path}.message"),
-            text("message"),
-            detail,
-        ));
+        let field = format!("{path}.message");
+        errors.push(FieldError::invalid(field, text("message"), detail));
     } else if text("message").trim().contains('\n') {
         let detail = "message must not contain line breaks";
-        errors.push(FieldError::invalid(
-            format!("{path}.message"),
-            text("message"),
-            detail,
-        ));
+        let field = format!("{path}.message");
+        errors.push(FieldError::invalid(field, text("message"), detail));
     }
     if text("message").trim().is_empty() && text("rule").trim().contains('\n') {
         let detail = "message must be specified if rule contains line breaks";
@@ -416,11 +408,8 @@ fn check_rule(rule: &Value, ty: &Type, path: &str, errors: &mut Vec<FieldError>)
     if let Some(reason) = reason.filter(|reason| !REASONS.contains(reason)) {
         let mut supported = REASONS;
         supported.sort_unstable();
-        errors.push(FieldError::not_supported(
-            format!("{path}.reason"),
-            reason,
-            &supported,
-        ));
+        let field = format!("{path}.reason");
+        errors.push(FieldError::not_supported(field, reason, &supported));
     }
     let compiled = Rule::compile(rule, ty);
     if let Err(error) = &compiled.program {
@@ -430,11 +419,8 @@ fn check_rule(rule: &Value, ty: &Type, path: &str, errors: &mut Vec<FieldError>)
     }
     if rule["optionalOldSelf"] == true && !compiled.is_transition {
         let detail = "may not be set if oldSelf is not used in rule";
-        errors.push(FieldError::invalid(
-            format!("{path}.optionalOldSelf"),
-            true,
-            detail,
-        ));
+        let field = format!("{path}.optionalOldSelf");
+        errors.push(FieldError::invalid(field, true, detail));
     }
     if !text("messageExpression").is_empty() && compiled.message_program.is_none() {
         let environment = Environment::new()
@@ -448,11 +434,8 @@ fn check_rule(rule: &Value, ty: &Type, path: &str, errors: &mut Vec<FieldError>)
                 |error| error.to_string(),
             );
         let detail = format!("messageExpression compilation failed: {error}");
-        errors.push(FieldError::invalid(
-            format!("{path}.messageExpression"),
-            rule,
-            detail,
-        ));
+        let field = format!("{path}.messageExpression");
+        errors.push(FieldError::invalid(field, rule, detail));
     }
     Some(compiled)
 }

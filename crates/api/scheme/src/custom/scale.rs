@@ -6,6 +6,17 @@ use serde_json::{Value, json};
 
 use crate::scale;
 
+/// Why a custom object has no Scale.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the resource has no scale subresource")]
+    NoSubresource,
+    #[error("the spec replicas field {0:?} does not exist")]
+    MissingReplicas(String),
+    #[error("invalid spec replicas {0}: expected an integer")]
+    InvalidReplicas(Value),
+}
+
 /// The JSON paths of the replica counts and the selector.
 #[derive(Debug)]
 pub(crate) struct ScalePaths {
@@ -27,21 +38,14 @@ impl ScalePaths {
         })
     }
 
-    pub(crate) fn to_scale(&self, object: &Value) -> Result<Value, String> {
+    pub(crate) fn to_scale(&self, object: &Value) -> Result<Value, Error> {
         let mut scale = scale::bare(object);
         match lookup(object, &self.spec) {
-            None | Some(Value::Null) => {
-                let path = &self.spec;
-                return Err(format!("the spec replicas field {path:?} does not exist"));
-            }
+            None | Some(Value::Null) => return Err(Error::MissingReplicas(self.spec.to_string())),
             Some(replicas) => match replicas.as_i64() {
                 Some(0) => {}
                 Some(replicas) => scale["spec"]["replicas"] = replicas.into(),
-                None => {
-                    return Err(format!(
-                        "invalid spec replicas {replicas}: expected an integer"
-                    ));
-                }
+                None => return Err(Error::InvalidReplicas(replicas.clone())),
             },
         }
         let current = lookup(object, &self.status).and_then(Value::as_i64);
@@ -130,7 +134,7 @@ mod tests {
         );
         let none = paths.to_scale(&json!({"spec": {}})).unwrap_err();
         assert_eq!(
-            none,
+            none.to_string(),
             "the spec replicas field \".spec.size\" does not exist"
         );
     }

@@ -99,10 +99,8 @@ fn validate_children(path: &str, schema: &Value, level: Level, errors: &mut Vec<
     let child_path = format!("{path}.additionalProperties");
     if additional.is_object() || *additional == true {
         if level == Level::Root {
-            errors.push(FieldError::forbidden(
-                child_path.clone(),
-                "must not be used at the root",
-            ));
+            let detail = "must not be used at the root";
+            errors.push(FieldError::forbidden(child_path.clone(), detail));
         }
         if additional.is_object() {
             validate_invariants(&child_path, additional, Level::Field, errors);
@@ -196,11 +194,8 @@ fn validate_value_rules(
         && let (Err(why), _) = compile(pattern, MAX_PROGRAM_BYTES)
     {
         let detail = format!("must be a valid regular expression, but isn't: {why}");
-        errors.push(FieldError::invalid(
-            format!("{path}.pattern"),
-            pattern,
-            detail,
-        ));
+        let field = format!("{path}.pattern");
+        errors.push(FieldError::invalid(field, pattern, detail));
     }
 }
 

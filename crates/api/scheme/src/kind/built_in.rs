@@ -58,7 +58,7 @@ pub struct Hooks {
     pub warnings: fn(&Value, Option<&Value>) -> Vec<String>,
     /// Removes confidential values of the object from validation errors, which end up in audit logs.
     pub redact_errors: for<'a> fn(&Value, &'a [FieldError]) -> Cow<'a, [FieldError]>,
-    /// Table cells, one for each of the kind's columns: `(object, now in unix ms)`.
+    /// Table cells, one for each of the kind's columns that has no `cell`: `(object, now in unix ms)`.
     pub row: fn(&Value, u64) -> Vec<Value>,
     /// Selectable fields beyond `metadata.name` and `metadata.namespace`, in the order of `Kind::selectable`.
     pub fields: fn(&Value) -> Vec<(&'static str, String)>,
@@ -83,12 +83,7 @@ impl Hooks {
         validate_part: |_, _, _| Vec::new(),
         warnings: |_, _| Vec::new(),
         redact_errors: |_, errors| Cow::Borrowed(errors),
-        row: |object, now_unix_ms| {
-            vec![
-                crate::table::name(object),
-                crate::table::age(object, now_unix_ms),
-            ]
-        },
+        row: |_, _| Vec::new(),
         fields: |_| Vec::new(),
     };
 }

@@ -78,10 +78,8 @@ fn validate_url(errors: &mut Errors, path: Path<'_>, text: &str) {
     let url = match Url::parse(text) {
         Ok(url) => url,
         Err(error) => {
-            return errors.required(
-                path,
-                format!("url must be a valid URL: {error}{DESIRED_FORMAT}"),
-            );
+            let detail = format!("url must be a valid URL: {error}{DESIRED_FORMAT}");
+            return errors.required(path, detail);
         }
     };
     if !url.scheme.eq_ignore_ascii_case("https") {
@@ -109,10 +107,8 @@ fn validate_service(errors: &mut Errors, field_path: &Path<'_>, service: &Servic
         errors.required(field_path.child("name"), "service name is required");
     }
     if service.namespace.is_empty() {
-        errors.required(
-            field_path.child("namespace"),
-            "service namespace is required",
-        );
+        let detail = "service namespace is required";
+        errors.required(field_path.child("namespace"), detail);
     }
     let port = service.port.unwrap_or_default();
     let messages = names::port_number(port);

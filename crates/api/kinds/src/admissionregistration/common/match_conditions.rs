@@ -20,8 +20,7 @@ pub fn validate(
         errors.too_many(*path, conditions.len(), MAX_CONDITIONS);
     }
     let mut names = BTreeSet::new();
-    for (i, condition) in conditions.iter().enumerate() {
-        let path = path.index(i);
+    for (path, condition) in path.items(conditions) {
         if condition.expression.trim().is_empty() {
             errors.required(path.child("expression"), "");
         } else if let Err(error) = admission::condition(&condition.expression, environment) {

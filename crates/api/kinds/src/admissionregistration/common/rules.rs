@@ -22,12 +22,12 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, rules: &[Value]) {
 }
 
 fn validate_rule(errors: &mut Errors, path: &Path<'_>, rule: &NamedRuleWithOperations) {
-    let names_path = path.child("resourceNames");
     let mut seen = BTreeSet::new();
-    for (i, name) in rule.resource_names.given().iter().enumerate() {
-        errors.invalid_each(names_path.index(i), name, names::path_segment(name, false));
+    let resource_names = rule.resource_names.given();
+    for (path, name) in path.child("resourceNames").items(resource_names) {
+        errors.invalid_each(path, name, names::path_segment(name, false));
         if !seen.insert(name) {
-            errors.duplicate(names_path.index(i), name.as_str());
+            errors.duplicate(path, name.as_str());
         }
     }
     let operations_path = path.child("operations");
@@ -60,11 +60,8 @@ fn validate_wildcard_alone(errors: &mut Errors, path: Path<'_>, items: &[String]
         errors.required(path, "");
     }
     if items.len() > 1 && items.iter().any(|item| item == "*") {
-        errors.invalid(
-            path,
-            items,
-            format!("if '*' is present, must not specify other {noun}"),
-        );
+        let detail = format!("if '*' is present, must not specify other {noun}");
+        errors.invalid(path, items, detail);
     }
 }
 
@@ -75,8 +72,7 @@ fn validate_resources(errors: &mut Errors, path: &Path<'_>, resources: &[String]
     // The `x` of each `x/*` and of each `*/x` seen so far.
     let (mut all_subresources_of, mut on_all_resources) = (BTreeSet::new(), BTreeSet::new());
     let mut has_plain_resource = false;
-    for (i, resource) in resources.iter().enumerate() {
-        let path = path.index(i);
+    for (path, resource) in path.items(resources) {
         let Some((name, subresource)) = resource.split_once('/') else {
             match resource.as_str() {
                 "" => errors.required(path, ""),

@@ -184,7 +184,7 @@ fn validate_review_versions(
             errors.invalid(path.index(i), version.as_str(), "duplicate version");
             continue;
         }
-        errors.invalid_each(path.index(i), version, names::dns1035_label(version));
+        errors.check(path.index(i), version, names::dns1035_label);
     }
     if strict && !has_supported_review_version(webhook) {
         let detail = format!("must include at least one of {supported}");

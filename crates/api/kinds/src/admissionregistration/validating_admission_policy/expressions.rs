@@ -11,9 +11,7 @@ pub(super) fn validate(errors: &mut Errors, spec: &ValidatingAdmissionPolicySpec
     let environment = admission::policy(spec.param_kind.is_some());
     let environment = validate_variables(errors, spec, environment);
     let for_messages = admission::without_authorizer(&environment);
-    let list_path = SPEC.child("validations");
-    for (i, validation) in spec.validations.given().iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, validation) in SPEC.child("validations").items(spec.validations.given()) {
         let source = validation.expression.as_str();
         let compiled = admission::condition(source, &environment);
         check_compiled(errors, path.child("expression"), source, compiled);
@@ -36,16 +34,14 @@ fn validate_variables(
     spec: &ValidatingAdmissionPolicySpec,
     mut environment: Environment,
 ) -> Environment {
-    let list_path = SPEC.child("variables");
-    for (i, variable) in spec.variables.given().iter().enumerate() {
+    for (item_path, variable) in SPEC.child("variables").items(spec.variables.given()) {
         let compiled = Program::compile(&variable.expression, &environment);
         let result_type = compiled
             .as_ref()
             .map_or(Type::Dyn, |program| program.result().clone());
-        let path = list_path.index(i);
         check_compiled(
             errors,
-            path.child("expression"),
+            item_path.child("expression"),
             &variable.expression,
             compiled,
         );
@@ -84,29 +80,25 @@ mod tests {
             ]},
             "validations": [{"expression": "object.spec.replicas <= 5"}],
         }});
-        check_creates(
-            &KIND,
-            &policy,
-            &[
-                ("/spec/validations/0/expression", json!("1 + 1"),
-                 "spec.validations[0].expression: Invalid value: \"1 + 1\": must evaluate to bool"),
-                ("/spec/validations/0/expression", json!("objct.x == 1"),
-                 "spec.validations[0].expression: Invalid value: \"objct.x == 1\": compilation failed: ERROR: \
-                  <input>:1:1: undeclared reference to 'objct' (in container '')\n | objct.x == 1\n | ^"),
-                ("/spec/validations/0/messageExpression", json!("authorizer.path('/x').check('get').reason()"),
-                 "spec.validations[0].messageExpression: Invalid value: \
-                  \"authorizer.path('/x').check('get').reason()\": compilation failed: ERROR: <input>:1:1: undeclared \
-                  reference to 'authorizer' (in container '')\n | authorizer.path('/x').check('get').reason()\n | ^"),
-                ("/spec/variables", json!([{"name": "a", "expression": "variables.b"}, {"name": "b", "expression": "1"}]),
-                 "spec.variables[0].expression: Invalid value: \"variables.b\": compilation failed: ERROR: \
-                  <input>:1:10: undefined field 'b'\n | variables.b\n | .........^"),
-                ("/spec/auditAnnotations", json!([{"key": "k", "valueExpression": "1"}]),
-                 "spec.auditAnnotations[0].valueExpression: Invalid value: \"1\": must evaluate to one of [string \
-                  null_type]"),
-                ("/spec/matchConditions", json!([{"name": "c", "expression": "variables.a == 1"}]),
-                 "spec.matchConditions[0].expression: Invalid value: \"variables.a == 1\": compilation failed: ERROR: \
-                  <input>:1:1: undeclared reference to 'variables' (in container '')\n | variables.a == 1\n | ^"),
-            ],
-        );
+        check_creates(&KIND, &policy, &[
+            ("/spec/validations/0/expression", json!("1 + 1"),
+             "spec.validations[0].expression: Invalid value: \"1 + 1\": must evaluate to bool"),
+            ("/spec/validations/0/expression", json!("objct.x == 1"),
+             "spec.validations[0].expression: Invalid value: \"objct.x == 1\": compilation failed: ERROR: \
+              <input>:1:1: undeclared reference to 'objct' (in container '')\n | objct.x == 1\n | ^"),
+            ("/spec/validations/0/messageExpression", json!("authorizer.path('/x').check('get').reason()"),
+             "spec.validations[0].messageExpression: Invalid value: \
+              \"authorizer.path('/x').check('get').reason()\": compilation failed: ERROR: <input>:1:1: undeclared \
+              reference to 'authorizer' (in container '')\n | authorizer.path('/x').check('get').reason()\n | ^"),
+            ("/spec/variables", json!([{"name": "a", "expression": "variables.b"}, {"name": "b", "expression": "1"}]),
+             "spec.variables[0].expression: Invalid value: \"variables.b\": compilation failed: ERROR: \
+              <input>:1:10: undefined field 'b'\n | variables.b\n | .........^"),
+            ("/spec/auditAnnotations", json!([{"key": "k", "valueExpression": "1"}]),
+             "spec.auditAnnotations[0].valueExpression: Invalid value: \"1\": must evaluate to one of [string \
+              null_type]"),
+            ("/spec/matchConditions", json!([{"name": "c", "expression": "variables.a == 1"}]),
+             "spec.matchConditions[0].expression: Invalid value: \"variables.a == 1\": compilation failed: ERROR: \
+              <input>:1:1: undeclared reference to 'variables' (in container '')\n | variables.a == 1\n | ^"),
+        ]);
     }
 }

@@ -86,9 +86,8 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let conditions = spec.match_conditions.given();
         match_conditions::validate(&mut errors, &path, conditions, &environment);
     }
-    let list_path = SPEC.child("variables");
-    for (i, item) in spec.variables.given().iter().enumerate() {
-        validate_variable(&mut errors, &list_path.index(i), item);
+    for (path, item) in SPEC.child("variables").items(spec.variables.given()) {
+        validate_variable(&mut errors, &path, item);
     }
     validate_validations_and_audit_annotations(&mut errors, Meta::of(new).name(), &spec);
     // An update that leaves the spec alone must not fail on expressions that were accepted earlier.
@@ -102,8 +101,7 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let warnings_path = Path::root("status.typeChecking.expressionWarnings");
     let warnings = list(new, "/status/typeChecking/expressionWarnings");
-    for (i, warning) in warnings.iter().enumerate() {
-        let path = warnings_path.index(i);
+    for (path, warning) in warnings_path.items(warnings) {
         for (field, value) in [
             ("warning", text(warning, "/warning")),
             ("fieldRef", text(warning, "/fieldRef").trim()),
@@ -171,11 +169,8 @@ fn validate_variable(errors: &mut Errors, path: &Path<'_>, variable: &Variable) 
     if name.trim().is_empty() {
         errors.required(path.child("name"), "name is not specified");
     } else if !is_identifier(name) {
-        errors.invalid(
-            path.child("name"),
-            name,
-            "name is not a valid CEL identifier",
-        );
+        let detail = "name is not a valid CEL identifier";
+        errors.invalid(path.child("name"), name, detail);
     }
     if variable.expression.trim().is_empty() {
         errors.required(path.child("expression"), "expression is not specified");
@@ -212,8 +207,7 @@ fn validate_validations_and_audit_annotations(
         errors.invalid(annotations_path, to_value(&annotations), detail);
     }
     let mut keys = BTreeSet::new();
-    for (i, annotation) in annotations.iter().enumerate() {
-        let path = annotations_path.index(i);
+    for (path, annotation) in annotations_path.items(annotations) {
         validate_audit_annotation(errors, &path, name, annotation);
         if !keys.insert(annotation.key.as_str()) {
             errors.duplicate(path.child("key"), annotation.key.as_str());
@@ -232,17 +226,11 @@ fn validate_validation(errors: &mut Errors, path: &Path<'_>, validation: &Valida
     }
     let (message, message_path) = (validation.message.given(), path.child("message"));
     if !message.is_empty() && message.trim().is_empty() {
-        errors.invalid(
-            message_path,
-            message,
-            "message must be non-empty if specified",
-        );
+        let detail = "message must be non-empty if specified";
+        errors.invalid(message_path, message, detail);
     } else if message.trim().contains(['\n', '\r']) {
-        errors.invalid(
-            message_path,
-            message,
-            "message must not contain line breaks",
-        );
+        let detail = "message must not contain line breaks";
+        errors.invalid(message_path, message, detail);
     }
     errors.one_of_if(path.child("reason"), validation.reason.as_deref(), REASONS);
 }
@@ -290,45 +278,36 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
-        check_creates(
-            &KIND,
-            &policy(),
-            &[
-                ("/spec/failurePolicy", json!("Shrug"),
-                 "spec.failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\""),
-                ("/spec/paramKind", json!({"kind": "Limit"}), "spec.paramKind.apiVersion: Required value"),
-                ("/spec/paramKind", json!({"apiVersion": "a/b/c", "kind": "Limit"}),
-                 "spec.paramKind.apiVersion: Invalid value: \"a/b/c\": unexpected GroupVersion string: a/b/c"),
-                ("/spec/paramKind", json!({"apiVersion": "example.com/", "kind": "Limit"}),
-                 "spec.paramKind.apiVersion: Invalid value: \"example.com/\": version must be specified"),
-                ("/spec/matchConstraints", Value::Null, "spec.matchConstraints: Required value"),
-                ("/spec/matchConstraints", json!({}), "spec.matchConstraints.resourceRules: Required value"),
-                ("/spec/matchConditions", json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]),
-                 "spec.matchConditions[1].name: Duplicate value: \"a\""),
-                ("/spec/variables", json!([{"name": "for", "expression": "1"}]),
-                 "spec.variables[0].name: Invalid value: \"for\": name is not a valid CEL identifier"),
-                ("/spec/validations", json!([]),
-                 "spec.validations: Required value: validations or auditAnnotations must contain at least one item"),
-                ("/spec/validations/0/expression", json!(" "),
-                 "spec.validations[0].expression: Required value: expression is not specified"),
-                ("/spec/validations/0/message", json!("a\nb"),
-                 "spec.validations[0].message: Invalid value: \"a\\nb\": message must not contain line breaks"),
-                ("/spec/validations/0/reason", json!("Because"),
-                 "spec.validations[0].reason: Unsupported value: \"Because\": supported values: \"Forbidden\", \
-                  \"Invalid\", \"RequestEntityTooLarge\""),
-                ("/spec/auditAnnotations", json!([{"key": "k", "valueExpression": ""}]),
-                 "spec.auditAnnotations[0].valueExpression: Required value: valueExpression is not specified"),
-            ],
-        );
-        check_statuses(
-            &KIND,
-            &policy(),
-            &[(
-                "/status",
-                json!({"typeChecking": {"expressionWarnings": [{"fieldRef": "spec", "warning": ""}]}}),
-                "status.typeChecking.expressionWarnings[0].warning: Required value",
-            )],
-        );
+        check_creates(&KIND, &policy(), &[
+            ("/spec/failurePolicy", json!("Shrug"),
+             "spec.failurePolicy: Unsupported value: \"Shrug\": supported values: \"Fail\", \"Ignore\""),
+            ("/spec/paramKind", json!({"kind": "Limit"}), "spec.paramKind.apiVersion: Required value"),
+            ("/spec/paramKind", json!({"apiVersion": "a/b/c", "kind": "Limit"}),
+             "spec.paramKind.apiVersion: Invalid value: \"a/b/c\": unexpected GroupVersion string: a/b/c"),
+            ("/spec/paramKind", json!({"apiVersion": "example.com/", "kind": "Limit"}),
+             "spec.paramKind.apiVersion: Invalid value: \"example.com/\": version must be specified"),
+            ("/spec/matchConstraints", Value::Null, "spec.matchConstraints: Required value"),
+            ("/spec/matchConstraints", json!({}), "spec.matchConstraints.resourceRules: Required value"),
+            ("/spec/matchConditions", json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]),
+             "spec.matchConditions[1].name: Duplicate value: \"a\""),
+            ("/spec/variables", json!([{"name": "for", "expression": "1"}]),
+             "spec.variables[0].name: Invalid value: \"for\": name is not a valid CEL identifier"),
+            ("/spec/validations", json!([]),
+             "spec.validations: Required value: validations or auditAnnotations must contain at least one item"),
+            ("/spec/validations/0/expression", json!(" "),
+             "spec.validations[0].expression: Required value: expression is not specified"),
+            ("/spec/validations/0/message", json!("a\nb"),
+             "spec.validations[0].message: Invalid value: \"a\\nb\": message must not contain line breaks"),
+            ("/spec/validations/0/reason", json!("Because"),
+             "spec.validations[0].reason: Unsupported value: \"Because\": supported values: \"Forbidden\", \
+              \"Invalid\", \"RequestEntityTooLarge\""),
+            ("/spec/auditAnnotations", json!([{"key": "k", "valueExpression": ""}]),
+             "spec.auditAnnotations[0].valueExpression: Required value: valueExpression is not specified"),
+        ]);
+        check_statuses(&KIND, &policy(), &[
+            ("/status", json!({"typeChecking": {"expressionWarnings": [{"fieldRef": "spec", "warning": ""}]}}),
+             "status.typeChecking.expressionWarnings[0].warning: Required value"),
+        ]);
     }
 
     #[test]

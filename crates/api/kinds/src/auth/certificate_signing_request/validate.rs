@@ -197,8 +197,7 @@ fn validate_conditions(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     let (had_duplicates, had_empty_type) = (has_duplicates(&previous), previous.contains(&""));
     let list_path = STATUS.child("conditions");
     let mut seen: BTreeSet<&str> = BTreeSet::new();
-    for (i, condition) in list(new, "/status/conditions").iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, condition) in list_path.items(list(new, "/status/conditions")) {
         let (kind, status) = (text(condition, "/type"), text(condition, "/status"));
         if kind.is_empty() && !had_empty_type {
             errors.required(path.child("type"), "");
@@ -285,34 +284,30 @@ mod tests {
     #[test]
     #[rustfmt::skip]
     fn validation_errors_match_upstream() {
-        check_creates(
-            &KIND,
-            &request(),
-            &[
-                ("/spec/request", json!("eA=="),
-                 "spec.request: Invalid value: \"eA==\": PEM block type must be CERTIFICATE REQUEST"),
-                ("/spec/usages", json!([]), "spec.usages: Required value"),
-                ("/spec/usages/1", json!("digital signature"), "spec.usages[1]: Duplicate value: \"digital signature\""),
-                ("/spec/signerName", json!(""), "spec.signerName: Required value"),
-                ("/spec/signerName", json!("example.com"),
-                 "spec.signerName: Invalid value: \"example.com\": must be a fully qualified domain and path of \
-                  the form 'example.com/signer-name'"),
-                ("/spec/signerName", json!("example/x"),
-                 "spec.signerName: Invalid value: \"example\": should be a domain with at least two segments \
-                  separated by dots"),
-                ("/spec/signerName", json!("example.com/"),
-                 "spec.signerName: Invalid value: \"\": validating label \"\": a lowercase RFC 1123 subdomain must \
-                  consist of lower case alphanumeric characters, '-' or '.', and must start and end with an \
-                  alphanumeric character (e.g. 'example.com', regex used for validation is \
-                  '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
-                ("/spec/signerName", json!(LEGACY_SIGNER),
-                 "spec.signerName: Invalid value: \"kubernetes.io/legacy-unknown\": the legacy signerName is not \
-                  allowed via this API version"),
-                ("/spec/expirationSeconds", json!(599),
-                 "spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 600 seconds (10 \
-                  minutes)"),
-            ],
-        );
+        check_creates(&KIND, &request(), &[
+            ("/spec/request", json!("eA=="),
+             "spec.request: Invalid value: \"eA==\": PEM block type must be CERTIFICATE REQUEST"),
+            ("/spec/usages", json!([]), "spec.usages: Required value"),
+            ("/spec/usages/1", json!("digital signature"), "spec.usages[1]: Duplicate value: \"digital signature\""),
+            ("/spec/signerName", json!(""), "spec.signerName: Required value"),
+            ("/spec/signerName", json!("example.com"),
+             "spec.signerName: Invalid value: \"example.com\": must be a fully qualified domain and path of \
+              the form 'example.com/signer-name'"),
+            ("/spec/signerName", json!("example/x"),
+             "spec.signerName: Invalid value: \"example\": should be a domain with at least two segments \
+              separated by dots"),
+            ("/spec/signerName", json!("example.com/"),
+             "spec.signerName: Invalid value: \"\": validating label \"\": a lowercase RFC 1123 subdomain must \
+              consist of lower case alphanumeric characters, '-' or '.', and must start and end with an \
+              alphanumeric character (e.g. 'example.com', regex used for validation is \
+              '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
+            ("/spec/signerName", json!(LEGACY_SIGNER),
+             "spec.signerName: Invalid value: \"kubernetes.io/legacy-unknown\": the legacy signerName is not \
+              allowed via this API version"),
+            ("/spec/expirationSeconds", json!(599),
+             "spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 600 seconds (10 \
+              minutes)"),
+        ]);
         let unknown = created(&KIND, &with(&request(), "/spec/usages/0", &json!("magic")));
         let errors = texts(&KIND.validate(&unknown, None));
         assert!(errors[0].starts_with(
@@ -324,21 +319,17 @@ mod tests {
     #[rustfmt::skip]
     fn signers_do_not_approve_and_set_certificates_once() {
         let certificate = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K";
-        check_statuses(
-            &KIND,
-            &request(),
-            &[
-                ("/status/conditions", json!([{"type": "Approved", "status": "True"}]),
-                 "status.conditions: Forbidden: updates may not add a condition of type \"Approved\""),
-                ("/status/conditions", json!([{"type": "Failed", "status": "False"}]),
-                 "status.conditions[0].status: Unsupported value: \"False\": supported values: \"True\""),
-                ("/status/conditions", json!([{"type": "X", "status": "True"}, {"type": "X", "status": "True"}]),
-                 "status.conditions[1].type: Duplicate value: \"X\""),
-                ("/status/certificate", json!(certificate),
-                 "status.certificate: Invalid value: \"<certificate data>\": must contain at least one CERTIFICATE \
-                  PEM block"),
-            ],
-        );
+        check_statuses(&KIND, &request(), &[
+            ("/status/conditions", json!([{"type": "Approved", "status": "True"}]),
+             "status.conditions: Forbidden: updates may not add a condition of type \"Approved\""),
+            ("/status/conditions", json!([{"type": "Failed", "status": "False"}]),
+             "status.conditions[0].status: Unsupported value: \"False\": supported values: \"True\""),
+            ("/status/conditions", json!([{"type": "X", "status": "True"}, {"type": "X", "status": "True"}]),
+             "status.conditions[1].type: Duplicate value: \"X\""),
+            ("/status/certificate", json!(certificate),
+             "status.certificate: Invalid value: \"<certificate data>\": must contain at least one CERTIFICATE \
+              PEM block"),
+        ]);
         let mut old = created(&KIND, &request());
         old["status"] = json!({"certificate": "eA=="});
         let new = with(&old, "/status/certificate", &json!("eQ=="));

@@ -59,9 +59,8 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             needs_group,
         );
     }
-    let list_path = SPEC.child("metrics");
-    for (i, metric) in spec.metrics.given().iter().enumerate() {
-        validate_metric_spec(&mut errors, &list_path.index(i), metric);
+    for (path, metric) in SPEC.child("metrics").items(spec.metrics.given()) {
+        validate_metric_spec(&mut errors, &path, metric);
     }
     if let Some(behavior) = &spec.behavior {
         let path = SPEC.child("behavior");
@@ -208,8 +207,7 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpec) {
         if source.container.is_empty() {
             errors.required(path.child("container"), "must specify a container");
         } else {
-            let messages = dns1123_label(&source.container);
-            errors.invalid_each(path.child("container"), &source.container, messages);
+            errors.check(path.child("container"), &source.container, dns1123_label);
         }
         validate_resource(errors, path, &source.name, &source.target);
     }
@@ -294,24 +292,17 @@ fn validate_scaling_rules(errors: &mut Errors, path: &Path<'_>, rules: &HPAScali
     if rules.policies.given().is_empty() {
         errors.required(list_path, "must specify at least one Policy");
     }
-    for (i, policy) in rules.policies.given().iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, policy) in list_path.items(rules.policies.given()) {
         let supported = &["Percent", "Pods"];
         errors.one_of_if(path.child("type"), Some(&policy.type_), supported);
         if policy.value <= 0 {
-            errors.invalid(
-                path.child("value"),
-                policy.value,
-                "must be greater than zero",
-            );
+            let detail = "must be greater than zero";
+            errors.invalid(path.child("value"), policy.value, detail);
         }
         let period_path = path.child("periodSeconds");
         if policy.period_seconds <= 0 {
-            errors.invalid(
-                period_path,
-                policy.period_seconds,
-                "must be greater than zero",
-            );
+            let detail = "must be greater than zero";
+            errors.invalid(period_path, policy.period_seconds, detail);
         }
         if policy.period_seconds > MAX_PERIOD_SECONDS {
             let detail = format!("must be less than or equal to {MAX_PERIOD_SECONDS}");

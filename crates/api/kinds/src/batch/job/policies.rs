@@ -71,17 +71,11 @@ fn validate_failure_rule(
     if patterns.len() > MAX_RULES {
         errors.too_many(list_path, patterns.len(), MAX_RULES);
     }
-    for (i, pattern) in patterns.iter().enumerate() {
-        let path = list_path.index(i);
-        let messages = names::qualified_name(&pattern.type_);
-        errors.invalid_each(path.child("type"), &pattern.type_, messages);
+    for (path, pattern) in list_path.items(patterns) {
+        errors.check(path.child("type"), &pattern.type_, names::qualified_name);
         let statuses = &["False", "True", "Unknown"];
-        validate_required_enum(
-            errors,
-            path.child("status"),
-            pattern.status.given(),
-            statuses,
-        );
+        let status = pattern.status.given();
+        validate_required_enum(errors, path.child("status"), status, statuses);
     }
     let detail = match (rule.on_exit_codes.is_some(), patterns.is_empty()) {
         (true, false) => "specifying both OnExitCodes and OnPodConditions is not supported",
@@ -97,12 +91,8 @@ fn validate_exit_codes(
     codes: &PodFailurePolicyOnExitCodesRequirement,
     spec: &JobSpec,
 ) {
-    validate_required_enum(
-        errors,
-        path.child("operator"),
-        &codes.operator,
-        &["In", "NotIn"],
-    );
+    let operators = &["In", "NotIn"];
+    validate_required_enum(errors, path.child("operator"), &codes.operator, operators);
     if let Some(name) = &codes.container_name {
         let mut containers = spec
             .template
@@ -116,22 +106,16 @@ fn validate_exit_codes(
     }
     let list_path = path.child("values");
     if codes.values.is_empty() {
-        errors.invalid(
-            list_path,
-            to_value(&codes.values),
-            "at least one value is required",
-        );
+        let detail = "at least one value is required";
+        errors.invalid(list_path, to_value(&codes.values), detail);
     } else if codes.values.len() > MAX_EXIT_CODES {
         errors.too_many(list_path, codes.values.len(), MAX_EXIT_CODES);
     }
     let mut seen = BTreeSet::new();
     for (i, code) in codes.values.iter().enumerate() {
         if codes.operator == "In" && *code == 0 {
-            errors.invalid(
-                list_path.index(i),
-                *code,
-                "must not be 0 for the In operator",
-            );
+            let detail = "must not be 0 for the In operator";
+            errors.invalid(list_path.index(i), *code, detail);
         }
         if !seen.insert(code) {
             errors.duplicate(list_path.index(i), *code);
@@ -156,8 +140,7 @@ fn validate_success_policy(
     if policy.rules.len() > MAX_RULES {
         errors.too_many(list_path, policy.rules.len(), MAX_RULES);
     }
-    for (i, rule) in policy.rules.iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, rule) in list_path.items(&policy.rules) {
         let (count_path, indexes_path) =
             (path.child("succeededCount"), path.child("succeededIndexes"));
         if rule.succeeded_count.is_none() && rule.succeeded_indexes.is_none() {

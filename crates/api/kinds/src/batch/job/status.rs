@@ -61,55 +61,29 @@ fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
     }
     let ready = status.ready.unwrap_or_default();
     if ready > status.active.unwrap_or_default() {
-        errors.invalid(
-            STATUS.child("ready"),
-            ready,
-            "cannot set more ready pods than active",
-        );
+        let detail = "cannot set more ready pods than active";
+        errors.invalid(STATUS.child("ready"), ready, detail);
     }
 }
 
 fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
     let path = STATUS.child("conditions");
-    for (one, other, detail) in [
-        (
-            "Complete",
-            "Failed",
-            "cannot set Complete=True and Failed=true conditions",
-        ),
-        (
-            "Complete",
-            "FailureTarget",
-            "cannot set Complete=True and FailureTarget=true conditions",
-        ),
-        (
-            "SuccessCriteriaMet",
-            "Failed",
-            "cannot set SuccessCriteriaMet=True and Failed=true conditions",
-        ),
-        (
-            "SuccessCriteriaMet",
-            "FailureTarget",
-            "cannot set SuccessCriteriaMet=True and FailureTarget=true conditions",
-        ),
-    ] {
-        if is_true(status, one) && is_true(status, other) {
-            errors.invalid_without_value(path, detail);
+    for one in ["Complete", "SuccessCriteriaMet"] {
+        for other in ["Failed", "FailureTarget"] {
+            if is_true(status, one) && is_true(status, other) {
+                let detail = format!("cannot set {one}=True and {other}=true conditions");
+                errors.invalid_without_value(path, detail);
+            }
         }
     }
-    for (kind, prerequisite, detail) in [
-        (
-            "Failed",
-            "FailureTarget",
-            "cannot set Failed=True condition without the FailureTarget=true condition",
-        ),
-        (
-            "Complete",
-            "SuccessCriteriaMet",
-            "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
-        ),
+    for (kind, prerequisite) in [
+        ("Failed", "FailureTarget"),
+        ("Complete", "SuccessCriteriaMet"),
     ] {
         if is_true(status, kind) && !is_true(status, prerequisite) {
+            let detail = format!(
+                "cannot set {kind}=True condition without the {prerequisite}=true condition"
+            );
             errors.invalid_without_value(path, detail);
         }
     }
@@ -125,21 +99,16 @@ fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus)
     let completion_path = STATUS.child("completionTime");
     match &status.completion_time {
         None if is_true(status, "Complete") => {
-            errors.required(
-                completion_path,
-                "completionTime is required for Complete jobs",
-            );
+            let detail = "completionTime is required for Complete jobs";
+            errors.required(completion_path, detail);
         }
         Some(time) if !is_true(status, "Complete") => {
             let detail = "cannot set completionTime when there is no Complete=True condition";
             errors.invalid(completion_path, to_value(time), detail);
         }
         Some(time) if status.start_time.as_ref().is_some_and(|start| time < start) => {
-            errors.invalid(
-                completion_path,
-                to_value(time),
-                "must be equal to or after `startTime`",
-            );
+            let detail = "must be equal to or after `startTime`";
+            errors.invalid(completion_path, to_value(time), detail);
         }
         Some(time) if old.completion_time.as_ref().is_some_and(|old| old != time) => {
             errors.invalid(completion_path, to_value(time), "field is immutable");
@@ -149,26 +118,18 @@ fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus)
 }
 
 fn validate_finished(errors: &mut Errors, status: &JobStatus) {
-    let (active, terminating) = (
-        status.active.unwrap_or_default(),
-        status.terminating.unwrap_or_default(),
-    );
-    if active > 0 {
-        errors.invalid(
-            STATUS.child("active"),
-            active,
-            "active>0 is invalid for finished job",
-        );
-    }
-    if terminating > 0 {
-        let detail = "terminating>0 is invalid for finished job";
-        errors.invalid(STATUS.child("terminating"), terminating, detail);
+    for (field, count) in [
+        ("active", status.active),
+        ("terminating", status.terminating),
+    ] {
+        if let Some(count @ 1..) = count {
+            let detail = format!("{field}>0 is invalid for finished job");
+            errors.invalid(STATUS.child(field), count, detail);
+        }
     }
     if status.start_time.is_none() {
-        errors.required(
-            STATUS.child("startTime"),
-            "startTime is required for finished job",
-        );
+        let detail = "startTime is required for finished job";
+        errors.required(STATUS.child("startTime"), detail);
     }
     if let Some(uncounted) = &status.uncounted_terminated_pods
         && !(uncounted.failed.given().is_empty() && uncounted.succeeded.given().is_empty())
@@ -267,9 +228,8 @@ mod tests {
         let old = json!({"spec": {}, "status": {"failed": 2}});
         let new = json!({"spec": {}, "status": {"failed": 1, "conditions": [
             {"type": "Failed", "status": "True"}]}});
-        let errors = texts(&validate(&new, &old));
         assert_eq!(
-            errors,
+            texts(&validate(&new, &old)),
             [
                 "status.failed: Invalid value: 1: cannot decrease the failed counter",
                 "status.conditions: Invalid value: cannot set Failed=True condition without the \

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::pod_spec::validate as pod_validation;
 use crate::pod_spec::workload::validate_template_matches;
-use crate::validation::{SPEC, decode_new, validate_immutable};
+use crate::validation::{SPEC, decode_new, validate_immutable, validate_immutable_in_spec};
 
 const MAX_INDEXED_PARALLELISM: i32 = 100_000;
 const MAX_FAILED_INDEXES: i32 = 100_000;
@@ -100,12 +100,8 @@ fn validate_spec_with_selector(errors: &mut Errors, spec: &JobSpec) {
         None => errors.required(SPEC.child("selector"), ""),
         selector => label_selector::validate(errors, &SPEC.child("selector"), selector.as_ref()),
     }
-    validate_template_matches(
-        errors,
-        &SPEC.child("template"),
-        &spec.template,
-        spec.selector.as_ref(),
-    );
+    let path = SPEC.child("template");
+    validate_template_matches(errors, &path, &spec.template, spec.selector.as_ref());
 }
 
 /// Validates the Job spec of a CronJob. `path` is that of the job template.
@@ -139,18 +135,13 @@ fn validate_common_fields(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) 
     );
     errors.nonnegative_if(path.child("maxFailedIndexes"), spec.max_failed_indexes);
     if spec.max_failed_indexes.is_some() && spec.backoff_limit_per_index.is_none() {
-        errors.required(
-            path.child("backoffLimitPerIndex"),
-            "when maxFailedIndexes is specified",
-        );
+        let detail = "when maxFailedIndexes is specified";
+        errors.required(path.child("backoffLimitPerIndex"), detail);
     }
     validate_managed_by(errors, path.child("managedBy"), spec.managed_by.as_deref());
     let mode = spec.completion_mode.as_deref();
-    errors.one_of_if(
-        path.child("completionMode"),
-        mode,
-        &["NonIndexed", "Indexed"],
-    );
+    let supported = &["NonIndexed", "Indexed"];
+    errors.one_of_if(path.child("completionMode"), mode, supported);
     if is_indexed(spec) {
         validate_indexed(errors, path, spec);
     } else {
@@ -173,7 +164,7 @@ fn validate_managed_by(errors: &mut Errors, field_path: Path<'_>, manager: Optio
     if manager.is_empty() {
         errors.required(field_path, "");
     } else if let Some((domain, path)) = manager.split_once('/') {
-        errors.invalid_each(field_path, domain, names::dns1123_subdomain(domain));
+        errors.check(field_path, domain, names::dns1123_subdomain);
         if path.is_empty() || path.contains('%') {
             errors.invalid(field_path, path, "Invalid path");
         }
@@ -254,12 +245,7 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec
         let detail = "can only be modified in tandem with spec.parallelism";
         errors.invalid(completions_path, completions, detail);
     }
-    validate_immutable(
-        errors,
-        SPEC.child("selector"),
-        &part(new, "selector"),
-        &part(old, "selector"),
-    );
+    validate_immutable_in_spec(errors, new, old, "selector");
     validate_template_unchanged(errors, new, old);
     for field in [
         "completionMode",
@@ -268,12 +254,7 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec
         "managedBy",
         "successPolicy",
     ] {
-        validate_immutable(
-            errors,
-            SPEC.child(field),
-            &part(new, field),
-            &part(old, field),
-        );
+        validate_immutable_in_spec(errors, new, old, field);
     }
 }
 

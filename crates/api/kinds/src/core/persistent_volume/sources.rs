@@ -2,7 +2,7 @@
 
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;
-use kontiki_apimachinery::{names, names as path_rules};
+use kontiki_apimachinery::names;
 use serde_json::Value;
 
 use crate::pod_spec::{sources, volumes};
@@ -73,12 +73,9 @@ fn validate_source(errors: &mut Errors, field_path: &Path<'_>, field: &str, sour
             if path.is_empty() {
                 errors.required(field_path.child("path"), "");
             }
-            path_rules::no_backsteps(errors, field_path.child("path"), path);
-            volumes::validate_host_path_type(
-                errors,
-                field_path.child("type"),
-                source["type"].as_str(),
-            );
+            names::no_backsteps(errors, field_path.child("path"), path);
+            let path_type = source["type"].as_str();
+            volumes::validate_host_path_type(errors, field_path.child("type"), path_type);
         }
         "csi" => validate_csi(errors, field_path, source),
         _ => sources::validate(errors, field_path, field, source),
@@ -100,18 +97,13 @@ fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     if text(source, "/volumeHandle").is_empty() {
         errors.required(path.child("volumeHandle"), "");
     }
-    for field in CSI_SECRETS {
-        let Some(secret) = source[*field].as_object() else {
-            continue;
-        };
-        let path = path.child(field);
+    for field in CSI_SECRETS
+        .iter()
+        .filter(|field| source[**field].is_object())
+    {
         for part in ["name", "namespace"] {
-            if secret
-                .get(part)
-                .and_then(Value::as_str)
-                .is_none_or(str::is_empty)
-            {
-                errors.required(path.child(part), "");
+            if source[*field][part].as_str().is_none_or(str::is_empty) {
+                errors.required(path.child(field).child(part), "");
             }
         }
     }

@@ -20,7 +20,6 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<PersistentVolumeSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    let raw_spec = new.get("spec").cloned().unwrap_or_default();
     let modes_path = SPEC.child("accessModes");
     if spec.access_modes.given().is_empty() {
         errors.required(modes_path, "");
@@ -39,17 +38,13 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             None => errors.required(field_path, "must specify required node constraints"),
         }
     }
-    sources::validate(&mut errors, &SPEC, &raw_spec);
+    sources::validate(&mut errors, &SPEC, &new["spec"]);
     let is_root = |path: &str| {
         let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
         path.starts_with('/') && parts.next().is_none()
     };
-    if spec
-        .host_path
-        .as_ref()
-        .is_some_and(|host| is_root(&host.path))
-        && policy == "Recycle"
-    {
+    let host_path = spec.host_path.as_ref();
+    if policy == "Recycle" && host_path.is_some_and(|host| is_root(&host.path)) {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.forbidden(policy_path, detail);
     }
@@ -86,10 +81,11 @@ fn validate_capacity(errors: &mut Errors, spec: &PersistentVolumeSpec) {
 
 fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     let class = spec.storage_class_name.given();
-    if !class.is_empty() {
-        let messages = names::dns1123_subdomain(class);
-        errors.invalid_each(SPEC.child("storageClassName"), class, messages);
-    }
+    errors.check_if_set(
+        SPEC.child("storageClassName"),
+        class,
+        names::dns1123_subdomain,
+    );
     let Some(class) = &spec.volume_attributes_class_name else {
         return;
     };
@@ -97,7 +93,7 @@ fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     if class.is_empty() {
         errors.required(path, "an empty string is disallowed");
     } else {
-        errors.invalid_each(path, class, names::dns1123_subdomain(class));
+        errors.check(path, class, names::dns1123_subdomain);
     }
     if spec.csi.is_none() {
         let detail = "has to be specified when using volumeAttributesClassName";
@@ -107,7 +103,6 @@ fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
 
 /// The source, volume mode and node affinity are immutable.
 fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
-    let part = |object: &Value, pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
     let mut source = sources::source_of(&new["spec"]);
     let old_source = sources::source_of(&old["spec"]);
     // `controllerExpandSecretRef` may be set once.
@@ -121,21 +116,12 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         );
         errors.forbidden(SPEC.child("persistentvolumesource"), detail);
     }
-    validate_immutable(
-        errors,
-        Path::root("volumeMode"),
-        &part(new, "/spec/volumeMode"),
-        &part(old, "/spec/volumeMode"),
-    );
-    let affinity = part(old, "/spec/nodeAffinity");
-    let specified = part(new, "/spec/nodeAffinity");
-    if !affinity.is_null()
-        && !same(
-            &with_current_labels(&affinity),
-            &with_current_labels(&specified),
-        )
-    {
-        validate_immutable(errors, Path::root("nodeAffinity"), &specified, &affinity);
+    let (new, old) = (&new["spec"], &old["spec"]);
+    let path = Path::root("volumeMode");
+    validate_immutable(errors, path, &new["volumeMode"], &old["volumeMode"]);
+    let (new, old) = (&new["nodeAffinity"], &old["nodeAffinity"]);
+    if !old.is_null() && !same(&with_current_labels(old), &with_current_labels(new)) {
+        validate_immutable(errors, Path::root("nodeAffinity"), new, old);
     }
 }
 

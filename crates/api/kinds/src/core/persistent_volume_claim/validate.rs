@@ -13,7 +13,7 @@ use kontiki_apimachinery::{label_selector, names};
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
-use crate::validation::{SPEC, decode_new, validate_immutable};
+use crate::validation::{SPEC, decode_new, validate_immutable_in_spec};
 
 const ACCESS_MODES: &[&str] = &[
     "ReadOnlyMany",
@@ -54,27 +54,26 @@ pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolu
         Some(storage) => {
             resources::amount(errors, storage_path, "storage", storage);
             if parse(storage).is_some_and(|storage| storage.sign() < 1) {
-                errors.invalid(
-                    storage_path,
-                    storage.0.as_str(),
-                    "must be greater than zero",
-                );
+                let detail = "must be greater than zero";
+                errors.invalid(storage_path, storage.0.as_str(), detail);
             }
         }
     }
     let class = spec.storage_class_name.given();
-    if !class.is_empty() {
-        let messages = names::dns1123_subdomain(class);
-        errors.invalid_each(path.child("storageClassName"), class, messages);
-    }
+    errors.check_if_set(
+        path.child("storageClassName"),
+        class,
+        names::dns1123_subdomain,
+    );
     let mode = spec.volume_mode.as_deref();
     errors.one_of_if(path.child("volumeMode"), mode, VOLUME_MODES);
     validate_sources(errors, path, spec);
     let class = spec.volume_attributes_class_name.given();
-    if !class.is_empty() {
-        let messages = names::dns1123_subdomain(class);
-        errors.invalid_each(path.child("volumeAttributesClassName"), class, messages);
-    }
+    errors.check_if_set(
+        path.child("volumeAttributesClassName"),
+        class,
+        names::dns1123_subdomain,
+    );
 }
 
 /// Access modes must be supported, and `ReadWriteOncePod` excludes all others.
@@ -94,15 +93,9 @@ pub fn validate_access_modes(errors: &mut Errors, path: Path<'_>, modes: &[Strin
 
 fn validate_sources(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolumeClaimSpec) {
     let source_path = path.child("dataSource");
-    if let Some(specified) = &spec.data_source {
-        let group = specified.api_group.given();
-        validate_source(
-            errors,
-            &source_path,
-            group,
-            &specified.kind,
-            &specified.name,
-        );
+    if let Some(source) = &spec.data_source {
+        let group = source.api_group.given();
+        validate_source(errors, &source_path, group, &source.kind, &source.name);
     }
     let Some(reference) = &spec.data_source_ref else {
         return;
@@ -111,10 +104,7 @@ fn validate_sources(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolum
     let group = reference.api_group.given();
     validate_source(errors, &ref_path, group, &reference.kind, &reference.name);
     let namespace = reference.namespace.given();
-    if !namespace.is_empty() {
-        let messages = names::dns1123_label(namespace);
-        errors.invalid_each(ref_path.child("namespace"), namespace, messages);
-    }
+    errors.check_if_set(ref_path.child("namespace"), namespace, names::dns1123_label);
     let Some(specified) = &spec.data_source else {
         return;
     };
@@ -140,10 +130,7 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, group: &str, kind: &str
         let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
         errors.invalid(*path, kind, detail);
     }
-    if !group.is_empty() {
-        let messages = names::dns1123_subdomain(group);
-        errors.invalid_each(path.child("apiGroup"), group, messages);
-    }
+    errors.check_if_set(path.child("apiGroup"), group, names::dns1123_subdomain);
 }
 
 fn amount(object: &Value, pointer: &str) -> Option<Quantity> {
@@ -187,12 +174,7 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         }
     }
     let part = |object: &Value, pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
-    validate_immutable(
-        errors,
-        SPEC.child("volumeMode"),
-        &part(new, "/spec/volumeMode"),
-        &part(old, "/spec/volumeMode"),
-    );
+    validate_immutable_in_spec(errors, new, old, "volumeMode");
     // Once an attributes class is applied, it can be replaced but not removed.
     let has_attributes = !part(old, "/status/currentVolumeAttributesClassName").is_null();
     let new_class = part(new, ATTRIBUTES);
@@ -220,22 +202,14 @@ fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     let field = text(new, "/spec/storageClassName");
     let had_field = !text(old, "/spec/storageClassName").is_empty();
     let is_kept = class.is_none() || class == previous;
-    if previous
-        .as_deref()
-        .is_some_and(|previous| previous == field)
-        && !had_field
-        && is_kept
-    {
+    if previous.as_deref() == Some(field) && !had_field && is_kept {
         return true;
     }
     let is_first = previous.is_none() && old["spec"]["storageClassName"].is_null();
     if class != previous {
         let path = Path::root("metadata.annotations");
-        errors.invalid(
-            path.key(CLASS_ANNOTATION),
-            class.unwrap_or_default(),
-            "field is immutable",
-        );
+        let class = class.unwrap_or_default();
+        errors.invalid(path.key(CLASS_ANNOTATION), class, "field is immutable");
     }
     is_first
 }

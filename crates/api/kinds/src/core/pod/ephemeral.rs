@@ -90,11 +90,7 @@ mod tests {
         assert_eq!(new["metadata"]["labels"], Value::Null);
         assert_eq!(new["metadata"]["generation"], 2);
         assert_eq!(new["spec"][FIELD][0]["terminationMessagePolicy"], "File");
-        assert!(
-            messages(&new, &old).is_empty(),
-            "{:?}",
-            messages(&new, &old)
-        );
+        assert_eq!(messages(&new, &old), [""; 0]);
     }
 
     #[test]

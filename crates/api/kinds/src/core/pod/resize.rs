@@ -105,14 +105,10 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 fn has_pod_level_resources(spec: &PodSpec) -> bool {
-    let resources = spec.resources.as_ref();
-    resources.is_some_and(|resources| {
-        let lists = [&resources.requests, &resources.limits];
-        lists
-            .into_iter()
-            .flatten()
-            .any(|amounts| !amounts.is_empty())
-    })
+    let resources = spec.resources.iter();
+    let mut lists =
+        resources.flat_map(|resources| resources.requests.iter().chain(&resources.limits));
+    lists.any(|amounts| !amounts.is_empty())
 }
 
 /// A node that supports resizing reports the resources of running containers.
@@ -135,10 +131,8 @@ fn validate_same_containers(errors: &mut Errors, new: &Value, old: &Value) -> bo
         let (new, old) = (list(new, &pointer), list(old, &pointer));
         if new.len() != old.len() {
             are_same = false;
-            errors.forbidden(
-                SPEC,
-                format!("{name} may not be added or removed on resize"),
-            );
+            let detail = format!("{name} may not be added or removed on resize");
+            errors.forbidden(SPEC, detail);
             continue;
         }
         let path = SPEC.child(name);
@@ -173,10 +167,8 @@ fn validate_no_resources_removed(errors: &mut Errors, new: &PodSpec, old: &PodSp
         let item = list_path.index(i);
         let path = item.child("resources");
         if removes(new.requests.as_ref(), old.requests.as_ref()) {
-            errors.forbidden(
-                path.child("requests"),
-                "resource requests cannot be removed",
-            );
+            let detail = "resource requests cannot be removed";
+            errors.forbidden(path.child("requests"), detail);
         }
         if removes(new.limits.as_ref(), old.limits.as_ref()) {
             errors.forbidden(path.child("limits"), "resource limits cannot be removed");

@@ -10,7 +10,6 @@ use kontiki_apimachinery::json::{decode, text};
 use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
 use kontiki_apimachinery::time;
-use kontiki_scheme::table;
 use serde_json::Value;
 
 use crate::validation::invalid_row;
@@ -26,7 +25,7 @@ struct Summary {
 
 pub fn cells(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let Ok(pod) = decode::<Pod>(Some(object)) else {
-        return invalid_row(&super::KIND, object, now_unix_ms);
+        return invalid_row(&super::KIND);
     };
     let is_terminal = pod.phase().is_terminal();
     let spec = pod.spec.unwrap_or_default();
@@ -53,11 +52,9 @@ pub fn cells(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     };
     let or_none = |word: &str| Value::from(if word.is_empty() { "<none>" } else { word });
     vec![
-        table::name(object),
         format!("{}/{container_count}", summary.ready_count).into(),
         summary.reason.into(),
         restarts.into(),
-        table::age(object, now_unix_ms),
         or_none(text(object, "/status/podIPs/0/ip")),
         or_none(spec.node_name.given()),
         or_none(status.nominated_node_name.given()),
@@ -139,10 +136,7 @@ fn summarize_init_containers(
             summary.ready_count += usize::from(container.ready);
             continue;
         }
-        let waiting = state
-            .waiting
-            .as_ref()
-            .map_or("", |waiting| waiting.reason.given());
+        let waiting = waiting_reason(state);
         summary.reason = if state.terminated.is_some() {
             format!("Init:{}", termination_reason(state))
         } else if !matches!(waiting, "" | "PodInitializing") {
@@ -161,10 +155,7 @@ fn summarize_containers(status: &PodStatus, summary: &mut Summary) {
         count_restarts(summary, container);
         let empty = ContainerState::default();
         let state = container.state.as_ref().unwrap_or(&empty);
-        let waiting = state
-            .waiting
-            .as_ref()
-            .map_or("", |waiting| waiting.reason.given());
+        let waiting = waiting_reason(state);
         if !waiting.is_empty() {
             summary.reason = waiting.to_owned();
         } else if state.terminated.is_some() {
@@ -178,6 +169,11 @@ fn summarize_containers(status: &PodStatus, summary: &mut Summary) {
         let ready = is_true(status, "Ready");
         summary.reason = if ready { "Running" } else { "NotReady" }.to_owned();
     }
+}
+
+fn waiting_reason(state: &ContainerState) -> &str {
+    let waiting = state.waiting.as_ref();
+    waiting.map_or("", |waiting| waiting.reason.given())
 }
 
 fn termination_reason(state: &ContainerState) -> String {
@@ -196,13 +192,11 @@ fn termination_reason(state: &ContainerState) -> String {
 
 fn count_restarts(summary: &mut Summary, container: &ContainerStatus) {
     summary.restart_count += container.restart_count;
-    let last = container
+    let terminated = container
         .last_state
         .as_ref()
         .and_then(|state| state.terminated.as_ref());
-    let then = last
-        .and_then(|terminated| terminated.finished_at.as_ref())
-        .map(time::unix_ms);
+    let then = terminated.and_then(|terminated| terminated.finished_at.as_ref().map(time::unix_ms));
     summary.last_restart_unix_ms = summary.last_restart_unix_ms.max(then);
 }
 
@@ -212,16 +206,12 @@ mod tests {
 
     use super::*;
 
-    fn summary_cells(pod: Value) -> String {
-        let mut pod = pod;
+    fn summary_cells(mut pod: Value) -> String {
         pod["metadata"]["name"] = json!("p");
         let now = time::parse("2026-01-01T00:10:00Z").unwrap();
-        let cells = cells(&pod, now);
-        cells[1..4]
-            .iter()
-            .filter_map(Value::as_str)
-            .collect::<Vec<_>>()
-            .join("|")
+        let cells = crate::core::pod::KIND.row(&pod, now);
+        let texts: Vec<&str> = cells[1..4].iter().filter_map(Value::as_str).collect();
+        texts.join("|")
     }
 
     #[test]

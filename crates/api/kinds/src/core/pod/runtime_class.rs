@@ -137,13 +137,12 @@ mod tests {
     use super::*;
     use crate::testing::FakeObjects;
 
-    fn admitted(class: Value, spec: Value) -> Result<Value, String> {
-        let mut class = class;
+    fn admitted(mut class: Value, spec: Value) -> Result<Value, Denied> {
         class["metadata"] = json!({"name": "gvisor"});
         class["handler"] = json!("runsc");
-        let specified = FakeObjects::new(vec![(RUNTIME_CLASSES, vec![class])]);
+        let objects = FakeObjects::new(vec![(RUNTIME_CLASSES, vec![class])]);
         let mut pod = json!({"spec": spec});
-        admit(&mut pod, &specified).map_err(|denied| denied.0)?;
+        admit(&mut pod, &objects)?;
         Ok(pod["spec"].clone())
     }
 
@@ -182,7 +181,7 @@ mod tests {
             (selector, json!({"runtimeClassName": "gvisor", "nodeSelector": {"a": "c"}}),
              "conflict: runtimeClass.scheduling.nodeSelector[a] = b; pod.spec.nodeSelector[a] = c"),
         ] {
-            assert_eq!(admitted(class, spec), Err(message.to_owned()));
+            assert_eq!(admitted(class, spec), Err(Denied(message.to_owned())));
         }
         let same = json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "0.1"}});
         assert!(admitted(overhead, same).is_ok());

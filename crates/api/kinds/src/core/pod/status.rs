@@ -27,23 +27,17 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     validate_conditions(&mut errors, &status);
     validate_nominated_node(&mut errors, &status, &old_status, old);
     validate_observed_generation(&mut errors, &STATUS, status.observed_generation);
-    errors.immutable(
-        STATUS.child("qosClass"),
-        &status.qos_class,
-        &old_status.qos_class,
-    );
+    let path = STATUS.child("qosClass");
+    errors.immutable(path, &status.qos_class, &old_status.qos_class);
     validate_container_states(&mut errors, &status, &old_status, old);
     validate_addresses(&mut errors, &status);
     errors.0
 }
 
 fn validate_conditions(errors: &mut Errors, status: &PodStatus) {
-    let conditions_path = STATUS.child("conditions");
-    for (i, condition) in status.conditions.given().iter().enumerate() {
-        let kind = condition.type_.as_str();
-        let item = conditions_path.index(i);
-        validate_observed_generation(errors, &item, condition.observed_generation);
-        errors.invalid_each(item.child("Type"), kind, names::qualified_name(kind));
+    for (path, condition) in STATUS.child("conditions").items(status.conditions.given()) {
+        validate_observed_generation(errors, &path, condition.observed_generation);
+        errors.check(path.child("Type"), &condition.type_, names::qualified_name);
     }
 }
 
@@ -54,7 +48,7 @@ fn validate_nominated_node(errors: &mut Errors, new: &PodStatus, old: &PodStatus
         return;
     }
     let path = STATUS.child("nominatedNodeName");
-    errors.invalid_each(path, nominated, names::dns1123_subdomain(nominated));
+    errors.check(path, nominated, names::dns1123_subdomain);
     if !text(old_pod, "/spec/nodeName").is_empty() {
         let detail = "may not be set on pods that are already bound to a node";
         errors.forbidden(path, detail);
@@ -101,13 +95,8 @@ fn validate_container_states(
             decode(specs.get(name).copied())
                 .map_or(true, |spec| should_restart(&spec, pod_policy, exit_code))
         };
-        validate_state_transitions(
-            errors,
-            &STATUS.child(statuses),
-            new.given(),
-            old.given(),
-            may_restart,
-        );
+        let path = STATUS.child(statuses);
+        validate_state_transitions(errors, &path, new.given(), old.given(), may_restart);
     }
 }
 
@@ -161,29 +150,19 @@ fn validate_state_transitions(
     old: &[ContainerStatus],
     may_restart: impl Fn(&str, i32) -> bool,
 ) {
+    let exit_code =
+        |status: &ContainerStatus| Some(status.state.as_ref()?.terminated.as_ref()?.exit_code);
     let not_terminated: BTreeSet<&str> = new
         .iter()
-        .filter(|status| {
-            status
-                .state
-                .as_ref()
-                .is_none_or(|state| state.terminated.is_none())
-        })
+        .filter(|status| exit_code(status).is_none())
         .map(|status| status.name.as_str())
         .collect();
-    for (i, old) in old.iter().enumerate() {
-        let Some(terminated) = old
-            .state
-            .as_ref()
-            .and_then(|state| state.terminated.as_ref())
-        else {
-            continue;
-        };
+    for (path, old) in path.items(old) {
         if not_terminated.contains(old.name.as_str())
-            && !may_restart(&old.name, terminated.exit_code)
+            && exit_code(old).is_some_and(|code| !may_restart(&old.name, code))
         {
             let detail = "may not be transitioned to non-terminated state";
-            errors.forbidden(path.index(i).child("state"), detail);
+            errors.forbidden(path.child("state"), detail);
         }
     }
 }

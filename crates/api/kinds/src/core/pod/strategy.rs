@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
 use kontiki_apimachinery::field_path::Given;
 use kontiki_apimachinery::json::{
-    Fields, each, ensure, find, into_object, or, or_pointer, or_zero, text, unset,
+    Fields, child, each, ensure, find, into_object, list, or, or_pointer, or_zero, text, unset,
 };
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::size::{Budget, Size};
@@ -43,11 +43,8 @@ pub fn prepare_create(pod: &mut Value) {
         merge_label_keys(ensure(into_object(pod), "spec"), &labels);
     }
     let created = find(pod, "/metadata/creationTimestamp").cloned();
+    let gated = !list(pod, "/spec/schedulingGates").is_empty();
     let spec = ensure(into_object(pod), "spec");
-    let gated = spec
-        .get("schedulingGates")
-        .and_then(Value::as_array)
-        .is_some_and(|g| !g.is_empty());
     let mut status = json!({"phase": "Pending", "qosClass": qos_class_from_json(spec)});
     if gated {
         status["conditions"] = json!([{
@@ -90,11 +87,11 @@ fn merge_label_keys(spec: &mut Fields, labels: &Value) {
     for constraint in each(spec, "topologySpreadConstraints") {
         merge_into_selector(constraint, labels, "matchLabelKeys", "In", budget);
     }
-    let Some(affinity) = spec.get_mut("affinity").and_then(Value::as_object_mut) else {
+    let Some(affinity) = child(spec, "affinity") else {
         return;
     };
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let Some(terms) = affinity.get_mut(kind).and_then(Value::as_object_mut) else {
+        let Some(terms) = child(affinity, kind) else {
             continue;
         };
         let mut merge = |term: &mut Fields| {
@@ -103,10 +100,7 @@ fn merge_label_keys(spec: &mut Fields, labels: &Value) {
         };
         each(terms, "requiredDuringSchedulingIgnoredDuringExecution").for_each(&mut merge);
         for weighted in each(terms, "preferredDuringSchedulingIgnoredDuringExecution") {
-            if let Some(term) = weighted
-                .get_mut("podAffinityTerm")
-                .and_then(Value::as_object_mut)
-            {
+            if let Some(term) = child(weighted, "podAffinityTerm") {
                 merge(term);
             }
         }
@@ -125,7 +119,7 @@ fn merge_into_selector(
         .and_then(Value::as_array)
         .cloned()
         .unwrap_or_default();
-    let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut) else {
+    let Some(selector) = child(term, "labelSelector") else {
         return;
     };
     // A retried create already has the requirements that the first attempt added.

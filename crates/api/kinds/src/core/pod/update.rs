@@ -63,9 +63,8 @@ pub(super) fn validate_metadata_and_spec(
         ("containers", &spec.containers[..]),
         ("initContainers", spec.init_containers.given()),
     ] {
-        let path = SPEC.child(list);
-        for (i, container) in containers.iter().enumerate() {
-            validate_image_whitespace(errors, &path.index(i), container.image.given());
+        for (path, container) in SPEC.child(list).items(containers) {
+            validate_image_whitespace(errors, &path, container.image.given());
         }
     }
     Some((annotations, spec))
@@ -73,20 +72,14 @@ pub(super) fn validate_metadata_and_spec(
 
 /// Rejects projected service account tokens, for a pod that has no service account.
 fn forbid_service_account_tokens(errors: &mut Errors, spec: &PodSpec) {
-    let list_path = SPEC.child("volumes");
-    for (i, volume) in spec.volumes.given().iter().enumerate() {
-        let volume_path = list_path.index(i);
-        let sources_path = volume_path.child("projected.sources");
+    for (path, volume) in SPEC.child("volumes").items(spec.volumes.given()) {
         let projected = volume.projected.as_ref();
         let sources = projected.map_or(&[][..], |projected| projected.sources.given());
-        for (i, _) in sources
-            .iter()
-            .enumerate()
-            .filter(|(_, source)| source.service_account_token.is_some())
-        {
-            let item = sources_path.index(i);
-            let detail = "must not be specified when serviceAccountName is not set";
-            errors.forbidden(item.child("serviceAccountToken"), detail);
+        for (path, source) in path.child("projected.sources").items(sources) {
+            if source.service_account_token.is_some() {
+                let detail = "must not be specified when serviceAccountName is not set";
+                errors.forbidden(path.child("serviceAccountToken"), detail);
+            }
         }
     }
 }
@@ -110,23 +103,11 @@ pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let Some(old_spec) = decode_old::<PodSpec>(old, "/spec") else {
         return errors.0;
     };
-    for (list, new, old) in [
-        (
-            "containers",
-            spec.containers.len(),
-            old_spec.containers.len(),
-        ),
-        (
-            "initContainers",
-            spec.init_containers.given().len(),
-            old_spec.init_containers.given().len(),
-        ),
-    ] {
-        if new != old {
-            errors.forbidden(
-                SPEC.child(list),
-                "pod updates may not add or remove containers",
-            );
+    for field in ["containers", "initContainers"] {
+        let pointer = format!("/spec/{field}");
+        if list(new, &pointer).len() != list(old, &pointer).len() {
+            let detail = "pod updates may not add or remove containers";
+            errors.forbidden(SPEC.child(field), detail);
             return errors.0;
         }
     }
@@ -192,14 +173,14 @@ fn validate_only_deleted_gates(errors: &mut Errors, new: &PodSpec, old: &PodSpec
         .iter()
         .map(|gate| gate.name.as_str())
         .collect();
-    let list_path = SPEC.child("schedulingGates");
-    for (i, gate) in new.scheduling_gates.given().iter().enumerate() {
+    let gates = new.scheduling_gates.given();
+    for (path, gate) in SPEC.child("schedulingGates").items(gates) {
         if !old_gates.contains(gate.name.as_str()) {
             let detail = format!(
                 "only deletion is allowed, but found new scheduling gate '{}'",
                 gate.name
             );
-            errors.forbidden(list_path.index(i).child("name"), detail);
+            errors.forbidden(path.child("name"), detail);
         }
     }
 }
@@ -230,18 +211,17 @@ fn validate_immutable_spec_fields(
         restored.push("terminationGracePeriodSeconds");
     }
     // While a pod has scheduling gates, its node constraints may be tightened.
-    let mut restore_affinity = false;
-    if !old_spec.scheduling_gates.given().is_empty() {
+    let is_gated = !old_spec.scheduling_gates.given().is_empty();
+    if is_gated {
         validate_node_selector_only_grows(errors, new_spec, old_spec);
         restored.push("nodeSelector");
         let affinity = |spec: &PodSpec| spec.affinity.as_ref()?.node_affinity.clone();
         validate_node_affinity_only_grows(errors, affinity(new_spec), affinity(old_spec));
-        restore_affinity = true;
     }
     for field in restored {
         munged[field] = old[field].clone();
     }
-    if restore_affinity {
+    if is_gated {
         let node_affinity = old["affinity"]["nodeAffinity"].clone();
         if !munged["affinity"].is_null() || !node_affinity.is_null() {
             munged["affinity"]["nodeAffinity"] = node_affinity;
@@ -257,12 +237,8 @@ fn validate_immutable_spec_fields(
 fn validate_node_selector_only_grows(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
     let empty = Default::default();
     let new = new.node_selector.as_ref().unwrap_or(&empty);
-    if old
-        .node_selector
-        .iter()
-        .flatten()
-        .any(|(key, value)| new.get(key) != Some(value))
-    {
+    let mut old = old.node_selector.iter().flatten();
+    if old.any(|(key, value)| new.get(key) != Some(value)) {
         let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.invalid(SPEC.child("nodeSelector"), json!(new), detail);
     }

@@ -64,11 +64,8 @@ fn validate_ips_match_families(errors: &mut Errors, ips: &[String], families: &[
     if let [one, other] = ips
         && is_v6(one) == is_v6(other)
     {
-        errors.invalid(
-            path,
-            ips,
-            "may specify no more than one IP for each IP family",
-        );
+        let detail = "may specify no more than one IP for each IP family";
+        errors.invalid(path, ips, detail);
     }
     for (i, (address, family)) in ips.iter().zip(families).enumerate() {
         if address != "None" && is_v6(address) != (family == "IPv6") {

@@ -24,8 +24,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
         errors.forbidden(INGRESS, detail);
         return errors.0;
     }
-    for (i, ingress_point) in ingress_points.iter().enumerate() {
-        let path = INGRESS.index(i);
+    for (path, ingress_point) in INGRESS.items(ingress_points) {
         let (address, host) = (ingress_point.ip.given(), ingress_point.hostname.given());
         if !address.is_empty() {
             ip::legacy(&mut errors, path.child("ip"), address);
@@ -41,7 +40,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
         }
         if !host.is_empty() {
             let path = path.child("hostname");
-            errors.invalid_each(path, host, names::dns1123_subdomain(host));
+            errors.check(path, host, names::dns1123_subdomain);
             if ip::parse(host).is_some() {
                 errors.invalid(path, host, "must be a DNS name, not an IP address");
             }

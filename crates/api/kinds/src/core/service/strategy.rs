@@ -14,6 +14,7 @@ use super::{
     is_externally_accessible, is_headless, needs_cluster_ip, needs_health_check_node_port,
     needs_node_port,
 };
+use crate::validation::is_empty_list;
 
 /// The default timeout of ClientIP session affinity: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
@@ -28,11 +29,8 @@ pub fn default(service: &mut Value) {
         }
         Some("ClientIP") => {
             let config = ensure(spec, "sessionAffinityConfig");
-            or_pointer(
-                ensure(config, "clientIP"),
-                "timeoutSeconds",
-                AFFINITY_SECONDS,
-            );
+            let client_ip = ensure(config, "clientIP");
+            or_pointer(client_ip, "timeoutSeconds", AFFINITY_SECONDS);
         }
         _ => {}
     }
@@ -43,8 +41,7 @@ pub fn default(service: &mut Value) {
             port.insert("targetPort".to_owned(), number);
         }
     }
-    let has_address = spec["type"] != "ExternalName";
-    if has_address {
+    if spec["type"] != "ExternalName" {
         or_pointer(spec, "internalTrafficPolicy", "Cluster");
     }
     if spec["type"] == "LoadBalancer" {
@@ -54,12 +51,12 @@ pub fn default(service: &mut Value) {
         let spec = ensure(into_object(service), "spec");
         or(spec, "externalTrafficPolicy", "Cluster");
     }
-    let status = service.get_mut("status").and_then(Value::as_object_mut);
-    let balancer = status.and_then(|status| status.get_mut("loadBalancer"));
+    let balancer = service
+        .pointer_mut("/status/loadBalancer")
+        .and_then(Value::as_object_mut);
     for ingress in balancer
-        .and_then(Value::as_object_mut)
         .into_iter()
-        .flat_map(|b| each(b, "ingress"))
+        .flat_map(|balancer| each(balancer, "ingress"))
     {
         if !unset(ingress, "ip") {
             or_pointer(ingress, "ipMode", "VIP");
@@ -108,12 +105,6 @@ pub fn set_cluster_ip(service: &mut Value, address: &str) {
     let spec = ensure(into_object(service), "spec");
     spec.insert("clusterIP".to_owned(), address.into());
     spec.insert("clusterIPs".to_owned(), json!([address]));
-}
-
-fn is_empty_list(spec: &Fields, key: &str) -> bool {
-    spec.get(key)
-        .and_then(Value::as_array)
-        .is_none_or(Vec::is_empty)
 }
 
 fn default_ip_families(service: &mut Value) {
@@ -185,13 +176,13 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
 }
 
+fn node_ports(service: &Value) -> impl Iterator<Item = i64> {
+    let ports = list(service, "/spec/ports");
+    ports.iter().map(|port| int(port, "/nodePort"))
+}
+
 fn keep_node_ports(new: &mut Value, old: &Value) {
-    let ports = |service: &Value| -> BTreeSet<i64> {
-        let ports = list(service, "/spec/ports")
-            .iter()
-            .map(|port| int(port, "/nodePort"));
-        ports.filter(|port| *port != 0).collect()
-    };
+    let ports = |service: &Value| -> BTreeSet<i64> { node_ports(service).collect() };
     let mut used: BTreeSet<i64> = ports(old).intersection(&ports(new)).copied().collect();
     // Reversed, so that the first of two ports with one name wins.
     let old_node_ports: BTreeMap<&str, i64> = list(old, "/spec/ports")
@@ -200,12 +191,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
         .map(|port| (text(port, "/name"), int(port, "/nodePort")))
         .collect();
     for port in each(ensure(into_object(new), "spec"), "ports") {
-        if port
-            .get("nodePort")
-            .and_then(Value::as_i64)
-            .unwrap_or_default()
-            != 0
-        {
+        if port.get("nodePort").and_then(Value::as_i64).unwrap_or(0) != 0 {
             continue;
         }
         let name = port.get("name").and_then(Value::as_str).unwrap_or_default();
@@ -240,15 +226,8 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
         dropped.push("externalTrafficPolicy");
     }
     dropped.retain(|field| unchanged(new, field));
-    let drop_ports = needs_node_port(old) && !needs_node_port(new) && {
-        let ports = |service: &Value| -> Vec<i64> {
-            list(service, "/spec/ports")
-                .iter()
-                .map(|port| int(port, "/nodePort"))
-                .collect()
-        };
-        ports(new) == ports(old)
-    };
+    let drop_ports =
+        needs_node_port(old) && !needs_node_port(new) && node_ports(new).eq(node_ports(old));
     let spec = ensure(into_object(new), "spec");
     for field in dropped {
         spec.remove(field);
@@ -261,13 +240,9 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
 /// Keeps `clusterIP` and `clusterIPs[0]` in sync when an old client changes only `clusterIP`.
 fn sync_cluster_ips(new: &mut Value, old: &Value) {
     let same_list = same(&new["spec"]["clusterIPs"], &old["spec"]["clusterIPs"]);
-    let spec = ensure(into_object(new), "spec");
     let previous = text(old, "/spec/clusterIP");
-    let current = spec
-        .get("clusterIP")
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-        .to_owned();
+    let current = text(new, "/spec/clusterIP").to_owned();
+    let spec = ensure(into_object(new), "spec");
     if current == previous {
         return;
     }

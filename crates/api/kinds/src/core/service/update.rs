@@ -24,11 +24,8 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let is_load_balancer = |service: &Value| text(service, "/spec/type") == "LoadBalancer";
     let class = |service: &Value| service["spec"]["loadBalancerClass"].clone();
     if is_load_balancer(new) && is_load_balancer(old) && class(new) != class(old) {
-        errors.invalid(
-            SPEC.child("loadBalancerClass"),
-            class(new),
-            IMMUTABLE_ONCE_SET,
-        );
+        let path = SPEC.child("loadBalancerClass");
+        errors.invalid(path, class(new), IMMUTABLE_ONCE_SET);
     }
     let port = |service: &Value| int(service, "/spec/healthCheckNodePort");
     if needs_health_check_node_port(new)
@@ -55,12 +52,7 @@ fn validate_dual_stack_list(
         errors.invalid(path.index(i), current, IMMUTABLE_ONCE_SET);
     };
     if current.len() == previous.len() {
-        for (i, _) in current
-            .iter()
-            .zip(previous)
-            .enumerate()
-            .filter(|(_, (current, previous))| current != previous)
-        {
+        for i in (0..current.len()).filter(|&i| current[i] != previous[i]) {
             changed(errors, i);
         }
         return;
@@ -74,11 +66,8 @@ fn validate_dual_stack_list(
         return;
     }
     if current.is_empty() {
-        errors.invalid(
-            path.index(0),
-            current,
-            format!("primary {singular} can not be unset"),
-        );
+        let detail = format!("primary {singular} can not be unset");
+        errors.invalid(path.index(0), current, detail);
     }
     let policy = text(new, "/spec/ipFamilyPolicy");
     if current.len() == 1 && policy != "SingleStack" {

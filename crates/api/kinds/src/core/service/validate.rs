@@ -43,22 +43,14 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     validate_type_specific_fields(&mut errors, &spec);
     let mut seen = BTreeSet::new();
-    let list_path = SPEC.child("ports");
-    for (i, port) in ports.iter().enumerate() {
-        validate_port(
-            &mut errors,
-            &list_path.index(i),
-            port,
-            ports.len() > 1,
-            &mut seen,
-        );
+    for (path, port) in SPEC.child("ports").items(ports) {
+        validate_port(&mut errors, &path, port, ports.len() > 1, &mut seen);
     }
     names::labels(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
     validate_session_affinity(&mut errors, &spec);
     addresses::validate(&mut errors, &spec);
-    let list_path = SPEC.child("externalIPs");
-    for (i, address) in spec.external_ips.given().iter().enumerate() {
-        addresses::validate_external_ip(&mut errors, list_path.index(i), address);
+    for (path, address) in SPEC.child("externalIPs").items(spec.external_ips.given()) {
+        addresses::validate_external_ip(&mut errors, path, address);
     }
     errors.one_of(SPEC.child("type"), spec.type_.given(), TYPES);
     validate_unique_ports(&mut errors, &spec);
@@ -92,11 +84,7 @@ fn validate_type_specific_fields(errors: &mut Errors, spec: &ServiceSpec) {
             let name = spec.external_name.given();
             let name = name.strip_suffix('.').unwrap_or(name);
             let path = SPEC.child("externalName");
-            if name.is_empty() {
-                errors.required(path, "");
-            } else {
-                errors.invalid_each(path, name, names::dns1123_subdomain(name));
-            }
+            errors.check_required(path, name, names::dns1123_subdomain);
         }
         _ => {}
     }
@@ -111,34 +99,27 @@ fn validate_port<'a>(
 ) {
     let name = port.name.given();
     if !name.is_empty() {
-        errors.invalid_each(path.child("name"), name, names::dns1123_label(name));
+        errors.check(path.child("name"), name, names::dns1123_label);
         if !seen.insert(name) {
             errors.duplicate(path.child("name"), name);
         }
     } else if needs_name {
         errors.required(path.child("name"), "");
     }
-    for message in names::port_number(port.port) {
-        errors.invalid(path.child("port"), port.port, message);
-    }
+    errors.port_number(path.child("port"), port.port);
     let protocol = port.protocol.given();
     errors.one_of(path.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
     let target = port.target_port.clone().unwrap_or(IntOrString::Int(0));
     handlers::validate_port(errors, path.child("targetPort"), &target);
     if let Some(protocol) = port.app_protocol.as_deref() {
-        errors.invalid_each(
-            path.child("appProtocol"),
-            protocol,
-            names::qualified_name(protocol),
-        );
+        errors.check(path.child("appProtocol"), protocol, names::qualified_name);
     }
 }
 
 fn validate_unique_ports(errors: &mut Errors, spec: &ServiceSpec) {
     let list_path = SPEC.child("ports");
     let (mut node_ports, mut ports) = (BTreeSet::new(), BTreeSet::new());
-    for (i, port) in spec.ports.given().iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, port) in list_path.items(spec.ports.given()) {
         let protocol = port.protocol.given();
         if let Some(node_port) = port.node_port.filter(|port| *port != 0) {
             if spec.type_.given() == "ClusterIP" {
@@ -162,11 +143,8 @@ fn validate_unique_ports(errors: &mut Errors, spec: &ServiceSpec) {
 
 fn validate_session_affinity(errors: &mut Errors, spec: &ServiceSpec) {
     let affinity = spec.session_affinity.given();
-    errors.one_of(
-        SPEC.child("sessionAffinity"),
-        affinity,
-        &["ClientIP", "None"],
-    );
+    let supported = &["ClientIP", "None"];
+    errors.one_of(SPEC.child("sessionAffinity"), affinity, supported);
     let path = SPEC.child("sessionAffinityConfig");
     let config = spec.session_affinity_config.as_ref();
     match affinity {
@@ -201,10 +179,8 @@ fn validate_load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
     }
     match spec.allocate_load_balancer_node_ports {
         Some(_) if !is_load_balancer => {
-            errors.forbidden(
-                SPEC.child("allocateLoadBalancerNodePorts"),
-                LOAD_BALANCER_ONLY,
-            );
+            let path = SPEC.child("allocateLoadBalancerNodePorts");
+            errors.forbidden(path, LOAD_BALANCER_ONLY);
         }
         None if is_load_balancer => {
             errors.required(Path::root("allocateLoadBalancerNodePorts"), "")
@@ -214,7 +190,7 @@ fn validate_load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
     if let Some(class) = spec.load_balancer_class.as_deref() {
         let path = SPEC.child("loadBalancerClass");
         if is_load_balancer {
-            errors.invalid_each(path, class, names::qualified_name(class));
+            errors.check(path, class, names::qualified_name);
         } else {
             errors.forbidden(path, LOAD_BALANCER_ONLY);
         }
@@ -228,19 +204,14 @@ fn validate_traffic(errors: &mut Errors, object: &Value, spec: &ServiceSpec) {
     if is_externally_accessible(object) {
         errors.one_of(path, external, policies);
     } else if !external.is_empty() {
-        errors.invalid(
-            path,
-            external,
-            "may only be set for externally-accessible services",
-        );
+        let detail = "may only be set for externally-accessible services";
+        errors.invalid(path, external, detail);
     }
     // The port is allocated after validation, so it may still be unset.
     let path = SPEC.child("healthCheckNodePort");
     if let Some(port) = spec.health_check_node_port.filter(|port| *port != 0) {
         if needs_health_check_node_port(object) {
-            for message in names::port_number(port) {
-                errors.invalid(path, port, message);
-            }
+            errors.port_number(path, port);
         } else {
             let detail = "may only be set when `type` is 'LoadBalancer' and \
                           `externalTrafficPolicy` is 'Local'";
@@ -254,11 +225,8 @@ fn validate_traffic(errors: &mut Errors, object: &Value, spec: &ServiceSpec) {
     }
     let distributions = &["PreferClose", "PreferSameNode", "PreferSameZone"];
     let distribution = spec.traffic_distribution.as_deref();
-    errors.one_of_if(
-        SPEC.child("trafficDistribution"),
-        distribution,
-        distributions,
-    );
+    let path = SPEC.child("trafficDistribution");
+    errors.one_of_if(path, distribution, distributions);
 }
 
 #[cfg(test)]

@@ -75,11 +75,8 @@ pub(super) fn validate_format(path: &str, names: &Value) -> Vec<FieldError> {
     let (kind, list_kind) = (text(names, "kind"), text(names, "listKind"));
     if !kind.is_empty() && kind == list_kind {
         let detail = "kind and listKind may not be the same";
-        errors.push(FieldError::invalid(
-            format!("{path}.listKind"),
-            kind,
-            detail,
-        ));
+        let field = format!("{path}.listKind");
+        errors.push(FieldError::invalid(field, kind, detail));
     }
     errors
 }

@@ -223,11 +223,8 @@ fn validate_keywords(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
     }
     if schema["x-kubernetes-preserve-unknown-fields"] == false {
         let field_path = format!("{path}.x-kubernetes-preserve-unknown-fields");
-        errors.push(FieldError::invalid(
-            field_path,
-            false,
-            "must be true or undefined",
-        ));
+        let detail = "must be true or undefined";
+        errors.push(FieldError::invalid(field_path, false, detail));
     }
 }
 
@@ -250,11 +247,8 @@ fn validate_map_type(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
     errors.extend(require_type(path, schema, "object", KEYWORD));
     if !matches!(specified, "atomic" | "granular") {
         let field_path = format!("{path}.{KEYWORD}");
-        errors.push(FieldError::not_supported(
-            field_path,
-            specified,
-            &["atomic", "granular"],
-        ));
+        let supported = &["atomic", "granular"];
+        errors.push(FieldError::not_supported(field_path, specified, supported));
     }
 }
 
@@ -311,11 +305,8 @@ fn validate_map_list_items(
     if text(items, "type") != "object" {
         let detail = "must be object if parent array's x-kubernetes-list-type is map";
         let kind = text(items, "type");
-        errors.push(FieldError::invalid(
-            format!("{path}.items.type"),
-            kind,
-            detail,
-        ));
+        let field = format!("{path}.items.type");
+        errors.push(FieldError::invalid(field, kind, detail));
     }
     let mut seen: Vec<&str> = Vec::new();
     for key in keys.iter().filter_map(Value::as_str) {
@@ -350,10 +341,8 @@ fn validate_map_list_items(
 fn validate_set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
     if items["nullable"] == true {
         let detail = "set items cannot be nullable";
-        errors.push(FieldError::forbidden(
-            format!("{path}.items.nullable"),
-            detail,
-        ));
+        let field = format!("{path}.items.nullable");
+        errors.push(FieldError::forbidden(field, detail));
     }
     let (keyword, detail) = match text(items, "type") {
         "array" => (

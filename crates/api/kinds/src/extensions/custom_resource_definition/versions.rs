@@ -228,11 +228,8 @@ fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
     let format = text(column, "format");
     if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
         let detail = format!("must be one of {}", COLUMN_FORMATS.join(","));
-        errors.push(FieldError::invalid(
-            format!("{path}.format"),
-            format,
-            detail,
-        ));
+        let field = format!("{path}.format");
+        errors.push(FieldError::invalid(field, format, detail));
     }
     let field_path = format!("{path}.jsonPath");
     match text(column, "jsonPath") {

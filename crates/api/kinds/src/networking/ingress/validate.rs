@@ -8,7 +8,7 @@ use k8s_openapi::api::networking::v1::{
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::{ip, names, names as field_names};
+use kontiki_apimachinery::{ip, names};
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
@@ -28,14 +28,13 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(item) = &spec.default_backend {
         validate_backend(&mut errors, &SPEC.child("defaultBackend"), item);
     }
-    let list_path = SPEC.child("rules");
-    for (i, item) in spec.rules.given().iter().enumerate() {
-        validate_rule(&mut errors, &list_path.index(i), item);
+    for (path, item) in SPEC.child("rules").items(spec.rules.given()) {
+        validate_rule(&mut errors, &path, item);
     }
     validate_tls(&mut errors, &spec);
     if let Some(class) = spec.ingress_class_name.as_deref() {
         let path = SPEC.child("ingressClassName");
-        errors.invalid_each(path, class, names::dns1123_subdomain(class));
+        errors.check(path, class, names::dns1123_subdomain);
         let annotation = Meta::of(new).annotation(CLASS_ANNOTATION);
         if let Some(other) = annotation.filter(|other| old.is_none() && *other != class) {
             let path = Path::root("annotations");
@@ -48,23 +47,19 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 pub fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let Some(status) = decode_new::<IngressLoadBalancerStatus>(
-        &mut errors,
-        new,
-        Some(old),
-        "/status/loadBalancer",
-    ) else {
+    let status: Option<IngressLoadBalancerStatus> =
+        decode_new(&mut errors, new, Some(old), "/status/loadBalancer");
+    let Some(status) = status else {
         return errors.0;
     };
     let list_path = Path::root("status.loadBalancer.ingress");
-    for (i, point) in status.ingress.given().iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, point) in list_path.items(status.ingress.given()) {
         if let Some(address) = point.ip.as_deref().filter(|address| !address.is_empty()) {
             ip::legacy(&mut errors, path.child("ip"), address);
         }
         if let Some(name) = point.hostname.as_deref().filter(|name| !name.is_empty()) {
             let path = path.child("hostname");
-            errors.invalid_each(path, name, names::dns1123_subdomain(name));
+            errors.check(path, name, names::dns1123_subdomain);
             validate_not_an_ip(&mut errors, path, name);
         }
     }
@@ -87,19 +82,12 @@ fn validate_host(errors: &mut Errors, path: Path<'_>, host: &str) {
 }
 
 fn validate_tls(errors: &mut Errors, spec: &IngressSpec) {
-    let list_path = SPEC.child("tls");
-    for (i, tls) in spec.tls.given().iter().enumerate() {
-        let path = list_path.index(i);
-        let hosts_path = path.child("hosts");
-        for (i, name) in tls.hosts.given().iter().enumerate() {
-            validate_host(errors, hosts_path.index(i), name);
+    for (path, tls) in SPEC.child("tls").items(spec.tls.given()) {
+        for (path, name) in path.child("hosts").items(tls.hosts.given()) {
+            validate_host(errors, path, name);
         }
         if let Some(name) = tls.secret_name.as_deref().filter(|name| !name.is_empty()) {
-            errors.invalid_each(
-                path.child("secretName"),
-                name,
-                names::dns1123_subdomain(name),
-            );
+            errors.check(path.child("secretName"), name, names::dns1123_subdomain);
         }
     }
 }
@@ -114,8 +102,8 @@ fn validate_rule(errors: &mut Errors, field_path: &Path<'_>, rule: &IngressRule)
     if http.paths.is_empty() {
         errors.required(list_path, "");
     }
-    for (i, path) in http.paths.iter().enumerate() {
-        validate_http_path(errors, &list_path.index(i), path);
+    for (field_path, path) in list_path.items(&http.paths) {
+        validate_http_path(errors, &field_path, path);
     }
 }
 
@@ -164,40 +152,24 @@ fn validate_backend(errors: &mut Errors, path: &Path<'_>, backend: &IngressBacke
 fn validate_service(errors: &mut Errors, path: &Path<'_>, service: &IngressServiceBackend) {
     let name_path = path.child("service.name");
     let name = service.name.as_str();
-    if name.is_empty() {
-        errors.required(name_path, "");
-    } else {
-        errors.invalid_each(name_path, name, names::dns1035_label(name));
-    }
+    errors.check_required(name_path, name, names::dns1035_label);
     let port = service.port.clone().unwrap_or_default();
     match (port.name.given(), port.number.unwrap_or_default()) {
         ("", 0) => errors.required(*path, "port name or number is required"),
         ("", number) => {
-            for message in names::port_number(number) {
-                errors.invalid(path.child("service.port.number"), number, message);
-            }
+            errors.port_number(path.child("service.port.number"), number);
         }
-        (name, 0) => {
-            errors.invalid_each(
-                path.child("service.port.name"),
-                name,
-                names::port_name(name),
-            );
-        }
+        (name, 0) => errors.check(path.child("service.port.name"), name, names::port_name),
         _ => errors.invalid(*path, "", "cannot set both port name & port number"),
     }
 }
 
 fn validate_reference(errors: &mut Errors, path: &Path<'_>, reference: &TypedLocalObjectReference) {
     if let Some(group) = reference.api_group.as_deref() {
-        errors.invalid_each(
-            path.child("apiGroup"),
-            group,
-            names::dns1123_subdomain(group),
-        );
+        errors.check(path.child("apiGroup"), group, names::dns1123_subdomain);
     }
     for (field, value) in [("kind", &reference.kind), ("name", &reference.name)] {
-        field_names::required_segment(errors, path.child(field), value);
+        names::required_segment(errors, path.child(field), value);
     }
 }
 
@@ -221,45 +193,41 @@ mod tests {
     fn validation_errors_match_upstream() {
         const PATH: &str = "/spec/rules/0/http/paths/0";
         let path = |field: &str| format!("{PATH}/{field}");
-        check_creates(
-            &KIND,
-            &ingress(),
-            &[
-                ("/spec/rules", Value::Null, "spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"),
-                ("/spec/rules/0/host", json!("10.0.0.1"),
-                 "spec.rules[0].host: Invalid value: \"10.0.0.1\": must be a DNS name, not an IP address"),
-                ("/spec/rules/0/host", json!("*.example"), ""),
-                ("/spec/rules/0/host", json!("a.*.example"),
-                 "spec.rules[0].host: Invalid value: \"a.*.example\": a wildcard DNS-1123 subdomain must start \
-                  with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric \
-                  characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex \
-                  used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
-                ("/spec/rules/0/http/paths", json!([]), "spec.rules[0].http.paths: Required value"),
-                (&path("pathType"), Value::Null,
-                 "spec.rules[0].http.paths[0].pathType: Required value: pathType must be specified"),
-                (&path("pathType"), json!("Regex"),
-                 "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \
-                  \"Exact\", \"ImplementationSpecific\", \"Prefix\""),
-                (&path("path"), json!("x"), "spec.rules[0].http.paths[0].path: Invalid value: \"x\": must be an absolute path"),
-                (&path("path"), json!("/a//b"),
-                 "spec.rules[0].http.paths[0].path: Invalid value: \"/a//b\": must not contain '//'"),
-                (&path("path"), json!("/a/.."),
-                 "spec.rules[0].http.paths[0].path: Invalid value: \"/a/..\": cannot end with '/..'"),
-                (&path("backend"), json!({}),
-                 "spec.rules[0].http.paths[0].backend: Invalid value: \"\": resource or service backend is required"),
-                (&path("backend/service/port"), json!({}),
-                 "spec.rules[0].http.paths[0].backend: Required value: port name or number is required"),
-                (&path("backend/service/port/name"), json!("http"),
-                 "spec.rules[0].http.paths[0].backend: Invalid value: \"\": cannot set both port name & port number"),
-                ("/spec/defaultBackend", json!({"resource": {"kind": "a/b", "name": "n"}}),
-                 "spec.defaultBackend.resource.kind: Invalid value: \"a/b\": may not contain '/'"),
-                ("/spec/tls", json!([{"secretName": "A"}]),
-                 "spec.tls[0].secretName: Invalid value: \"A\": a lowercase RFC 1123 subdomain must consist of \
-                  lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric \
-                  character (e.g. 'example.com', regex used for validation is \
-                  '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
-            ],
-        );
+        check_creates(&KIND, &ingress(), &[
+            ("/spec/rules", Value::Null, "spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"),
+            ("/spec/rules/0/host", json!("10.0.0.1"),
+             "spec.rules[0].host: Invalid value: \"10.0.0.1\": must be a DNS name, not an IP address"),
+            ("/spec/rules/0/host", json!("*.example"), ""),
+            ("/spec/rules/0/host", json!("a.*.example"),
+             "spec.rules[0].host: Invalid value: \"a.*.example\": a wildcard DNS-1123 subdomain must start \
+              with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric \
+              characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex \
+              used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
+            ("/spec/rules/0/http/paths", json!([]), "spec.rules[0].http.paths: Required value"),
+            (&path("pathType"), Value::Null,
+             "spec.rules[0].http.paths[0].pathType: Required value: pathType must be specified"),
+            (&path("pathType"), json!("Regex"),
+             "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \
+              \"Exact\", \"ImplementationSpecific\", \"Prefix\""),
+            (&path("path"), json!("x"), "spec.rules[0].http.paths[0].path: Invalid value: \"x\": must be an absolute path"),
+            (&path("path"), json!("/a//b"),
+             "spec.rules[0].http.paths[0].path: Invalid value: \"/a//b\": must not contain '//'"),
+            (&path("path"), json!("/a/.."),
+             "spec.rules[0].http.paths[0].path: Invalid value: \"/a/..\": cannot end with '/..'"),
+            (&path("backend"), json!({}),
+             "spec.rules[0].http.paths[0].backend: Invalid value: \"\": resource or service backend is required"),
+            (&path("backend/service/port"), json!({}),
+             "spec.rules[0].http.paths[0].backend: Required value: port name or number is required"),
+            (&path("backend/service/port/name"), json!("http"),
+             "spec.rules[0].http.paths[0].backend: Invalid value: \"\": cannot set both port name & port number"),
+            ("/spec/defaultBackend", json!({"resource": {"kind": "a/b", "name": "n"}}),
+             "spec.defaultBackend.resource.kind: Invalid value: \"a/b\": may not contain '/'"),
+            ("/spec/tls", json!([{"secretName": "A"}]),
+             "spec.tls[0].secretName: Invalid value: \"A\": a lowercase RFC 1123 subdomain must consist of \
+              lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric \
+              character (e.g. 'example.com', regex used for validation is \
+              '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"),
+        ]);
     }
 
     #[test]

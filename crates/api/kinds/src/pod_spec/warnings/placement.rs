@@ -31,14 +31,12 @@ pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec
             .preferred_during_scheduling_ignored_during_execution
             .given();
         let list_path = path.child("preferredDuringSchedulingIgnoredDuringExecution");
-        for (i, item) in preferred.iter().enumerate() {
-            let path = list_path.index(i);
+        for (path, item) in list_path.items(preferred) {
             warn_node_selector_term(warnings, &path.child("preference"), &item.preference);
         }
     }
     let list_path = path.child("topologySpreadConstraints");
-    for (i, constraint) in spec.topology_spread_constraints.given().iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, constraint) in list_path.items(spec.topology_spread_constraints.given()) {
         let key = &constraint.topology_key;
         if let Some(warning) = deprecated_labels::message(key) {
             warnings.push(format!("{}: {key} is {warning}", path.child("topologyKey")));
@@ -102,12 +100,10 @@ pub(super) fn warn_missing_selectors(
                 warnings.push(format!("{field_path}: {NO_SELECTOR}"));
             }
         };
-        for (i, term) in required.iter().enumerate() {
-            let item = required_path.index(i);
+        for (item, term) in required_path.items(required) {
             warn_about(item.child("labelSelector"), term);
         }
-        for (i, term) in preferred.iter().enumerate() {
-            let item = preferred_path.index(i);
+        for (item, term) in preferred_path.items(preferred) {
             let path = item.child("podAffinityTerm.labelSelector");
             warn_about(path, &term.pod_affinity_term);
         }

@@ -95,7 +95,7 @@ impl<'a> RequestNames<'a> {
             return errors.invalid(path, reference, INVALID_REFERENCE);
         }
         for segment in reference.split('/') {
-            errors.invalid_each(path, segment, names::dns1123_label(segment));
+            errors.check(path, segment, names::dns1123_label);
         }
         if !self.has(reference) {
             errors.invalid(path, reference, INVALID_REFERENCE);
@@ -141,8 +141,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, claim: &DeviceClaim) {
     let list_path = path.child("config");
     let configs = claim.config.given();
     if check_len(errors, list_path, configs.len(), MAX_CONFIGS) {
-        for (i, value) in configs.iter().enumerate() {
-            let path = list_path.index(i);
+        for (path, value) in list_path.items(configs) {
             request_names.validate_all(errors, &path.child("requests"), value.requests.given());
             config::validate(errors, &path, value.opaque.as_ref(), false);
         }
@@ -165,7 +164,7 @@ fn validate_unique_names<'a>(
 fn validate_request(errors: &mut Errors, path: &Path<'_>, request: &DeviceRequest) {
     const EXACTLY_ONE: &str = "exactly one of `exactly` or `firstAvailable` is required";
     let name = request.name.as_str();
-    errors.invalid_each(path.child("name"), name, names::dns1123_label(name));
+    errors.check(path.child("name"), name, names::dns1123_label);
     let subrequests = request.first_available.given();
     match (&request.exactly, subrequests) {
         (None, []) => errors.required(*path, EXACTLY_ONE),
@@ -187,13 +186,8 @@ fn validate_request(errors: &mut Errors, path: &Path<'_>, request: &DeviceReques
             if !check_len(errors, list_path, subrequests.len(), MAX_SUBREQUESTS) {
                 return;
             }
-            for (i, item) in subrequests.iter().enumerate() {
-                let path = list_path.index(i);
-                errors.invalid_each(
-                    path.child("name"),
-                    &item.name,
-                    names::dns1123_label(&item.name),
-                );
+            for (path, item) in list_path.items(subrequests) {
+                errors.check(path.child("name"), &item.name, names::dns1123_label);
                 let requirements = DeviceRequirements {
                     class: &item.device_class_name,
                     validate_selectors: item.selectors.given(),
@@ -222,11 +216,7 @@ struct DeviceRequirements<'a> {
 impl DeviceRequirements<'_> {
     fn validate(&self, errors: &mut Errors, path: &Path<'_>) {
         let class_path = path.child("deviceClassName");
-        if self.class.is_empty() {
-            errors.required(class_path, "");
-        } else {
-            errors.invalid_each(class_path, self.class, names::dns1123_subdomain(self.class));
-        }
+        errors.check_required(class_path, self.class, names::dns1123_subdomain);
         validate_selectors(errors, &path.child("selectors"), self.validate_selectors);
         let count_path = path.child("count");
         match self.mode {
@@ -250,8 +240,7 @@ pub fn validate_selectors(errors: &mut Errors, path: &Path<'_>, selectors: &[Dev
     if !check_len(errors, *path, selectors.len(), MAX_SELECTORS) {
         return;
     }
-    for (i, selector) in selectors.iter().enumerate() {
-        let path = path.index(i);
+    for (path, selector) in path.items(selectors) {
         match &selector.cel {
             None => errors.required(path.child("cel"), ""),
             Some(cel) if cel.expression.len() > MAX_EXPRESSION_BYTES => {

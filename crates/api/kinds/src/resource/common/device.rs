@@ -37,7 +37,7 @@ pub fn drop_disabled(device: &mut Fields) {
 
 pub fn validate(errors: &mut Errors, path: &Path<'_>, device: &Device) {
     let name = device.name.as_str();
-    errors.invalid_each(path.child("name"), name, names::dns1123_label(name));
+    errors.check(path.child("name"), name, names::dns1123_label);
     let (attributes, capacity) = (
         device.attributes.iter().flatten(),
         device.capacity.iter().flatten(),

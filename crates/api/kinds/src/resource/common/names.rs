@@ -23,7 +23,7 @@ pub fn validate_pool_name(errors: &mut Errors, path: Path<'_>, name: &str) {
         errors.too_long(path, MAX_POOL_BYTES);
     }
     for part in name.split('/') {
-        errors.invalid_each(path, part, dns1123_subdomain(part));
+        errors.check(path, part, dns1123_subdomain);
     }
 }
 

@@ -89,8 +89,7 @@ fn validate_consumers(
         return;
     }
     let mut uids = BTreeSet::new();
-    for (i, consumer) in consumers.iter().enumerate() {
-        let path = path.index(i);
+    for (path, consumer) in path.items(consumers) {
         for (field, value) in [
             ("resource", &consumer.resource),
             ("name", &consumer.name),
@@ -117,13 +116,12 @@ fn validate_allocation(
     let list_path = devices_path.child("results");
     let results = devices.results.given();
     if check_len(errors, list_path, results.len(), MAX_RESULTS) {
-        for (i, result) in results.iter().enumerate() {
-            let path = list_path.index(i);
+        for (path, result) in list_path.items(results) {
             requests.validate(errors, path.child("request"), &result.request);
             csi_driver(errors, path.child("driver"), &result.driver);
             validate_pool_name(errors, path.child("pool"), &result.pool);
             let device = result.device.as_str();
-            errors.invalid_each(path.child("device"), device, names::dns1123_label(device));
+            errors.check(path.child("device"), device, names::dns1123_label);
         }
     }
     let list_path = devices_path.child("config");
@@ -170,11 +168,8 @@ fn validate_devices(errors: &mut Errors, raw: &Value, status: &ResourceClaimStat
         let shown = json!({"Driver": id[0], "Pool": id[1], "Device": id[2], "ShareID": ""});
         validate_device_status(errors, &path, device, raw);
         if !allocated.contains(&id) {
-            errors.invalid(
-                path,
-                shown.clone(),
-                "must be an allocated device in the claim",
-            );
+            let detail = "must be an allocated device in the claim";
+            errors.invalid(path, shown.clone(), detail);
         }
         if !seen.insert(id) {
             errors.duplicate(path, shown);
@@ -191,7 +186,7 @@ fn validate_device_status(
     csi_driver(errors, path.child("driver"), &device.driver);
     validate_pool_name(errors, path.child("pool"), &device.pool);
     let name = device.device.as_str();
-    errors.invalid_each(path.child("device"), name, names::dns1123_label(name));
+    errors.check(path.child("device"), name, names::dns1123_label);
     let conditions_path = path.child("conditions");
     let condition_count = list(raw, "/conditions").len();
     if condition_count > MAX_CONDITIONS {
@@ -226,7 +221,7 @@ fn validate_network_data(errors: &mut Errors, path: &Path<'_>, data: &NetworkDev
         return;
     }
     for (i, ip) in ips.iter().enumerate() {
-        errors.invalid_each(list_path.index(i), ip, interface_messages(ip));
+        errors.check(list_path.index(i), ip, interface_messages);
         if ips[..i].contains(ip) {
             errors.duplicate(list_path.index(i), ip.as_str());
         }
